@@ -29,5 +29,5 @@ def test_the_overview_names_the_next_command_and_does_not_say_that_everything_wo
     cause = {"type": "halted", "level": "stuck", "text": "", "help": "Run `raftq cluster void`.", "since_ms": None}
     text = page.evaluate(RENDER, cause | {"headline": "The cluster has halted"})
     assert "2 of 3 nodes run" in text
-    assert "everything works" not in text
+    assert "the cluster works" not in text
     assert f"Run raftq cluster void --url {url}." in text

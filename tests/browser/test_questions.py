@@ -184,7 +184,7 @@ def test_what_still_works_when_a_node_dies_and_then_the_leader(person: Person, c
     page, leader = person.page, cluster.wait_ready()
     [follower] = [node.id for node in cluster.nodes if node.id != leader and not page.url.startswith(node.api_url)]
     cluster.kill(follower)
-    see(page, "2 of 3 nodes run: everything works, but one more failure would stop the cluster.")
+    see(page, "2 of 3 nodes run: the cluster works, but one more failure would stop the cluster.")
     person.cause("exports", "No consumer").get_by_text("Unknown until all nodes respond.").wait_for()
     cluster.kill(leader)
     page.get_by_role("heading", name="The cluster has no leader").wait_for()

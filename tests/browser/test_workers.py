@@ -43,7 +43,7 @@ def test_silent_workers_stand_first_and_say_since_when(page: Any, url: str) -> N
     answer = {"consumers": consumers, "complete": True, "silent_nodes": []}
     page.route("**/v1/consumers", lambda route: route.fulfill(json=answer))
     page.goto(f"{url}/#/workers")
-    page.get_by_text("4 workers, 1 silent").wait_for()
+    page.get_by_text("3 live workers, 1 silent").wait_for()
     page.get_by_role("cell", name="slow: on one job for").wait_for()
     names = page.get_by_role("row").locator("strong")
     assert names.all_inner_texts() == ["hung", "slow", "able", "busy"]

@@ -2,13 +2,13 @@
 
 import { h, render } from "./dom.js";
 import { endLeases } from "./end_leases.js";
-import { count, pluralize, rate } from "./format.js";
+import { rate } from "./format.js";
 import { get } from "./http.js";
 import { queueLink, runningJobsLink } from "./links.js";
 import { may } from "./permissions.js";
 import { storeFilter, urlOf } from "./routing.js";
 import { Table } from "./table.js";
-import { mayHang, startedAgo, workerState } from "./worker_state.js";
+import { isLive, mayHang, startedAgo, workerState, workerSummary } from "./worker_state.js";
 
 const POLL_MS = 5000;
 /** The second poll comes sooner than the others, because rates need two samples. */
@@ -40,6 +40,12 @@ const rateTracker = () => {
 
 const mayEnd = (worker) => worker.holds > 0 && Date.now() - worker.holds_since_ms > END_BUTTON_DELAY_MS && may("admin", worker.queue);
 
+const rank = (worker) => {
+  if (worker.silent) return 0;
+  if (mayHang(worker, worker.queue)) return 1;
+  return isLive(worker) ? 2 : 3;
+};
+
 const state = (worker) => workerState(worker, worker.queue);
 
 export const allWorkers = ({ filter: initial }) => {
@@ -56,8 +62,8 @@ export const allWorkers = ({ filter: initial }) => {
       {
         name: "worker",
         label: "Worker",
-        value: (worker) => `${worker.silent ? 0 : mayHang(worker, worker.queue) ? 1 : 2} ${worker.worker}`,
-        cell: (worker) => [h("strong", { title: worker.worker }, worker.worker), h("span", { class: "note narrow" }, worker.app_version && `${worker.app_version} · `, state(worker))],
+        value: (worker) => `${rank(worker)} ${worker.worker}`,
+        cell: (worker) => [h("strong", { class: isLive(worker) || worker.silent ? null : "quiet", title: worker.worker }, worker.worker), h("span", { class: "note narrow" }, worker.app_version && `${worker.app_version} · `, state(worker))],
       },
       { name: "app", label: "App version", kind: "app-version", value: (worker) => worker.app_version ?? "", cell: (worker) => h("span", { title: worker.app_version }, worker.app_version ?? "–") },
       { name: "started", label: "Started", number: true, kind: "started minor", value: (worker) => worker.started_at_ms, cell: startedAgo },
@@ -68,7 +74,7 @@ export const allWorkers = ({ filter: initial }) => {
       { name: "asked", label: "Status", kind: "phrase", value: (worker) => worker.holds_since_ms ?? (worker.waiting ? Infinity : worker.asked_at_ms), cell: state },
       {
         name: "actions",
-        label: "",
+        label: "Action",
         kind: "action",
         cell: (worker) => mayEnd(worker) && h("button", { class: "link", click: () => end(worker) }, "End leases"),
       },
@@ -94,9 +100,7 @@ export const allWorkers = ({ filter: initial }) => {
       const { consumers, complete, silent_nodes: nodes } = await get("v1/consumers");
       measure(consumers);
       workers = consumers;
-      const names = new Set(workers.map((worker) => worker.worker));
-      const silent = new Set(workers.filter((worker) => worker.silent).map((worker) => worker.worker));
-      render(status, names.size ? `${pluralize(names.size, "worker")}${silent.size ? `, ${count(silent.size)} silent` : ""}` : "No worker has requested messages in the last ten minutes.");
+      render(status, workers.length ? workerSummary(workers) : "No worker has requested messages in the last ten minutes.");
       render(problem, nodes.length > 0 && `${nodes.join(", ")} did not respond: workers may be missing. `, !complete && "There are more workers than this list has.");
       update();
     } catch (error) {

@@ -9,6 +9,7 @@ import { live } from "./live_state.js";
 import { menu } from "./menu.js";
 import { mute } from "./mute_causes.js";
 import { may } from "./permissions.js";
+import { recentAttempts } from "./recent_attempts.js";
 import { Sparklines } from "./sparklines.js";
 import { inUse, keepOrder } from "./freeze_rows_on_hover.js";
 
@@ -29,12 +30,31 @@ const kindOf = ({ type, level }) => `${type} ${level}`;
 
 const typeOf = (cause) => `${cause.type} ${cause.queue}`;
 
-/** Render a cause's text: highlight the names and commands between backticks, and convert times to local time. */
-const formatSentence = (text) => text.split("`").map((part, index) => (index % 2 ? h("span", { class: "term" }, part) : inLocalTime(part)));
+/** A quoted error, which is users' text, or a command or a name between backticks. A quoted word of a command may contain backticks. */
+const ERROR_OR_TERM = /(".*")|`(raftq (?:'[^']*'(?:"'"'[^']*')*|[^`'])*|[^`]+)`(?![\w`])/gs;
+
+/** Split a cause's text into `{text, isTerm}`. Only the backticks that the node has added are removed, and times become local. */
+const splitSentence = (text) => {
+  const pieces = text.split(ERROR_OR_TERM); // prose, error, term, prose, and so on
+  const isAmbiguous = pieces.some((piece, index) => index % 3 === 0 && piece.includes("`"));
+  if (isAmbiguous) return [{ text }];
+  return pieces.map((piece, index) => ({ text: index % 3 ? piece : inLocalTime(piece), isTerm: index % 3 === 2 })).filter((part) => part.text);
+};
+
+const formatSentence = (text) => splitSentence(text).map((part) => h("bdi", { class: part.isTerm ? "term" : null }, part.text));
+
+/** Return whether the cause was about failed attempts, and its queue's counters still show some. */
+const stillFails = (cause) => /^(failing-|crash-)/.test(cause.type) && recentAttempts(live.queues.get(cause.queue)).failed > 0;
+
+const endedText = (cause, isMuted) => {
+  if (isMuted) return "Muted.";
+  if (isUnknown(cause)) return "Unknown until all nodes respond.";
+  return stillFails(cause) ? "No longer reported, but attempts have failed in the last minute." : "This has ended.";
+};
 
 /** Return the error of a cause for a phone, which does not show the cause's text. A token without the scope `read` gets no error. */
 const errorLine = ({ reason, text, schedule }) => {
-  const error = reason ?? (schedule ? text.replaceAll("`", "") : text.match(/"(.*?)"(?:, \d| and \d|\.$)/)?.[1]);
+  const error = reason ?? (schedule ? splitSentence(text).map((part) => part.text).join("") : text.match(/"(.*?)"(?:, \d| and \d|\.$)/)?.[1]);
   return Boolean(error) && h("small", { class: "error" }, error);
 };
 
@@ -66,7 +86,6 @@ export const causeList = ({ onQueuePage = false } = {}) => {
   };
   const moreMenu = (cause) =>
     cause.queue && may("admin", cause.queue) && menu(`More about ${cause.queue}`, "…", secondaryLink(cause), h("button", { click: onMute(cause) }, "Mute"));
-  const endedText = (cause, isMuted) => (isMuted ? "Muted." : isUnknown(cause) ? "Unknown until all nodes respond." : "This has ended.");
   const row = ([key, { cause, ended, isMuted }]) =>
     h(
       "li",

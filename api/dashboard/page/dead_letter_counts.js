@@ -14,8 +14,11 @@ export const messageCount = (queue) => (queue ? queue.ready + queue.leased + que
 /** Return the names of the queues whose dead letters go to `name`. */
 export const deadLetterSources = (name) => [...live.queues.values()].filter((stats) => stats.dead_letter_queue === name).map((stats) => stats.name);
 
-/** Return a count, with a mark if it is an estimate. */
-export const formatEstimate = (number, isEstimated) => `${isEstimated ? "≈ " : ""}${count(number)}`;
+/** Return a count, with a mark if it is an estimate. A sample cannot show that a queue has no dead letters. */
+export const formatEstimate = (number, isEstimated) => {
+  if (!isEstimated) return count(number);
+  return number ? `≈ ${count(number)}` : "?";
+};
 
 /** Return `{refresh, of}`. `onChange` is called when new counts have arrived. */
 export const deadLetterCounts = (onChange) => {
@@ -47,8 +50,7 @@ export const deadLetterCounts = (onChange) => {
     /** Return `{origins, estimated}` of a dead-letter queue, or null if that is unknown. */
     of(name) {
       if (live.queues.has(name) && !messageCount(live.queues.get(name))) return { origins: {}, estimated: false };
-      const entry = known.get(name);
-      return entry?.counts ? { origins: entry.counts.origins, estimated: entry.counts.estimated || entry.revision !== revisionOf(name) } : null;
+      return known.get(name)?.counts ?? null;
     },
   };
 };

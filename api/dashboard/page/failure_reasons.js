@@ -3,6 +3,7 @@
 import { h, simpleTable } from "./dom.js";
 import { count, time } from "./format.js";
 import { get, path } from "./http.js";
+import { live } from "./live_state.js";
 import { runBulkAction } from "./message_actions.js";
 import { may } from "./permissions.js";
 import { polled, scrollRegion } from "./polling.js";
@@ -12,13 +13,15 @@ import { disableIfGone, stableRows } from "./freeze_rows_on_hover.js";
 const POLL_MS = 10000;
 /** Maximum number of queues of origin that a row names. */
 const ORIGINS_MAX = 4;
+/** Action -> the state of the messages that it searches. */
+const STATES = { redrive: "ready", retry: "delayed", delete: "any" };
 
 /** Return the tab. With an `origin` in the URL's filter, it counts and changes only the dead letters of that queue. */
 export const reasons = (queue, { origin = "" }) => {
   const tabUrl = urlOf("queues", queue, "reasons");
   const stable = stableRows(() => tab.element, (item) => item.reason);
   const act = (action, reason) => async () => {
-    const targets = { messages: [], cursor: "", by: { state: "ready", text: "", reason, origin }, autoSubmit: action === "redrive" };
+    const targets = { messages: [], cursor: "", by: { state: STATES[action], text: "", reason, origin }, autoSubmit: action !== "delete" };
     if (await runBulkAction(queue, action, targets)) tab.load();
   };
   const button = (action, text, reason) => h("button", { class: action === "delete" ? "danger" : null, click: act(action, reason) }, text);
@@ -27,26 +30,33 @@ export const reasons = (queue, { origin = "" }) => {
     const link = ([name, number], index) => [index > 0 && ", ", h("a", { href: withFilter(tabUrl, { origin: name }), title: `Show only the dead letters of ${name}` }, name), sorted.length > 1 && `\u00a0${count(number)}`];
     return [sorted.slice(0, ORIGINS_MAX).map(link), sorted.length > ORIGINS_MAX && ` and ${count(sorted.length - ORIGINS_MAX)} more`];
   };
-  const row = ({ reason, varies, texts, origins, count: number, first_at_ms: first, last_at_ms: last }, isSample) =>
+  const buttons = (reason, origins, retries, isSample) => {
+    const dead = Object.values(origins ?? {}).reduce((sum, number) => sum + number, 0);
+    const amount = (number) => (isSample ? "all" : count(number));
+    return [retries > 0 && button("retry", `Retry ${amount(retries)} now`, reason), " ", dead > 0 && button("redrive", `Redrive ${amount(dead)}`, reason), " ", button("delete", "Delete", reason)];
+  };
+  const row = ({ reason, varies, texts, origins, retries, count: number, first_at_ms: first, last_at_ms: last }, isSample) =>
     h(
       "tr",
       { "data-key": reason },
       h("td", { class: "number" }, count(number)),
-      h("td", { class: "reason", title: texts?.join("\n") }, varies && h("span", { class: "quiet" }, "like "), h("a", { href: withFilter(urlOf("queues", queue), { reason, origin }) }, reason)),
+      h("td", { class: "reason", title: texts?.join("\n") }, varies && h("span", { class: "quiet" }, "like "), h("a", { href: withFilter(urlOf("queues", queue), { reason, origin, state: Object.keys(origins ?? {}).length ? "" : "any" }) }, reason)),
       h("td", { class: "origins" }, originLinks(origins)),
       h("td", { class: "when" }, time(first)),
       h("td", { class: "when" }, time(last)),
-      may("admin", queue) && h("td", { class: "actions" }, button("redrive", `Redrive ${isSample ? "all" : count(number)}`, reason), " ", button("delete", "Delete", reason)),
+      may("admin", queue) && h("td", { class: "actions" }, buttons(reason, origins, retries, isSample)),
     );
   const tab = polled(async () => {
     const response = await get(withFilter(path`v1/queues/${queue}/reasons`, { origin }));
     const rows = stable.stabilize(response.reasons);
     const scope = origin && h("p", {}, `Only the dead letters of ${origin}. `, h("a", { href: tabUrl }, "Show all"));
-    const more = response.more && h("p", { class: "quiet" }, `Only the first ${count(response.messages)} messages are counted. The buttons apply to the whole queue.`);
-    if (!rows.length) return [scope, h("p", { class: "quiet" }, "No message here has failed with a reason."), more];
+    const more = response.more && h("p", { class: "quiet" }, `Only the ${response.newest ? "newest" : "first"} ${count(response.messages)} messages are counted. The buttons apply to the whole queue.`);
+    const dlq = live.queues.get(queue)?.dead_letter_queue;
+    const dead = dlq && may("read", dlq) && h("p", {}, h("a", { href: withFilter(urlOf("queues", dlq, "reasons"), { origin: queue }) }, "Why its dead letters failed"));
+    if (!rows.length) return [scope, h("p", { class: "quiet" }, "No message here has failed with a reason."), more, dead];
     const columns = { Messages: "number", Reason: "", From: "", "First failure": "", "Last failure": "", ...(may("admin", queue) && { Actions: "" }) };
     const table = scrollRegion("Reasons", simpleTable(columns, rows.map((item) => disableIfGone(row(item, response.more), stable.isGone(item)))));
-    return [scope, h("div", { class: "reasons" }, table), more];
+    return [scope, h("div", { class: "reasons" }, table), more, dead];
   }, POLL_MS);
   return tab;
 };

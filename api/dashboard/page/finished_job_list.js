@@ -4,10 +4,10 @@ import { h, simpleTable } from "./dom.js";
 import { outcomeOf } from "./finished_job_panel.js";
 import { bodyPreview, clock, count, elapsed, time } from "./format.js";
 import { get, path } from "./http.js";
-import { originOf } from "./message_state.js";
+import { originOf, signalText } from "./message_state.js";
 import { may } from "./permissions.js";
 
-const COLUMNS = { Finished: "at", Outcome: "outcome", Body: "", From: "origin", Worker: "worker", Waited: "number waited", Ran: "number ran", Attempts: "number tries" };
+const COLUMNS = { Finished: "at", Outcome: "outcome", Signal: "signal", Body: "", From: "origin", Worker: "worker", Waited: "number waited", Ran: "number ran", Attempts: "number tries" };
 /** Maximum number of gaps that are named. */
 const GAPS_MAX = 3;
 
@@ -32,7 +32,8 @@ export const finishedTable = (jobs, urlOf, openedId = null) => {
   const follow = (event) => !event.target.closest("a") && getSelection().isCollapsed && event.currentTarget.querySelector("a").click();
   const number = (kind, text, isZero) => h("td", { class: `number ${kind}${isZero ? " zero" : ""}` }, text);
   const hasOrigins = jobs.some(originOf);
-  const columns = Object.fromEntries(Object.entries(COLUMNS).filter(([name]) => hasOrigins || name !== "From"));
+  const hasSignals = jobs.some(signalText);
+  const columns = Object.fromEntries(Object.entries(COLUMNS).filter(([name]) => ({ From: hasOrigins, Signal: hasSignals })[name] ?? true));
   const row = (job) => {
     const { label, level = "" } = outcomeOf(job);
     return h(
@@ -40,6 +41,7 @@ export const finishedTable = (jobs, urlOf, openedId = null) => {
       { "data-key": job.position, "aria-current": job.id === openedId ? "true" : null, click: follow },
       h("td", { class: "at" }, h("a", { class: "name", href: urlOf(job), title: `Job ${job.id}` }, shortTime(job.finished_at_ms))),
       h("td", { class: `outcome level ${level}`, title: job.reason }, label),
+      hasSignals && h("td", { class: signalText(job) === "timed out" ? "signal level look" : "signal", title: job.wait_for }, signalText(job)),
       h("td", { class: job.has_body ? "body" : "body zero" }, job.has_body ? bodyPreview(job) : job.id),
       hasOrigins && h("td", { class: "origin", title: originOf(job) }, originOf(job)),
       h("td", { class: "worker", title: job.worker }, job.worker ?? ""),

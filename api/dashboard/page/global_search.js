@@ -1,9 +1,11 @@
 // Searches the messages of all queues, page by page: first the queue that most likely has a match, then the first messages of every queue, the
-// rest of the large queues, and finally the finished jobs in the archive. Only one request runs at a time, so a search never starves the workers.
+// rest of the large queues, the finished jobs in the archive, and finally the stored signals.
+// Only one request runs at a time, so a search never starves the workers.
 
 import { get, path } from "./http.js";
 import { live } from "./live_state.js";
 import { isMessageId } from "./message_search.js";
+import { may } from "./permissions.js";
 
 const PAGE_SIZE = 200;
 const RETRY_MS = 1000;
@@ -26,8 +28,8 @@ const getWithRetry = async (url, fields) => {
 
 /**
  * Yield `{messages, searched, rest}` after each request: the matches (each with its `queue`), the number of queues that the request searched, and the
- * queues that are only partly searched so far. A message may be yielded twice. The finished jobs of the queues `archived` come last, in steps that have
- * `inArchive`.
+ * queues that are only partly searched so far. A message may be yielded twice. The finished jobs of the queues `archived` follow, in steps that have
+ * `inArchive`. The last steps have `inSignals`, and the matching `signals` of that queue.
  */
 export async function* searchAllQueues(text, first, archived) {
   /** Partly searched queue -> cursor at which to continue. */
@@ -54,6 +56,16 @@ export async function* searchAllQueues(text, first, archived) {
     for (let cursor = ""; cursor !== null; ) {
       const page = await getWithRetry(path`v1/queues/${queue}/archive/messages`, { ...selection, cursor });
       yield { ...step(queue, page?.messages ?? [], 0), inArchive: queue };
+      cursor = page?.cursor ?? null;
+    }
+  }
+  if (isMessageId(text)) return;
+  for (const queue of [...live.queues.keys()].filter((name) => may("read", name))) {
+    for (let cursor = ""; cursor !== null; ) {
+      // The signals of a partition need rights on its whole queue.
+      const page = await getWithRetry(path`v1/queues/${queue}/signals`, { cursor }).catch((error) => (error.status === 403 ? null : Promise.reject(error)));
+      const signals = (page?.signals ?? []).filter((signal) => `${signal.name}\n${JSON.stringify(signal.value)}`.toLowerCase().includes(text.toLowerCase()));
+      yield { ...step(queue, [], 0), inSignals: queue, signals };
       cursor = page?.cursor ?? null;
     }
   }

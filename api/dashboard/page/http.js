@@ -13,12 +13,17 @@ export const setNamespace = (name) => sessionStorage.setItem(NAMESPACE, name);
 const quoted = (text) => `'${text.replaceAll("'", "'\\''")}'`;
 const shellWord = (text) => (/^[\w@%+=:,./-]+$/.test(text) ? text : quoted(text));
 
+/** The commands that take --namespace and --url, and the commands that take only --url. A test compares them with the command line. */
+const IN_NAMESPACE =
+  "ack|activity|apply|enqueue|export|jobs|lease|move|nack|read|reasons|restore|signal|stats|stress|tail|top|why|write|archive(?: list| replay| forget)?|(?:queues|messages|leases|topics|schedules|batches|quarantine) [a-z]+";
+const IN_CLUSTER = "backup|tokens (?!first)[a-z]+|secret (?!new)[a-z]+|cluster(?: (?:add|remove|replace|promote|demote|transfer|verify|void|accept-clocks|can-restart))?";
+
 /** A quoted word, which is users' text, or the start of a command that acts on a namespace or on the whole cluster. */
 const QUOTED_OR_COMMAND = new RegExp(
   [
     `(?<=[\\s\`])'[^']*'(?:"'"'[^']*')*`,
-    "(?<inNamespace>raftq (?:why|move|restore|(?:queues|messages|leases|topics|schedules|batches|quarantine) [a-z]+))(?! --url)\\b",
-    "(?<inCluster>raftq (?:tokens [a-z]+|cluster(?: (?:add|remove|replace|promote|demote|verify|void|accept-clocks))?))\\b",
+    `(?<inNamespace>raftq (?:${IN_NAMESPACE}))(?![\\w-]| --url)`,
+    `(?<inCluster>raftq (?:${IN_CLUSTER}))(?![\\w-])`,
   ].join("|"),
   "g",
 );

@@ -3,6 +3,7 @@
 import { debounce, h, render } from "./dom.js";
 import { pluralize } from "./format.js";
 import { get } from "./http.js";
+import { countText, listedCounts, liveCounts } from "./job_counts.js";
 import { columnsOf, JOB_STATES } from "./job_states.js";
 import { live } from "./live_state.js";
 import { isPermanent } from "./polling.js";
@@ -24,6 +25,7 @@ class Listing {
   jobs = new Map();
   notes = new Set();
   cursors = [""];
+  hasVisitedAll = false;
 
   constructor(query) {
     this.query = query;
@@ -34,6 +36,7 @@ class Listing {
     const clockOffset = page.now_ms - Date.now();
     for (const job of page.jobs) this.jobs.set(keyOf(job), { ...job, clockOffset });
     for (const note of page.notes) this.notes.add(note);
+    this.hasVisitedAll ||= !page.cursor;
     this.cursors = [page.cursor, ...this.cursors.slice(1), ...page.rest.map((rest) => rest.cursor)].filter(Boolean);
   }
 }
@@ -45,6 +48,8 @@ export const jobList = ({ filter: initial }) => {
   /** Incremented for each load, so that an outdated load exits. */
   let generation = 0;
   let timer;
+  /** State -> the text of its number of jobs. */
+  let counts = {};
   const table = new Table("Jobs", columnsOf(state), { key: keyOf, sort: JOB_STATES[state].sort, descending: JOB_STATES[state].descending });
   const tabs = h("nav", { class: "tabs", "aria-label": "States" });
   const status = h("span", { class: "quiet", role: "status" }, "Loading …");
@@ -54,17 +59,27 @@ export const jobList = ({ filter: initial }) => {
   const refresh = h("button", { hidden: true, click: () => load() }, "Refresh");
   const reload = debounce(250, () => queue.isConnected && load(undefined, true));
   const onInput = () => {
-    storeFilter({ state, ...conditions() });
+    storeFilter({ state, ...query() });
+    counts = {};
     showFilter();
     reload();
   };
   const queue = h("input", { type: "search", placeholder: "Queue", "aria-label": "Queue", list: "job-queues", value: initial.queue, input: onInput });
   const handler = h("input", { type: "search", placeholder: "Handler or task", "aria-label": "Handler or task", maxlength: 200, value: initial.handler, input: onInput });
   const conditions = () => ({ queue: queue.value.trim(), handler: handler.value.trim() });
+  const timedOut = h("input", { type: "checkbox", checked: state === "finished" && initial.timed_out === "true", change: onInput });
+  const timedOutField = state === "finished" && h("label", {}, timedOut, " Only waits that timed out");
+  const query = () => ({ ...conditions(), timed_out: timedOut.checked ? "true" : "" });
 
-  const showFilter = () => {
-    const tab = ([name, { label }]) => h("a", { href: withFilter(urlOf("jobs"), { state: name, ...conditions() }), "aria-current": name === state ? "page" : null }, label);
+  const showTabs = () => {
+    const hasCounters = live.complete && !Object.values(conditions()).some(Boolean);
+    const numbers = { ...counts, ...(hasCounters && liveCounts()) };
+    const number = (name) => numbers[name] && h("span", { class: "note" }, numbers[name]);
+    const tab = ([name, { label }]) => h("a", { href: withFilter(urlOf("jobs"), { state: name, ...conditions() }), "aria-current": name === state ? "page" : null }, label, number(name));
     render(tabs, Object.entries(JOB_STATES).map(tab));
+  };
+  const showFilter = () => {
+    showTabs();
     const names = [...live.queues.keys()].filter((name) => name.includes(conditions().queue)).slice(0, SUGGESTIONS_MAX);
     render(suggestions, names.map((value) => h("option", { value })));
   };
@@ -73,8 +88,8 @@ export const jobList = ({ filter: initial }) => {
   const show = (listing, isLoading, resort) => {
     shown = listing;
     const { size } = listing.jobs;
-    const isFiltered = Object.values(conditions()).some(Boolean);
-    const complete = size ? `${pluralize(size, "job")}.` : `${JOB_STATES[state].none}${isFiltered ? " for this filter" : ""}.`;
+    const isFiltered = Object.values(query()).some(Boolean);
+    const complete = size ? `${pluralize(size, "job")}.` : `${listing.notes.size ? "No job was found" : JOB_STATES[state].none}${isFiltered ? " for this filter" : ""}.`;
     render(status, listing.cursors.length ? `${pluralize(size, "job")} so far${isLoading ? " …" : ". There may be more."}` : complete);
     render(notes, [...listing.notes].map((note) => h("p", { class: "quiet" }, note)));
     more.hidden = isLoading || !listing.cursors.length;
@@ -86,17 +101,23 @@ export const jobList = ({ filter: initial }) => {
     clearTimeout(timer);
     generation += 1;
     const ownGeneration = generation;
-    const listing = previous ?? new Listing({ status: state, ...conditions() });
+    const listing = previous ?? new Listing({ status: state, ...query() });
     const [enough, began] = [listing.jobs.size + JOBS_MAX, performance.now()];
     let polls = !previous; // a poll would drop what the user has loaded
     refresh.hidden = polls;
     try {
-      for (let requests = 0; requests < REQUESTS_MAX && listing.cursors.length && listing.jobs.size < enough; requests += 1) {
+      // Any queue may have the newest dead letter.
+      const wantsMore = (requests) => (state === "dead" && !listing.hasVisitedAll) || (requests < REQUESTS_MAX && listing.jobs.size < enough);
+      for (let requests = 0; listing.cursors.length && wantsMore(requests); requests += 1) {
         await listing.readPage();
         if (ownGeneration !== generation) return;
         if (isNew || previous) show(listing, true, true);
       }
       show(listing, false, false);
+      const others = await listedCounts(conditions(), state).catch(() => ({}));
+      if (ownGeneration !== generation) return;
+      counts = { ...others, ...(state !== "finished" && { [state]: countText(listing.jobs.size, !listing.cursors.length) }) };
+      showTabs();
     } catch (error) {
       if (ownGeneration !== generation) return;
       const isOldNode = error.status === 404 && error.fields.type?.endsWith("/not-found");
@@ -114,8 +135,11 @@ export const jobList = ({ filter: initial }) => {
   load(undefined, true);
   return {
     title: "Jobs",
-    element: h("div", { class: "full jobs" }, tabs, h("div", { class: "bar filters" }, queue, handler, suggestions, status, more, refresh), notes, table.element),
-    update: () => shown && table.show([...shown.jobs.values()]),
+    element: h("div", { class: "full jobs" }, tabs, h("div", { class: "bar filters" }, queue, handler, timedOutField, suggestions, status, more, refresh), notes, table.element),
+    update() {
+      showTabs();
+      if (shown) table.show([...shown.jobs.values()]);
+    },
     close() {
       clearTimeout(timer);
       generation += 1;

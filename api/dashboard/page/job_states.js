@@ -20,7 +20,16 @@ const since = (seconds) => duration(Math.max(Math.floor(seconds), 0));
 
 const runMs = (job) => (job.started_at_ms ? Math.max(job.ended_at_ms - job.started_at_ms, 0) : null);
 
-const jobCell = (job) => [h("a", { href: jobUrl(job) }, job.id), h("span", { class: "handler-name" }, job.handler), h("span", { class: "note narrow" }, job.error ?? job.worker ?? job.preview)];
+const signalCell = (job) =>
+  job.waited_for && h("span", { class: job.timed_out ? "level look" : null, title: job.waited_for }, job.timed_out ? "timed out" : (job.signal ?? "not kept"));
+
+/** Return the second line of a job on a phone. */
+const jobNote = (job) => {
+  if (job.state === "waiting") return `waits for ${job.wait_for}`;
+  return job.error ?? (job.waited_for ? ["signal: ", signalCell(job)] : (job.worker ?? job.preview));
+};
+
+const jobCell = (job) => [h("a", { href: jobUrl(job) }, job.id), h("span", { class: "handler-name" }, job.handler), h("span", { class: "note narrow" }, jobNote(job))];
 
 /** Columns of `Table`, by name. */
 const COLUMNS = {
@@ -35,7 +44,8 @@ const COLUMNS = {
   age: { label: "Age", number: true, kind: "lead", value: (job) => -job.enqueued_at_ms, cell: timeCell("enqueued_at_ms", since) },
   due: { label: "Due", number: true, kind: "long-label lead", value: (job) => job.due_ms, cell: timeCell("due_ms", (seconds) => (seconds < 0 ? `in ${duration(Math.ceil(-seconds))}` : "now")) },
   signal: { label: "Waits for", kind: "place", value: (job) => job.wait_for, cell: (job) => text(job.wait_for) },
-  send: { label: "Action", kind: "minor", cell: (job) => signalButton(job.queue, job.wait_for) },
+  send: { label: "Action", kind: "send lead", cell: (job) => signalButton(job.queue, job.wait_for) },
+  got: { label: "Signal", kind: "action", value: (job) => (job.timed_out ? "" : (job.signal ?? "~")), cell: signalCell },
   ended: { label: "Ended", number: true, kind: "long-label lead", value: (job) => -job.ended_at_ms, cell: timeCell("ended_at_ms", (seconds) => `${since(seconds)} ago`) },
   outcome: { label: "Outcome", kind: "job-id", value: (job) => job.outcome, cell: (job) => h("span", { class: `level ${outcomeOf(job).level ?? ""}`, title: job.error }, outcomeOf(job).label) },
   ran: { label: "Ran", number: true, kind: "minor", value: runMs, cell: (job) => elapsed(runMs(job)) },
@@ -49,7 +59,7 @@ export const JOB_STATES = {
   waiting: { label: "Waiting for a signal", columns: ["signal", "due", "send"], sort: "due", none: "No job waits for a signal" },
   scheduled: { label: "Scheduled", columns: ["due"], sort: "due", none: "No job is scheduled" },
   dead: { label: "Dead", columns: ["error", "attempts", "ended"], sort: "ended", none: "There are no dead letters" },
-  finished: { label: "Finished", columns: ["outcome", "worker", "ran", "ended"], sort: "ended", none: "No finished job was found" },
+  finished: { label: "Finished", columns: ["outcome", "got", "worker", "ran", "ended"], sort: "ended", none: "No finished job was found" },
 };
 
 export const columnsOf = (state) => ["job", "queue", "handler", "body", ...JOB_STATES[state].columns].map((name) => ({ name, ...COLUMNS[name] }));

@@ -5,7 +5,7 @@ import { h, render } from "./dom.js";
 import { count, pluralize } from "./format.js";
 import { path, request } from "./http.js";
 import { describeSearch, findMessages } from "./message_search.js";
-import { lastError } from "./message_state.js";
+import { isRetry, lastError } from "./message_state.js";
 import { may } from "./permissions.js";
 
 /** Number of message ids in one request. */
@@ -13,9 +13,13 @@ const IDS_PER_REQUEST = 500;
 /** Maximum number of different errors that are shown before a destructive action. */
 const ERRORS_MAX = 20;
 
-/** Action -> its title, its past participle, its extra fields, the message states that it is offered for, and whether it is destructive. */
+/**
+ * Action -> its title, its past participle, its extra fields, the message states that it is offered for, and whether it is destructive. `route` is
+ * given if it differs from the action, and `only` if the action skips some of the messages.
+ */
 export const ACTIONS = {
   redrive: { title: "Redrive", done: "redriven", fields: () => [field("To another queue", "to", { placeholder: "their original queues" })] },
+  retry: { title: "Retry", done: "made ready", route: "ready", only: isRetry, fields: () => [h("p", {}, "Only retries run now. Scheduled jobs and waits for signals stay.")], states: ["delayed"] },
   ready: { title: "Make ready", done: "made ready", fields: () => [h("p", {}, "A message that waits for a signal times out.")], states: ["delayed"] },
   delete: { title: "Delete", done: "deleted", danger: true },
 };
@@ -48,8 +52,13 @@ const errorList = (messages) => {
  * on ("" is the beginning). With `autoSubmit`, the dialog only shows the progress. Returns whether any request was sent.
  */
 export const runBulkAction = async (queue, action, { messages: listed, cursor, by: search, selected, autoSubmit }) => {
-  const { title, done, fields, danger } = ACTIONS[action];
-  let targets = listed.map((item) => item.id);
+  const { title, done, fields, danger, route = action, only = () => true } = ACTIONS[action];
+  const idsOf = (messages) => {
+    const ids = messages.filter(only).map((item) => item.id);
+    // A redrive must keep the order of a group, whatever the order of the list.
+    return search.newest ? ids.sort((a, b) => a.split("-")[2] - b.split("-")[2]) : ids;
+  };
+  let targets = idsOf(listed);
   const errors = h("div", {}, danger && cursor === null && errorList(listed));
   const headline = () => `${title} ${pluralize(targets.length, "message")}?`;
   const findRest = async (progress) => {
@@ -59,12 +68,12 @@ export const runBulkAction = async (queue, action, { messages: listed, cursor, b
     };
     const rest = await findMessages(queue, search, { cursor, limit: Infinity, onProgress });
     const all = [...listed, ...rest.messages];
-    targets = all.map((item) => item.id);
+    targets = idsOf(all);
     render(errors, danger && errorList(all));
     return headline();
   };
   const results = [];
-  await requestDialog({
+  const response = await requestDialog({
     title: cursor === null ? headline() : `${title} all messages found?`,
     text: selected ? `The selected messages of ${queue}.` : describeSearch(queue, search),
     button: title,
@@ -73,7 +82,7 @@ export const runBulkAction = async (queue, action, { messages: listed, cursor, b
     buildRequest: (values) =>
       toChunks(targets).map((chunk) => ({
         method: "POST",
-        path: path`v1/queues/${queue}/messages/${action}`,
+        path: path`v1/queues/${queue}/messages/${route}`,
         body: { ids: chunk, ...(values.to && { to: values.to }) },
       })),
     prepare: cursor === null ? null : findRest,
@@ -87,6 +96,7 @@ export const runBulkAction = async (queue, action, { messages: listed, cursor, b
       return results;
     },
   });
+  if (response && !targets.length) notice("No message matches now, so nothing was changed.");
   if (!results.length) return false;
   const changed = results.filter((item) => item.status === "done").length;
   const all = pluralize(targets.length, "message was", "messages were");

@@ -4,7 +4,7 @@ import { fact, h } from "./dom.js";
 import { bodyBytes, bytes, hex, time } from "./format.js";
 import { batchUrl } from "./links.js";
 import { compact, indented, membersOf, rawMembersOf } from "./lossless_json.js";
-import { attemptsOf, originOf, stateText } from "./message_state.js";
+import { attemptsOf, originOf, signalText, stateText } from "./message_state.js";
 
 const body = (message) => {
   const data = bodyBytes(message);
@@ -39,7 +39,7 @@ export const messageContent = (message) => {
   const life = { state: stateText(message), from: originOf(message) || null, attempts: attemptsOf(message) || null, due };
   const facts = { ...life, priority: message.priority, group: message.group, size: bytes(bodyBytes(message).length), ...(message.progress && progressFacts(message.progress)) };
   if (message.expires_at_ms) facts.expires = time(message.expires_at_ms);
-  if (message.wait_for && !message.waiting) Object.assign(facts, { "waited for": message.wait_for, signal: message.signal === null ? "timed out" : JSON.stringify(message.signal) });
+  if (message.wait_for && !message.waiting) Object.assign(facts, { "waited for": message.wait_for, signal: signalText(message) });
   if (message.cancelled) facts.cancelled = "its worker will stop";
   const traceback = message.dead_letter?.traceback;
   return [

@@ -1,7 +1,7 @@
 // The dialog that corrects a dead letter or a waiting message, and sends it again in one atomic request.
 
 import { notice, requestDialog } from "./dialog.js";
-import { h } from "./dom.js";
+import { h, isolated } from "./dom.js";
 import { bodyText, time } from "./format.js";
 import { get, path, request } from "./http.js";
 import { indented } from "./lossless_json.js";
@@ -26,11 +26,11 @@ const checkbox = (name, label) => h("label", { class: "checkbox" }, h("input", {
 const savedWork = (message) => {
   if (!message.progress || message.progress.text === "null") return null;
   const { checkpoints } = progressFacts(message.progress);
-  const text = checkpoints ? `The job has passed the checkpoints ${checkpoints}. It skips these steps, and reuses their results.` : "The job continues from its saved progress or checkpoints.";
+  const text = checkpoints ? isolated`The job has passed the checkpoints ${checkpoints}. It skips these steps, and reuses their results.` : "The job continues from its saved progress or checkpoints.";
   return h(
     "section",
     { class: "saved" },
-    h("p", { class: "level look" }, `${text} They were saved before this edit.`),
+    h("p", { class: "level look" }, text, " They were saved before this edit."),
     h("pre", { tabindex: "0", "aria-label": "Saved checkpoints" }, indented(message.progress)),
     checkbox("drop", "Drop them, and run every step again"),
   );
@@ -74,9 +74,9 @@ export const editMessage = async (queue, id) => {
     fields: [
       isEncrypted(message) ? h("p", { class: "level look" }, "The body is encrypted. To change it, call edit_message of a Python client that has the codec.") : bodyFields(message),
       savedWork(message),
-      message.wait_for && h("p", { class: "level look" }, `The copy keeps ${message.waiting ? "its wait" : "the outcome of its wait"} for the signal ${message.wait_for}. An approval of the old body also counts for the new one.`),
+      message.wait_for && h("p", { class: "level look" }, isolated`The copy keeps ${message.waiting ? "its wait" : "the outcome of its wait"} for the signal ${message.wait_for}. An approval of the old body also counts for the new one.`),
       headerFields(message),
-      isOrdered && checkbox("reorder", `Let the later messages of the ordered group ${message.group} run first (required)`),
+      isOrdered && checkbox("reorder", isolated`Let the later messages of the ordered group ${message.group} run first (required)`),
     ],
     buildRequest: (values) => ({ method: "POST", path: path`v1/queues/${queue}/messages/${id}/edit`, body: changes(values, (before ??= values)) }),
     send,

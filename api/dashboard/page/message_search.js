@@ -36,6 +36,9 @@ export const describeSearch = (queue, { state, text, reason, group, batch, worke
   return `${[`All ${kind}messages of ${queue}`, ...conditions.filter(Boolean)].join(" ")}.`;
 };
 
+/** A leader of an older version refuses `newest`, and can list only the oldest messages first. */
+const withoutNewest = (url) => (error) => (error.fields.field === "query.newest" ? get(url) : Promise.reject(error));
+
 /**
  * Return up to `limit` matching messages, and the cursor of the next ones or null. The search may take many requests: after each it calls
  * `onProgress` with the matches so far, and stops if that returns false.
@@ -47,7 +50,8 @@ export const findMessages = async (queue, search, { cursor = null, limit, onProg
     const query = new URLSearchParams({ state: search.state, limit: Math.min(limit - messages.length, PAGE_MAX) });
     for (const name of ["text", ...Object.keys(CONDITIONS)]) if (search[name]) query.set(name, search[name]);
     if (cursor) query.set("cursor", cursor);
-    const page = await get(`${path`v1/queues/${queue}/messages`}?${query}`);
+    const url = `${path`v1/queues/${queue}/messages`}?${query}`;
+    const page = await (search.newest ? get(`${url}&newest=true`).catch(withoutNewest(url)) : get(url));
     messages.push(...page.messages);
     // With the state `any`, the node returns the same cursor again at the end of the queue.
     const next = page.cursor === cursor ? null : page.cursor;

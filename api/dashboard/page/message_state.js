@@ -17,6 +17,14 @@ export const stateText = (message) => {
   return `${isRetry(message) ? "retry" : "due"} ${seconds > 0 ? `in ${duration(seconds)}` : "now"}`;
 };
 
+/** Return how the wait of a message for a signal has ended, or an empty string if it had none. An archive without bodies does not know. */
+export const signalText = (message) => {
+  if (!message.wait_for) return "";
+  if (message.waiting) return "was still waiting";
+  if (message.has_body === false) return "not kept";
+  return message.signal === null ? "timed out" : JSON.stringify(message.signal);
+};
+
 /** Return the queue that a dead letter came from, or an empty string. */
 export const originOf = (message) => message.dead_letter?.queue ?? "";
 

@@ -1,5 +1,6 @@
-// The Overview, the dashboard's first view: a status headline, the causes of stuck work, charts, and the nodes.
+// The Overview, the dashboard's first view: a status headline, the causes of stuck work, charts, the busiest queues, and the nodes.
 
+import { busiestQueues } from "./busiest_queues.js";
 import { currentCauses } from "./diagnostics_cache.js";
 import { causeList } from "./cause_list.js";
 import { h, render } from "./dom.js";
@@ -14,17 +15,19 @@ export const overview = () => {
   const list = causeList();
   const intro = h("div");
   const charts = overviewCharts();
+  const busiest = busiestQueues();
   const nodes = nodeCards();
   return {
     title: "Overview",
     hasHeading: true,
-    element: h("div", {}, headline, list.element, intro, charts.element, nodes.element),
+    element: h("div", {}, headline, list.element, intro, charts.element, busiest.element, nodes.element),
     update() {
       const causes = currentCauses();
       render(headline, statusHeadline(causes));
       if (causes) list.update(causes);
       render(intro, live.complete && !live.queues.size && gettingStarted());
       charts.update();
+      busiest.update();
       nodes.update(causes);
     },
     close: nodes.close,

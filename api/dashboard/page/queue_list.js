@@ -9,6 +9,7 @@ import { queueLink } from "./links.js";
 import { live, rateOf } from "./live_state.js";
 import { may } from "./permissions.js";
 import { createQueue } from "./queue_actions.js";
+import { failureShare, recentAttempts } from "./recent_attempts.js";
 import { storeFilter, urlOf, withFilter } from "./routing.js";
 import { Sparklines } from "./sparklines.js";
 import { Table } from "./table.js";
@@ -40,6 +41,7 @@ export const queues = (params) => {
   const note = (queue) => {
     const cause = worst.get(queue.name);
     if (cause) return h("span", { class: `note ${cause.level}`, title: inLocalTime(cause.text) }, causeTitle(cause));
+    if (recentAttempts(queue).isFailing && !queue.paused) return h("span", { class: "note narrow" }, failureShare(queue), " failed");
     return queue.paused && h("span", { class: "note look" }, "Paused");
   };
   const name = (queue) => [
@@ -61,6 +63,7 @@ export const queues = (params) => {
       { name: "oldest", label: "Oldest", number: true, kind: "lead", unit: "oldest", value: (queue) => -(queue.oldest_ready_ms ?? Infinity), cell: (queue) => age(queue.oldest_ready_ms) },
       speed("enqueued", "Enqueued"),
       speed("acked", "Acked"),
+      { ...number("failed", "Failed", (queue) => recentAttempts(queue).share), cell: failureShare },
       { ...number("dead", "Dead letters", deadLetterCount), kind: "long-label", cell: deadLetterCell },
       { name: "hour", label: "Last hour", kind: "line-cell", cell: (queue) => sparklines.cell(queue.name) },
     ],

@@ -28,7 +28,10 @@ const stateCell = (message) => {
 /** Return the tab. `initial` is the filter from the URL: state, search text, reason, group, batch, worker, origin, and the `message` that is open. */
 export const messages = (queue, initial) => {
   if (!may("read", queue)) return { element: h("p", { class: "quiet" }, "This token may not read messages of this queue.") };
-  const parseSearch = ({ state, text = "", reason = "", group = "", batch = "", worker = "", origin = "" }) => ({ state: STATES.includes(state) ? state : "ready", text: text.trim(), reason, group, batch, worker, origin });
+  /** The state that is shown if the URL names none. It is chosen when the counts of the queue arrive. */
+  let defaultState = "ready";
+  let hasCounts = false;
+  const parseSearch = ({ state, text = "", reason = "", group = "", batch = "", worker = "", origin = "" }) => ({ state: STATES.includes(state) ? state : defaultState, text: text.trim(), reason, group, batch, worker, origin });
   /** `wanted` is the search that the user has entered, and `shown` the search whose results are listed. They differ while a search runs. */
   let wanted = parseSearch(initial);
   let shown = null;
@@ -58,13 +61,13 @@ export const messages = (queue, initial) => {
 
   const isSame = (a, b) => Object.keys(b).every((name) => a?.[name] === b[name]);
   const isShown = () => isSame(shown, wanted);
-  const filter = (message) => ({ ...wanted, state: wanted.state === "ready" ? "" : wanted.state, message });
+  const filter = (message) => ({ ...wanted, state: wanted.state === "ready" && defaultState === "ready" ? "" : wanted.state, message });
   const messageUrl = (message) => withFilter(urlOf("queues", queue), filter(message));
 
   const load = async (cursor = null) => {
     latestRequest += 1;
     const requestId = latestRequest;
-    const criteria = cursor ? shown : wanted;
+    const criteria = cursor ? shown : { ...wanted, newest: ["ready", "any"].includes(wanted.state) && deadLetterSources(queue).length > 0 };
     const before = cursor ? page.messages : [];
     const applyPage = (result, isFinal) => {
       page = { messages: [...before, ...result.messages], cursor: result.cursor };
@@ -201,13 +204,31 @@ export const messages = (queue, initial) => {
     panel.firstChild.focus({ preventScroll: true });
   };
 
+  /** Choose the state and the order of the first list, once the queue is known. Return whether that has happened now, and has changed either. */
+  const adaptToQueue = () => {
+    if (hasCounts || !live.complete) return false;
+    hasCounts = true;
+    const counts = live.queues.get(queue);
+    const isUntouched = !initial.state && isSame(parseSearch(initial), wanted);
+    if (isUntouched && counts?.delayed > 0 && !counts.ready) {
+      defaultState = "delayed";
+      wanted = parseSearch(initial);
+      return true;
+    }
+    return deadLetterSources(queue).length > 0;
+  };
+
   const unbinders = [onKey("j", () => move(1)), onKey("k", () => move(-1)), onKey("Escape", close)];
+  adaptToQueue();
   load();
   if (initial.message) open(initial.message);
   return {
     element: h("div", { class: "with-panel" }, h("div", {}, bar, table, more, finishedHint), panel),
     load: () => load(),
-    update: drawStates,
+    update() {
+      if (adaptToQueue()) load();
+      drawStates();
+    },
     navigate(next) {
       const criteria = parseSearch(next);
       if (!isSame(criteria, wanted)) {

@@ -8,7 +8,7 @@ import { runningJobsLink } from "./links.js";
 import { may } from "./permissions.js";
 import { polled, scrollRegion } from "./polling.js";
 import { disableIfGone, stableRows } from "./freeze_rows_on_hover.js";
-import { startedAgo, workerState } from "./worker_state.js";
+import { startedAgo, workerState, workerSummary } from "./worker_state.js";
 
 const COLUMNS = { Worker: "", "App version": "", Started: "", raftq: "", Status: "", Leased: "number", "Leased for": "number", "Total deliveries": "number", Actions: "" };
 const PRODUCER_COLUMNS = { Program: "", Token: "", Messages: "number" };
@@ -42,7 +42,7 @@ export const workers = (queue) => {
     const rows = stable.stabilize(consumers);
     const none = h("p", { class: "quiet" }, "No worker has requested its messages in the last ten minutes.");
     const table = scrollRegion("Workers", simpleTable(COLUMNS, rows.map((worker) => disableIfGone(row(worker), stable.isGone(worker)))));
-    return [rows.length ? table : none, producerSection];
+    return [rows.length ? [h("p", { class: "quiet" }, workerSummary(consumers)), table] : none, producerSection];
   });
   return tab;
 };

@@ -1,6 +1,6 @@
-// The Search view: finds a text in the whole namespace, in the names of queues and workers, in messages of any state, and in finished jobs.
+// The Search view: finds a text in the whole namespace, in the names of queues and workers, in messages of any state, in finished jobs, and in stored signals.
 
-import { h, render } from "./dom.js";
+import { h, isolated, render } from "./dom.js";
 import { mayReadArchive } from "./finished_job_list.js";
 import { outcomeOf } from "./finished_job_panel.js";
 import { age, clock, count, pluralize } from "./format.js";
@@ -9,7 +9,7 @@ import { get } from "./http.js";
 import { queueLink } from "./links.js";
 import { live } from "./live_state.js";
 import { compact } from "./lossless_json.js";
-import { originOf, stateText } from "./message_state.js";
+import { originOf, signalText, stateText } from "./message_state.js";
 import { may } from "./permissions.js";
 import { urlOf, withFilter } from "./routing.js";
 import { Table } from "./table.js";
@@ -27,7 +27,7 @@ const contains = (name, text) => name.toLowerCase().includes(text.toLowerCase())
 /** Return an excerpt of the message around the text, which may be in the body, the attributes, the group key or an error. */
 const excerpt = (message, text) => {
   const body = message.has_body === false ? "body not kept" : message.encoding === "base64" ? "binary body" : compact(message.body);
-  const others = [message.group && `group ${message.group}`, message.attributes && compact(message.attributes), message.nack_reason, message.dead_letter?.reason, message.reason];
+  const others = [message.group && `group ${message.group}`, message.attributes && compact(message.attributes), message.nack_reason, message.dead_letter?.reason, message.reason, message.wait_for && `signal ${message.wait_for}`];
   const source = [body, ...others].find((part) => part && contains(part, text)) ?? body;
   const from = Math.max(source.toLowerCase().indexOf(text.toLowerCase()) - EXCERPT_LEAD, 0);
   return `${from ? "…" : ""}${source.slice(from, from + EXCERPT_MAX)}`;
@@ -52,6 +52,13 @@ const archiveCoverage = async () => {
 
 const line = (label, links, more) => links.length > 0 && h("p", { class: "matches" }, h("span", { class: "quiet" }, label), links.slice(0, NAMES_MAX), links.length > NAMES_MAX && more);
 
+const DELIVERY = { true: " A job has received it.", false: " No job has received it." };
+
+const signalLines = (signals) => [
+  signals.slice(0, NAMES_MAX).map(({ queue, name, value, delivered }) => h("p", { class: "signal-match" }, queueLink(queue), isolated` stores the signal ${name} with the value ${JSON.stringify(value).slice(0, EXCERPT_MAX)}.`, DELIVERY[delivered])),
+  signals.length > NAMES_MAX && h("p", { class: "quiet" }, "More signals match: search for a longer text."),
+];
+
 export const searchPage = (params) => {
   let text;
   let first;
@@ -63,6 +70,9 @@ export const searchPage = (params) => {
   let needsStart = false;
   let results = new Map();
   let searched = 0;
+  /** The first matching signals. All partitions of a queue list the same signals, so the key omits the partition. */
+  const signals = new Map();
+  const signalList = h("div");
   const names = h("div");
   const coverage = h("p", { class: "quiet" });
   const status = h("span", { class: "quiet", role: "status" });
@@ -114,13 +124,18 @@ export const searchPage = (params) => {
           const key = `${message.queue} ${message.id}`;
           const { queue, id, worker, enqueued_at_ms } = message; // do not keep the body, which may be large
           const state = `${stateText(message)}${originOf(message) && `, from ${originOf(message)}`}`;
-          const stage = step.inArchive ? { state: `finished: ${outcomeOf(message).label}`, isFinished: true } : { state, worker };
+          const stage = step.inArchive ? { state: `finished: ${outcomeOf(message).label}${signalText(message) && `, ${signalText(message)}`}`, isFinished: true } : { state, worker };
           results.set(key, { at: results.get(key)?.at ?? results.size, queue, id, ...stage, enqueued_at_ms, excerpt: excerpt(message, text) });
         }
+        for (const signal of step.signals ?? []) {
+          if (signals.size <= NAMES_MAX) signals.set(`${step.inSignals.replace(/\.\d+$/, "")} ${signal.name} ${signal.expires_at_ms}`, { ...signal, queue: step.inSignals });
+        }
+        render(signalList, signalLines([...signals.values()]));
         table.show([...results.values()]);
         if (ownGeneration !== generation) return;
         const all = [...live.queues.keys()].filter((name) => may("read", name)).length;
-        if (step.inArchive) showStatus(`Searching the finished jobs of ${step.inArchive} …`, "Stop");
+        if (step.inSignals) showStatus(`Searching the signals of ${step.inSignals} …`, "Stop");
+        else if (step.inArchive) showStatus(`Searching the finished jobs of ${step.inArchive} …`, "Stop");
         else if (searched < all) showStatus(`Searched ${count(searched)} of ${count(all)} queues …`, "Stop");
         else showStatus(`Searching the rest of ${step.rest.slice(0, 3).join(", ")}${step.rest.length > 3 ? ` and ${step.rest.length - 3} more` : ""} …`, "Stop");
         if (results.size >= enough) stop();
@@ -151,6 +166,8 @@ export const searchPage = (params) => {
     needsStart = false;
     results = new Map();
     searched = 0;
+    signals.clear();
+    render(signalList);
     table.show([], true);
     render(status, "Searching …");
     generation += 1;
@@ -174,7 +191,7 @@ export const searchPage = (params) => {
   navigate(params);
   return {
     title: "Search",
-    element: h("div", { class: "full" }, names, h("div", { class: "bar" }, status, button), coverage, table.element),
+    element: h("div", { class: "full" }, names, signalList, h("div", { class: "bar" }, status, button), coverage, table.element),
     navigate,
     update: () => needsStart && live.complete && start(),
     close() {

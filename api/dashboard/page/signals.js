@@ -1,7 +1,7 @@
 // The button that sends the signal for which a message waits.
 
 import { field, notice, requestDialog } from "./dialog.js";
-import { h } from "./dom.js";
+import { h, isolated } from "./dom.js";
 import { path } from "./http.js";
 import { parseJsonField } from "./message_form.js";
 import { may } from "./permissions.js";
@@ -12,7 +12,10 @@ const OUTCOMES = {
   duplicate: "An earlier signal has this name, so this one was ignored.",
 };
 
-const valueOf = (text) => parseJsonField("The value", text, ' Write true, 7, or "approved" with its quotes.');
+const valueOf = (text) => {
+  if (!text.trim()) throw new Error("Enter the value that the job's handler expects.");
+  return parseJsonField("The value", text, " A text needs double quotes.");
+};
 
 /** Return the button, if the token may send the signal `name` to the queue. `changed` is called after it was sent. */
 export const signalButton = (queue, name, changed) => {
@@ -20,9 +23,9 @@ export const signalButton = (queue, name, changed) => {
     const requestId = `${Date.now()}-${Math.random()}`;
     const response = await requestDialog({
       title: "Send the signal?",
-      text: `Every message of ${queue} that waits for ${name} runs with this value.`,
+      text: isolated`Every message of ${queue} that waits for ${name} runs with this value. The first signal wins, so a later one from your application is ignored.`,
       button: "Send the signal",
-      fields: [field("Value, as JSON", "value", { value: "true", required: true })],
+      fields: [field("Value, as JSON", "value", { required: true, autocomplete: "off" })],
       buildRequest: (values) => ({ method: "POST", path: path`v1/queues/${queue}/signals`, body: { name, value: valueOf(values.value), request_id: requestId } }),
     });
     if (!response) return;

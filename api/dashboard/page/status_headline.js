@@ -4,6 +4,7 @@ import { h } from "./dom.js";
 import { age, compactCount, count, pluralize, rate } from "./format.js";
 import { queueLink } from "./links.js";
 import { live, rateOf } from "./live_state.js";
+import { percent, recentAttempts } from "./recent_attempts.js";
 
 /** A queue counts as idle only if its oldest ready message has waited this long. A younger message may be leased at any moment. */
 const IDLE_AFTER_MS = 10000;
@@ -18,7 +19,7 @@ const quorumText = (causes) => {
   if (run >= needed && !live.leader) return `${nodes}, and are electing a leader. `;
   if (run < needed) return `${nodes}. Nothing is enqueued, leased or acked until ${needed} run. You can still look at queues and messages. `;
   if (causes.some((cause) => cause.type === "halted")) return `${nodes}. `;
-  return `${nodes}: everything works, ${run > needed ? `and would survive ${pluralize(run - needed, "more failure")}` : "but one more failure would stop the cluster"}. `;
+  return `${nodes}: the cluster works, ${run > needed ? `and would survive ${pluralize(run - needed, "more failure")}` : "but one more failure would stop the cluster"}. `;
 };
 
 /** The subjects that a cause can have, in order of precedence for the headline, with singular and plural texts. */
@@ -37,6 +38,9 @@ const headline = (stuck, healthy) => {
     if (names.size) return pluralize(names.size, singular, plural);
   }
   if (stuck.length) return "The cluster needs attention";
+  const failing = [...live.queues.values()].filter((queue) => recentAttempts(queue).isFailing);
+  if (failing.length > 1) return `Attempts have failed in ${count(failing.length)} queues in the last minute`;
+  if (failing.length) return `${percent(recentAttempts(failing[0]).share)} of the attempts in ${failing[0].name} have failed in the last minute`;
   if (!healthy) return "No queue keeps up";
   if (healthy < live.queues.size) return `${count(healthy)} of ${pluralize(live.queues.size, "queue keeps up", "queues keep up")}`;
   return healthy === 1 ? "The only queue keeps up" : `All ${count(healthy)} queues keep up`;

@@ -250,3 +250,15 @@ async def test_the_last_run_is_found_in_a_busy_queue(cluster: Cluster, monkeypat
     await client.enqueue(*range(20))
     await run(cluster, None)
     assert (await runs(client))[0] == ("ready", None)
+
+
+async def test_dead_letters_and_archived_stories_need_their_rights(cluster: Cluster) -> None:
+    client = await cluster.start()
+    await one_job_in_each_state(cluster)
+    [finished] = await jobs(client, "finished", handler="DoFinished")
+    client.node.tokens_required = True
+    [page] = await pages(client, "dead", bearer(client, "read:jobs"))
+    assert page["notes"] == ["The dead letters in dead are left out: the token may not read that queue."]
+    for grants, status in (["read:jobs"], 404), (["read:jobs", "admin:jobs"], 200):
+        reply = await client("GET", f"/v1/messages/{finished['id']}/story", headers=bearer(client, *grants))
+        assert reply.status == status

@@ -1,0 +1,45 @@
+// The numbers of jobs on the tabs of the Jobs view.
+
+import { compactCount } from "./format.js";
+import { get } from "./http.js";
+import { live } from "./live_state.js";
+import { may } from "./permissions.js";
+import { withFilter } from "./routing.js";
+
+/** The counters of a queue do not tell these states apart, so their jobs are listed to count them. */
+const DELAYED_STATES = ["retrying", "waiting", "scheduled"];
+const REQUESTS_MAX = 4;
+
+/** Return a count, with a plus sign if there may be more. */
+export const countText = (number, isComplete) => `${compactCount(number)}${isComplete ? "" : "+"}`;
+
+/** Return state -> text, for the states that the counters of all queues give. */
+export const liveCounts = () => {
+  const queues = [...live.queues.values()];
+  const deadLetterQueues = new Set(queues.map((queue) => queue.dead_letter_queue));
+  const sums = { running: 0, ready: 0, dead: 0 };
+  for (const queue of queues.filter(({ name }) => may("read", name))) {
+    sums.running += queue.leased;
+    sums[deadLetterQueues.has(queue.name) ? "dead" : "ready"] += queue.ready;
+  }
+  return Object.fromEntries(Object.entries(sums).map(([state, number]) => [state, compactCount(number)]));
+};
+
+const countListed = async (query) => {
+  const cursors = [""];
+  let number = 0;
+  for (let requests = 0; requests < REQUESTS_MAX && cursors.length; requests += 1) {
+    const page = await get(withFilter("v1/jobs", { ...query, cursor: cursors.shift() }));
+    number += page.jobs.length;
+    cursors.push(...[page, ...page.rest].map((item) => item.cursor).filter(Boolean));
+  }
+  return countText(number, !cursors.length);
+};
+
+/** Return state -> text, for the states that `liveCounts` cannot give under these conditions, except the state `shown`. */
+export const listedCounts = async (conditions, shown) => {
+  const states = Object.values(conditions).some(Boolean) ? ["running", "ready", "dead", ...DELAYED_STATES] : DELAYED_STATES;
+  const counts = {};
+  for (const status of states.filter((state) => state !== shown)) counts[status] = await countListed({ status, ...conditions });
+  return counts;
+};
