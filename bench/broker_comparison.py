@@ -43,11 +43,11 @@ _CLONE_NEWNET: Final = 0x40000000
 _SETTLE_SECONDS: Final = 2.0
 #: The load that each system gets before it is measured.
 _WARM_UP: Final = ("-connections=32", "-ids", "-seconds=0.5")
-_CHECKOUT: Final = Path(__file__).resolve().parents[1]
-_VENV: Final = _CHECKOUT / "build" / "peers-python"
+CHECKOUT: Final = Path(__file__).resolve().parents[1]
+_VENV: Final = CHECKOUT / "build" / "peers-python"
 _LOAD: Final = Path(__file__).parent / "peers_load"
 #: A root file system with RabbitMQ, NATS and the libraries that they need.
-_DEBIAN: Final = _CHECKOUT / "build" / "peers"
+_DEBIAN: Final = CHECKOUT / "build" / "peers"
 #: Path at which a cluster's folder is mounted inside that root file system.
 _HOME: Final = Path("/mnt")
 _RABBITMQ: Final = "/usr/lib/rabbitmq"
@@ -140,27 +140,45 @@ def alternating_systems(
 
     `source` is another checkout of raftq. `on_start` runs before the warm-up.
     """
-    other = Path(source).resolve() if source else None
-    if other and not (other / "src/raftq").is_dir():
-        raise SystemExit(f"{source} is not a checkout of raftq: it has no src/raftq")
-    starters = _STARTERS
-    if other:
-        starters = {OTHER: partial(_raftq, checkout=other), **starters}
-    with tempfile.TemporaryDirectory(prefix="peers-", dir=folder) as name:
-        data = Path(name).absolute()
-        program = _build_load_program(data)
-        _unpack()
-        _prepare_python(filter(None, [_CHECKOUT, other]))
-        _leave_network()
+    starters = dict(_STARTERS)
+    checkouts = [CHECKOUT]
+    if source:
+        checkouts.append(find_checkout(source))
+        starters = {OTHER: partial(running_raftq, checkout=checkouts[-1]), **starters}
+    _unpack()
+    with isolated(folder, checkouts) as (data, program):
         for round_index in range(rounds):
             for system in reversed(starters) if round_index % 2 else starters:
                 print_progress(f"round {round_index + 1}: {system}")
                 with starters[system](data) as running:
                     on_start(system, running)
-                    command = [str(program), f"-system={'raftq' if system == OTHER else system}"]
-                    command += [f"-hosts={','.join(running.hosts)}", f"-pids={','.join(map(str, running.pids))}"]
-                    run_load([*command, *_WARM_UP], "warm-up")
-                    measure(system, [*command, f"-seconds={seconds}"])
+                    measure(system, warm_up(program, "raftq" if system == OTHER else system, running, seconds))
+
+
+def find_checkout(source: str) -> Path:
+    checkout = Path(source).resolve()
+    if not (checkout / "src/raftq").is_dir():
+        raise SystemExit(f"{source} is not a checkout of raftq: it has no src/raftq")
+    return checkout
+
+
+@contextmanager
+def isolated(folder: Path, checkouts: Iterable[Path]) -> Iterator[tuple[Path, Path]]:
+    """Prepare the checkouts, and leave the network. Yield a folder for clusters, and the load generator's path."""
+    with tempfile.TemporaryDirectory(prefix="peers-", dir=folder) as name:
+        data = Path(name).absolute()
+        program = _build_load_program(data)
+        _prepare_python(checkouts)
+        _leave_network()
+        yield data, program
+
+
+def warm_up(program: Path, system: str, running: RunningSystem, seconds: float) -> list[str]:
+    """Put a first load on a system, and return the load generator's command for a measurement."""
+    command = [str(program), f"-system={system}"]
+    command += [f"-hosts={','.join(running.hosts)}", f"-pids={','.join(map(str, running.pids))}"]
+    run_load([*command, *_WARM_UP], "warm-up")
+    return [*command, f"-seconds={seconds}"]
 
 
 def _leave_network() -> None:
@@ -175,7 +193,7 @@ def _leave_network() -> None:
 
 def _prepare_python(checkouts: Iterable[Path]) -> None:
     """Install the dependencies of the Docker image, and compile the checkouts: compiling inflates a node's memory."""
-    lock, installed = _CHECKOUT / "deploy" / "requirements.lock", _VENV / "requirements.lock"
+    lock, installed = CHECKOUT / "deploy" / "requirements.lock", _VENV / "requirements.lock"
     python = _VENV / "bin" / "python"
     if not installed.exists() or installed.read_bytes() != lock.read_bytes():
         print_progress("installing the dependencies of raftq for Debian's Python")
@@ -258,7 +276,7 @@ def run_load(command: Sequence[str], queue: str, *, json_kib: int = 0) -> Result
 
 
 @contextmanager
-def _raftq(folder: Path, checkout: Path = _CHECKOUT) -> Iterator[RunningSystem]:
+def running_raftq(folder: Path, checkout: Path = CHECKOUT) -> Iterator[RunningSystem]:
     raftq = str(_VENV / "bin" / "python"), "-P", "-m", "raftq.cli"
     with cluster.running(folder, _NODES, raftq=raftq, environment=_python_variables(checkout)) as started:
         nodes = started.nodes()
@@ -342,7 +360,7 @@ def _nats(folder: Path) -> Iterator[RunningSystem]:
 
 
 _STARTERS: Final[dict[str, Callable[[Path], AbstractContextManager[RunningSystem]]]] = {
-    "raftq": _raftq,
+    "raftq": running_raftq,
     "rabbitmq": _rabbitmq,
     "nats": _nats,
 }
@@ -364,6 +382,18 @@ def ratios(by_system: dict[str, list[Result]], name: str, systems: Sequence[str]
     """Return, for each later system, the first system's value `name` divided by that system's value in each round."""
     own, *others = (by_system[system] for system in systems)
     return [[ours[name] / theirs[name] for ours, theirs in zip(own, other, strict=True)] for other in others]
+
+
+def busy_cores(rounds: Iterable[Result]) -> float:
+    return system_stats.median(result["rate"] * result["cpu_seconds"] / 10_000 for result in rounds)
+
+
+def busy_cores_table(results: Results, scenarios: Iterable[str]) -> Table:
+    rows: list[Row] = [
+        (name, *(busy_cores(results[name][system]) if system in results[name] else None for system in SYSTEMS))
+        for name in scenarios
+    ]
+    return Table(("busy cores of the three nodes", "raftq", "RabbitMQ", "NATS"), rows)
 
 
 def build_result(
@@ -404,12 +434,15 @@ def build_result(
         Table(("throughput (higher is better)", *compared), [throughput(name) for name in results]),
         table("median latency (lower is better)", "p50_ms", [name for name in names if "1 in flight" in name]),
         table("CPU time per message (lower is better)", "cpu_seconds", names),
+        busy_cores_table(results, names),
         f"An idle raftq cluster uses {own_memory / 2**20:.0f} MiB: "
         f"{own_memory / rabbitmq_memory:.2f} times the memory of RabbitMQ, and "
         f"{own_memory / nats_memory:.1f} times the memory of NATS.",
         "Each system has three nodes, and only one system runs at a time. A ratio compares two measurements of "
         f"{seconds:g} s from the same round, after a warm-up. raftq runs on Debian's Python, as in its Docker image. "
         f"{describe_rounds(rounds)}",
+        "The load generator shares the cores with the nodes. It has a minimal HTTP client for raftq, because Go's "
+        "`net/http` needs twice the CPU time of NATS's client.",
         "With 256 addresses, each message has its own `traceparent` header. Each row uses one queue, without TLS or "
         "tokens. With many queues, fewer of raftq's enqueues can share a command.",
         "Unless a row says otherwise, the load generator sends ids that make it safe to repeat an enqueue: a "

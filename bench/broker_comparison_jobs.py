@@ -5,7 +5,16 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Annotated, Final, NamedTuple
 
-from raftq.bench.broker_comparison import OTHER, SYSTEMS, Results, RunningSystem, alternating_systems, ratios, run_load
+from raftq.bench.broker_comparison import (
+    OTHER,
+    SYSTEMS,
+    Results,
+    RunningSystem,
+    alternating_systems,
+    busy_cores_table,
+    ratios,
+    run_load,
+)
 from raftq.bench.connection import Connection
 from raftq.bench.report import BenchmarkResult, Row, Table, describe_rounds, print_progress, with_range
 from raftq.bench.system_stats import median
@@ -104,6 +113,7 @@ def build_result(rounds: int, seconds: float, results: Results) -> BenchmarkResu
             ("CPU time per message (lower is better)", *compared),
             [(scenario.name, *to_each_peer(scenario, "cpu_seconds")) for scenario in SCENARIOS],
         ),
+        busy_cores_table(results, results),
         "The workers take one message of 100 bytes at a time, from a backlog that was enqueued in bulk. With two "
         "requests per job, a worker waits for the response to its ack before it requests the next job. RabbitMQ has no "
         "such response. With one request per job, raftq's worker sends the ack in its next lease request, and the "

@@ -72,7 +72,11 @@ class Report:
 
         It leaves out the thresholds, which matter only to raftq's developers.
         """
-        return f"{self.outcome.body}\n\nMeasured by `{self.command}` on {self.date}, commit {self.machine.commit}."
+        machine = self.machine
+        return (
+            f"{self.outcome.body}\n\nMeasured by `{self.command}` on {self.date}, "
+            f"with {machine.cores} cores ({machine.processor}), commit {machine.commit}."
+        )
 
 
 def save(report: Report, results: Path, page: Path) -> Path:

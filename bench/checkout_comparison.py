@@ -1,0 +1,106 @@
+"""`make bench NAME=versus SOURCE=FOLDER`: decides whether this checkout is faster than another.
+
+The speed of a shared machine changes by tens of percent within seconds, and two starts of the same code differ too. So
+the clusters of all checkouts run side by side, each load visits them in turn for a short time, the order changes with
+each round, and the clusters are replaced after a few rounds. The loads and the Python are those of `broker_comparison`.
+"""
+
+from __future__ import annotations
+
+import math
+import random
+import statistics
+from collections.abc import Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Annotated, Final, NamedTuple
+
+from raftq.bench import broker_comparison
+from raftq.bench.broker_comparison import Results, ratios, run_load
+from raftq.bench.report import BenchmarkResult, Row, Table, print_progress
+from raftq.bench.system_stats import median, percentile
+
+THIS: Final = "this checkout"
+_ROUNDS_PER_START: Final = 6
+_RESAMPLES: Final = 2000
+
+
+class Scenario(NamedTuple):
+    name: str
+    #: Command-line arguments of the Go load generator.
+    load: tuple[str, ...]
+    json_kib: int = 0
+
+
+SCENARIOS: Final = {
+    "1": Scenario("1 connection", ("-connections=1",)),
+    "256": Scenario("256 connections", ("-connections=256",)),
+    "workers": Scenario("32 workers, one job at a time", ("-kind=workers", "-connections=32")),
+    "20": Scenario("JSON of 20 KiB", ("-kind=cycle", "-bulk=12"), json_kib=20),
+    "250": Scenario("JSON of 250 KiB", ("-kind=cycle", "-bulk=1"), json_kib=250),
+    "paced": Scenario("100 jobs a second", ("-kind=paced", "-connections=4", "-two-requests"), json_kib=2),
+}
+_ROWS: Final = ",".join(SCENARIOS)
+
+
+def run(
+    folder: Path,
+    *,
+    source: Annotated[str, "other checkouts of raftq, separated by commas; `.` shows the noise"] = ".",
+    rounds: Annotated[int, "over all checkouts"] = 24,
+    seconds: Annotated[float, "per measurement"] = 1.0,
+    rows: Annotated[str, "to measure"] = _ROWS,
+) -> BenchmarkResult:
+    """Compare the rates of this checkout and others, with confidence intervals."""
+    if not set(rows.split(",")) <= set(SCENARIOS):
+        raise SystemExit(f"--rows is {rows!r}: choose from {_ROWS}")
+    scenarios = [SCENARIOS[key] for key in rows.split(",")]
+    checkouts = {THIS: broker_comparison.CHECKOUT}
+    checkouts |= {name: broker_comparison.find_checkout(name) for name in source.split(",")}
+    results: Results = {scenario.name: {name: [] for name in checkouts} for scenario in scenarios}
+    with broker_comparison.isolated(folder, checkouts.values()) as (data, program):
+        for start, first in enumerate(range(0, rounds, _ROUNDS_PER_START)):
+            with ExitStack() as stack:
+                commands = {}
+                for name in order(list(checkouts), start):
+                    running = stack.enter_context(broker_comparison.running_raftq(data, checkouts[name]))
+                    commands[name] = broker_comparison.warm_up(program, "raftq", running, seconds)
+                for scenario in scenarios:
+                    print_progress(f"from round {first + 1}: {scenario.name}")
+                    for number in range(first, min(first + _ROUNDS_PER_START, rounds)):
+                        for name in order(list(commands), number):
+                            command = [*commands[name], *scenario.load, "-ids"]
+                            results[scenario.name][name].append(run_load(command, "jobs", json_kib=scenario.json_kib))
+    return build_result(rounds, seconds, results)
+
+
+def order(names: list[str], number: int) -> list[str]:
+    """Rotate the names, so that each takes each position equally often."""
+    shift = number % len(names)
+    return names[shift:] + names[:shift]
+
+
+def with_interval(values: Sequence[float]) -> str:
+    """Format the geometric mean of the ratios, with its 95 % confidence interval from a percentile bootstrap."""
+    logarithms = [math.log(value) for value in values]
+    rand = random.Random(0)
+    means = sorted(statistics.fmean(rand.choices(logarithms, k=len(values))) for _ in range(_RESAMPLES))
+    low, high = (math.exp(percentile(means, share)) for share in (0.025, 0.975))
+    return f"{statistics.geometric_mean(values):.2f} ({low:.2f} to {high:.2f})"
+
+
+def build_result(rounds: int, seconds: float, results: Results) -> BenchmarkResult:
+    def row(scenario: str, other: str) -> Row:
+        by_checkout = results[scenario]
+        compared = (ratios(by_checkout, key, (THIS, other))[0] for key in ("rate", "cpu_seconds", "leader_cpu_seconds"))
+        cores = (broker_comparison.busy_cores(by_checkout[name]) for name in (THIS, other))
+        return scenario, *map(with_interval, compared), *cores, median(each["rate"] for each in by_checkout[THIS])
+
+    _, *others = next(iter(results.values()))
+    head = "rate", "CPU per message", "leader's CPU per message", "busy cores", "other's busy cores", "per second"
+    tables = [Table((f"this / {other}", *head), [row(scenario, other) for scenario in results]) for other in others]
+    method = (
+        f"Each ratio is the geometric mean of {rounds} rounds of {seconds:g} s, with its 95 % confidence interval. "
+        "Busy cores count the three nodes, without the load generator."
+    )
+    return BenchmarkResult([*tables, method], [], {"results": results})
