@@ -12,6 +12,7 @@ from raftq.api.http import identifiers
 from raftq.api.http.problems import Problem
 from raftq.api.request.proposals import propose
 from raftq.api.routes.messages import leases, receipt_checks
+from raftq.api.routes.messages.pending_lease import INVOCATION_PREFIX, PendingLease, claim_for_retry
 from raftq.api.routes.messages.settlements import SettleFactory, settle
 from raftq.api.sqs import aws_identifiers, message_codec, query_protocol, shapes
 from raftq.api.sqs.aws_identifiers import ReceiptHandle
@@ -63,7 +64,7 @@ async def receive_message(request: SqsRequest, params: shapes.ReceiveMessageRequ
     # With a visibility timeout of 0, lease for one second; the messages are released below, before the response is
     # sent.
     lease_ms = None if visibility is None else max(visibility, 1) * 1000
-    attempt = _attempt_key(request, params, is_fifo=is_fifo) or request.idempotency_key(leases.INVOCATION_PREFIX)
+    attempt = _attempt_key(request, params, is_fifo=is_fifo) or request.idempotency_key(INVOCATION_PREFIX)
     command = kind(key, limit, lease_ms, attempt, worker=request.ctx.worker)
     leased = await _lease(request, command, float(wait))
     if leased is None or not leased.details:
@@ -114,11 +115,11 @@ def _attempt_key(
 
 
 async def _lease(request: SqsRequest, command: commands.WorkerLease, wait_seconds: float) -> Committed | None:
-    leased = await leases.acquire(request.ctx, command, wait_seconds)
+    leased = await leases.acquire(PendingLease(request.ctx, command, wait_seconds))
     if leased is None or not leased.reply.repeated or await _renew(request, command, leased):
         return leased
     # This is a retry, and all messages of the first attempt were settled or returned meanwhile: lease new ones.
-    return await leases.acquire(request.ctx, replace(command, request=None), 0.0)
+    return await leases.acquire(PendingLease(request.ctx, replace(command, request=None), 0.0))
 
 
 async def _renew(request: SqsRequest, command: commands.WorkerLease, leased: Committed) -> bool:
@@ -131,7 +132,7 @@ async def _renew(request: SqsRequest, command: commands.WorkerLease, leased: Com
     if not held:
         return False
     reply = leased.reply
-    await leases.claim_for_retry(request.ctx, command, reply)
+    await claim_for_retry(request.ctx, command, reply)
     extend = commands.Extend(
         command.queue, reply.queue_number, [receipt_checks.of_lease(request.ctx, reply, held)], command.lease_ms
     )

@@ -18,6 +18,7 @@ from raftq.api.http.request_schemas import milliseconds
 from raftq.api.request import auth
 from raftq.api.request.reads import linearizable_view, require_queue
 from raftq.api.routes.messages import leases
+from raftq.api.routes.messages.pending_lease import PendingLease, release_undelivered
 from raftq.api.state.loop_throttle import wake
 from raftq.api.streams.frames import CREDIT_MAX, AddCredit, Extend, Settlement, Subscribe, Unsubscribe
 from raftq.api.streams.operation_context import OperationContext
@@ -181,7 +182,7 @@ class Subscriptions:
         lease_ms = None if ctx.operation.lease_seconds is None else milliseconds(ctx.operation.lease_seconds)
         command = commands.LeaseBy(ctx.queue, count, lease_ms, max_bytes=PUSH_BYTES_MAX, worker=ctx.worker)
         try:
-            committed = await leases.acquire(ctx, command, WAIT_SECONDS)
+            committed = await leases.acquire(PendingLease(ctx, command, WAIT_SECONDS))
         finally:
             ctx.release_held_bytes()  # from here on, `deliver` charges the push to the memory budget
         if committed is not None and committed.details:
@@ -210,5 +211,5 @@ class Subscriptions:
         try:
             await stream.deliver(item)
         except ConnectionError:
-            leases.release_undelivered(ctx, command, reply)
+            release_undelivered(ctx, command, reply)
             raise

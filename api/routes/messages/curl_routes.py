@@ -20,6 +20,7 @@ from raftq.api.request.routing import FETCH_SITE
 from raftq.api.routes.messages import message_content, value_conversion
 from raftq.api.routes.messages.enqueue_blobs import sender_name, split_into_parts
 from raftq.api.routes.messages.leases import acquire, remaining_wait_seconds
+from raftq.api.routes.messages.pending_lease import PendingLease
 from raftq.api.routes.messages.settlements import settle_one
 from raftq.api.state.loop_throttle import run_in_steps
 from raftq.queues import commands, message_format, replies
@@ -66,7 +67,9 @@ async def take_one(ctx: RequestContext) -> Response:
     lease_ms = None if lease is None else milliseconds(lease)
     command = commands.LeaseBy(queue, 1, lease_ms, settle=lease is None, worker=ctx.worker)
     wait_for_queue = bool_parameter(ctx, "wait_for_queue")
-    committed = await acquire(ctx, command, remaining_wait_seconds(ctx, wait or 0.0), wait_for_queue=wait_for_queue)
+    committed = await acquire(
+        PendingLease(ctx, command, remaining_wait_seconds(ctx, wait or 0.0), wait_for_queue=wait_for_queue)
+    )
     if committed is None or not committed.details:
         return Response(status=204, content_type="")
     reply, [delivery] = committed.reply, committed.details

@@ -58,8 +58,8 @@ def test_a_follower_waits_as_long_as_the_queue_says_now(
 ) -> None:
     waits = []
 
-    async def take(_call: Any, _command: Any, wait_seconds: float) -> None:
-        waits.append(wait_seconds)
+    async def take(request: Any) -> None:
+        waits.append(request.wait_seconds)
 
     monkeypatch.setattr(leases, "acquire", take)
     queue = sqs.create_queue(QueueName="jobs", Attributes={"ReceiveMessageWaitTimeSeconds": str(old)})["QueueUrl"]

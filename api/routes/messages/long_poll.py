@@ -1,0 +1,152 @@
+"""A lease request that waits for messages. `state/long_poll_waiters.py` decides when it is woken.
+
+Invariant: an empty response follows a linearizable read. Such a read needs no log entry, and a deposed leader cannot
+complete it, so stale state never causes an empty response. The same read shows whether an earlier attempt with this
+request id has leased messages, whose response was lost.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from raftq.api.http import problems
+from raftq.api.request import attempts, auth, leader_redirect
+from raftq.api.request.context import WAITS_LIMIT
+from raftq.api.request.reads import linearizable_view
+from raftq.api.routes.messages.pending_lease import PendingLease
+from raftq.api.state.long_poll_waiters import Waiter
+from raftq.queues import commands
+from raftq.queues.views.view import View
+from raftq.replication.replica import Committed, NothingReady, NotLeader, Overloaded
+
+
+class LongPoll:
+    __slots__ = ("_ctx", "_deadline", "_request", "_waiter")
+
+    def __init__(self, request: PendingLease) -> None:
+        self._request = request
+        self._ctx = request.ctx
+        self._waiter = Waiter(request.command, request.ctx.node.replica.stale().version)
+        self._deadline = 0.0
+
+    async def run(self) -> Committed | None:
+        """Wait for messages, and lease them. Return None on timeout.
+
+        Meanwhile, the request counts against the limit on long polls, instead of the limit on requests in flight.
+        """
+        ctx, waiter = self._ctx, self._waiter
+        wait_seconds = self._request.wait_seconds
+        waits = ctx.shared.admission.long_polls
+        if wait_seconds and not waits.try_acquire(ctx.client):
+            # Refuse with 429: after an immediate empty response, the client would poll again in a busy loop.
+            share = f"your share of the {ctx.node.limits.waits:,} leases that may wait"
+            detail = f"There is no message now, and {share} is used: retry later."
+            raise ctx.limit_problem(WAITS_LIMIT, detail, retry_after=1)
+        ctx.release_permit()
+        ctx.arrived_at = 0.0
+        with ctx.on_disconnect(waiter.abandon):
+            try:
+                if ctx.disconnected:  # the client disconnected before the callback was registered
+                    waiter.abandon()
+                with suppress(NotLeader):  # the poll waits for a leader
+                    await attempts.revoke_earlier(ctx)  # so that no earlier attempt takes the messages of this poll
+                self._deadline = asyncio.get_running_loop().time() + wait_seconds
+                return await self._poll()
+            finally:
+                ctx.shared.waiters.leave(waiter)
+                if wait_seconds:
+                    waits.release(ctx.client)
+
+    async def _poll(self) -> Committed | None:
+        ctx, waiter = self._ctx, self._waiter
+        command = self._request.command
+        has_just_replayed = False
+        while True:
+            self._check_redirect()
+            if waiter.is_early and (committed := await self._lease_early()):
+                return committed
+            if (view := await self._confirmed_view()) is None:
+                continue
+            self._check_redirect()  # a change of leader wakes no poll that is waiting for its turn
+            if not has_just_replayed and self._request.is_retry(view):
+                if committed := await self._lease(replace(command, replay_only=True), view):
+                    return committed
+                has_just_replayed = True  # the cached reply has expired: continue as a new request, with a fresh view
+                continue
+            has_just_replayed = False
+            has_turn = self._has_queue(view) and (
+                waiter.awake or self._has_timed_out() or not ctx.shared.waiters.needs_turn(command)
+            )
+            if has_turn and self._is_ready(view) and (committed := await self._lease(command, view)):
+                return committed
+            if self._has_timed_out():
+                return None
+            # There is no await between this check and the wait, so no wake-up can be lost.
+            if not (has_turn and self._is_ready(ctx.node.replica.stale())):
+                await ctx.shared.waiters.wait(waiter, self._deadline)
+
+    async def _lease(self, command: commands.WorkerLease, view: View) -> Committed | None:
+        """Return None if the lease got no message."""
+        try:
+            committed = await self._request.propose(command, view.lookahead(command.queue))
+        except NothingReady:
+            return None
+        return committed if committed.reply.ranges else None
+
+    async def _lease_early(self) -> Committed | None:
+        ctx, command = self._ctx, self._request.command
+        self._waiter.is_early = False
+        auth.check_token_still_valid(ctx)
+        try:
+            auth.check_partition_grant(ctx, command.queue)
+            return await self._lease(command, ctx.node.replica.stale())
+        except (NotLeader, Overloaded):  # the lease has had no effect, so the poll continues
+            return None
+
+    async def _confirmed_view(self) -> View | None:
+        """Return a linearizable view. Without a leader, wait for one and return None, or raise NotLeader on timeout."""
+        ctx = self._ctx
+        try:
+            await linearizable_view(ctx)
+            await ctx.shared.throttle.wait_turn()  # one round trip completes the reads of thousands of polls at once
+            auth.check_token_still_valid(ctx)
+            return ctx.node.replica.stale()
+        except NotLeader:
+            if self._has_timed_out():
+                raise
+        if ctx.node.replica.accepts_commands():  # the connection to the leader was lost and is already restored
+            await asyncio.sleep(0)
+        else:
+            await ctx.shared.waiters.wait(self._waiter, self._deadline)  # a new leader wakes the waiter
+        return None
+
+    def _has_queue(self, view: View) -> bool:
+        """Return False if the poll waits for its queue to be created. Raises Problem if it may not lease from it."""
+        command = self._request.command
+        settings = view.settings(command.queue)  # `require_queue` would read the statistics of all partitions
+        if settings is None:
+            if self._request.wait_for_queue:
+                return False
+            raise problems.unknown("queue", command.queue)
+        auth.check_partition_grant(self._ctx, command.queue)
+        if (quarantine := view.queue_quarantine(command.queue)) is not None:
+            raise problems.quarantined(quarantine.owner)
+        if command.groups is not None and settings.max_leased_per_group is None:
+            raise problems.invalid("groups", commands.WITHOUT_GROUPS)
+        return True
+
+    def _is_ready(self, view: View) -> bool:
+        command = self._request.command
+        return bool(view.lookahead(command.queue).ready_for(command))
+
+    def _has_timed_out(self) -> bool:
+        return asyncio.get_running_loop().time() >= self._deadline
+
+    def _check_redirect(self) -> None:
+        """Raises NotLeader if the poll belongs on another node, so that the dispatcher redirects the client."""
+        ctx = self._ctx
+        if not ctx.node.leads() and leader_redirect.should_redirect(ctx) and ctx.node.leader_url() is not None:
+            raise NotLeader(None)
