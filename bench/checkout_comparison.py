@@ -2,7 +2,7 @@
 
 The speed of a shared machine changes by tens of percent within seconds, and two starts of the same code differ too. So
 the clusters of all checkouts run side by side, each load visits them in turn for a short time, the order changes with
-each round, and the clusters are replaced after a few rounds. The loads and the Python are those of `broker_comparison`.
+each round, and the clusters are replaced after a few rounds. The loads and the Python come from `broker_comparison`.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ _ROWS: Final = ",".join(SCENARIOS)
 def run(
     folder: Path,
     *,
-    source: Annotated[str, "other checkouts of raftq, separated by commas; `.` shows the noise"] = ".",
+    source: Annotated[str, "other checkouts of raftq, separated by commas; without one, this shows the noise"] = "",
     rounds: Annotated[int, "over all checkouts"] = 24,
     seconds: Annotated[float, "per measurement"] = 1.0,
     rows: Annotated[str, "to measure"] = _ROWS,
@@ -56,7 +56,10 @@ def run(
         raise SystemExit(f"--rows is {rows!r}: choose from {_ROWS}")
     scenarios = [SCENARIOS[key] for key in rows.split(",")]
     checkouts = {THIS: broker_comparison.CHECKOUT}
-    checkouts |= {name: broker_comparison.find_checkout(name) for name in source.split(",")}
+    if source:
+        checkouts |= {name: broker_comparison.find_checkout(name) for name in source.split(",")}
+    else:
+        checkouts["itself"] = broker_comparison.CHECKOUT
     results: Results = {scenario.name: {name: [] for name in checkouts} for scenario in scenarios}
     with broker_comparison.isolated(folder, checkouts.values()) as (data, program):
         for start, first in enumerate(range(0, rounds, _ROUNDS_PER_START)):

@@ -104,7 +104,8 @@ def test_the_page_shows_figures_and_the_machine(tmp_path: Path) -> None:
     save(report(), tmp_path, path := tmp_path / "benchmarks.md")
     text = path.read_text()
     assert "| single POSTs c=256 | 16,000 (8,000 to 32,000) | 0.500 | 1.00 | 0.200 | 60.0 |" in text
-    assert text.count("2 cores (a processor)") == 1
+    assert text.count("2 cores (a processor), 8 GiB") == 1
+    assert "with 2 cores (a processor), commit" in text
 
 
 def test_the_page_has_no_verdicts_on_the_goals(tmp_path: Path) -> None:

@@ -1,0 +1,34 @@
+import random
+import re
+
+import pytest
+
+from raftq.bench import checkout_comparison
+from raftq.bench.checkout_comparison import THIS, build_result, order, with_interval
+
+
+def test_each_checkout_takes_each_position():
+    orders = [order(["a", "b", "c"], number) for number in range(3)]
+    assert [sorted(position) for position in zip(*orders, strict=True)] == [["a", "b", "c"]] * 3
+
+
+def test_the_interval_has_the_width_that_the_noise_implies():
+    rand = random.Random(1)
+    text = with_interval([1.2 * rand.lognormvariate(0, 0.2) for _ in range(100)])
+    mean, low, high = map(float, re.findall(r"[\d.]+", text))
+    assert low < 1.2 < high
+    assert (high - low) / mean == pytest.approx(2 * 1.96 * 0.2 / 10, abs=0.02)
+
+
+def test_a_machine_that_changes_its_speed_between_rounds_changes_no_ratio():
+    def rounds(rate):
+        return [{"rate": rate * k, "cpu_seconds": 1e4 / rate / k, "leader_cpu_seconds": 1 / k} for k in (1, 2, 3)]
+
+    body = build_result(3, 1, {"load": {THIS: rounds(200), "old": rounds(100)}}).body
+    assert "| load | 2.00 (2.00 to 2.00) | 0.50 (0.50 to 0.50) | 1.00 (1.00 to 1.00) | 1.00 | 1.00 | 400 |" in body
+
+
+@pytest.mark.parametrize("options", [{"rows": "1,worker"}, {"source": "nowhere"}])
+def test_a_wrong_option_is_refused_before_anything_starts(options, tmp_path):
+    with pytest.raises(SystemExit, match=r"choose from 1,256|not a checkout"):
+        checkout_comparison.run(tmp_path, **options)
