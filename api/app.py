@@ -117,6 +117,10 @@ class Api:
         self.shared.waiters.on_effects(effects)
         self.shared.completions.on_effects(effects)
 
+    def has_polls(self) -> bool:
+        """Callback for the replica: whether a request waits for messages, or for a message to complete."""
+        return bool(self.shared.waiters.wait_queues) or self.shared.completions.has_waiters()
+
     def on_role(self, role: str, leader: str | None, term: int) -> None:
         """Callback for the replica: the leader or the term has changed, or wake-ups of long polls may have been lost.
 

@@ -81,6 +81,7 @@ class Node:
             ),
             on_role=self._on_role,
             on_halt=self._api.on_halt,
+            has_polls=self._api.has_polls,
             on_notification=self._api.on_peer_message,
             on_call=self._on_peer_request,
             on_fatal=self._on_fatal,

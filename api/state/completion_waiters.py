@@ -21,6 +21,9 @@ class CompletionWaiters:
         #: requests that wait for it to complete. Under the key of a queue, requests wait for its next message.
         self._waiting: dict[MessagePosition | str, set[asyncio.Future[None]]] = {}
 
+    def has_waiters(self) -> bool:
+        return bool(self._waiting)
+
     def on_completed(self, completed: Iterable[CompletedRange]) -> None:
         """Wake the requests that wait for these messages, which the applied log entry has completed."""
         for (queue, priority, first), count in completed if self._waiting else ():

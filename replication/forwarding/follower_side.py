@@ -98,6 +98,11 @@ class Forwarder:
         return not self._pending
 
     @property
+    def is_unused(self) -> bool:
+        """Whether `pending_count` is 0. This is faster."""
+        return not (self._pending or self._unsent_reads or self._requested_reads or self.confirmed_reads)
+
+    @property
     def pending_count(self) -> int:
         """Number of commands and reads that wait for the leader."""
         indexed = sum(len(futures) for _, futures in self.confirmed_reads)
