@@ -63,6 +63,8 @@ class LongPoll:
     async def _poll(self) -> Committed | None:
         ctx, waiter = self._ctx, self._waiter
         command = self._request.command
+        if self._can_wait_without_read():
+            await ctx.shared.waiters.wait(waiter, self._deadline)
         has_just_replayed = False
         while True:
             self._check_redirect()
@@ -87,6 +89,26 @@ class LongPoll:
             # There is no await between this check and the wait, so no wake-up can be lost.
             if not (has_turn and self._is_ready(ctx.node.replica.stale())):
                 await ctx.shared.waiters.wait(waiter, self._deadline)
+
+    def _can_wait_without_read(self) -> bool:
+        """Return whether this node leads, and has neither a message nor an error for the new poll.
+
+        Waiting tells the client nothing, so it needs no confirmation. A leader that is deposed wakes its polls.
+        """
+        ctx, request = self._ctx, self._request
+        replica = ctx.node.replica
+        if (
+            not request.wait_seconds
+            or not ctx.node.leads()
+            or ctx.shared.elected_term
+            or not replica.accepts_commands()
+        ):
+            return False
+        view = replica.stale()
+        try:
+            return self._has_queue(view) and not self._is_ready(view) and not request.is_retry(view)
+        except problems.Problem:  # only a confirmed view may refuse the request
+            return False
 
     async def _lease(self, command: commands.WorkerLease, view: View) -> Committed | None:
         """Return None if the lease got no message."""
