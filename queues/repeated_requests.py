@@ -8,8 +8,8 @@
 
 from __future__ import annotations
 
-from hashlib import blake2b
 from typing import Any, Final
+from zlib import crc32
 
 import msgspec
 
@@ -34,7 +34,7 @@ _FIRST, _UNNUMBERED = b"1", b"0"
 class ReplyWithSubject(Reply, tag=200):
     """Exists only in the reply cache."""
 
-    subject_hash: bytes
+    subject_hash: int
     reply: msgspec.Raw
 
 
@@ -84,7 +84,7 @@ def replay(state: State, key: bytes, command: IdempotentCommand, cached: CachedR
     reply = decode_reply(cached.reply)
     if type(reply) is ReplyWithSubject:
         subject_hash, reply = reply.subject_hash, decode_reply(reply.reply)
-        if subject_hash != _hash(command.request_subject(reply)):
+        if subject_hash != crc32(records.encode(command.request_subject(reply))):
             detail = "This request_id was used before, for another signal, receipt or message: choose another"
             return Refused(ID_REUSED, detail)
     if _is_from_sdk(state, key):
@@ -115,20 +115,29 @@ def with_subject(state: State, subject: object, reply: Reply) -> Reply:
     """Return the reply in the form in which it is cached."""
     if subject is None or state.cluster.version < versions.REQUEST_SUBJECTS:
         return reply
-    return ReplyWithSubject(_hash(subject), msgspec.Raw(records.encode(reply)))
-
-
-def _hash(subject: object) -> bytes:
-    """Not xxhash, because `raftq apply` imports this module without the packages of a node."""
-    return blake2b(records.encode(subject), digest_size=8).digest()
+    # A CRC suffices to notice a mistake. The reply is encoded with the record, and only decoded as `Raw`.
+    return ReplyWithSubject(crc32(records.encode(subject)), reply)  # type: ignore[arg-type]
 
 
 def new_keys(state: State, prefix: bytes, ids: list[str]) -> list[bytes] | None:
     """Return the keys under which to cache the replies to these ids, or None if a request may be a retry."""
-    found = [prefix + request_id.encode() for request_id in ids if request_id]
-    for index, key in enumerate(found if SDK_MARK in " ".join(ids) else ()):
-        if _is_from_sdk(state, key):
-            found[index], _, attempt = key.rpartition(b"\0")
-            if attempt != _FIRST and (attempt != _UNNUMBERED or latest_reply(state, key) is not None):
-                return None
-    return None if len(set(found)) < len(found) or state.reply_cache.contains_any(found) else found
+    found: list[bytes] | None
+    if SDK_MARK in " ".join(ids) and state.cluster.version >= versions.SDK_REQUESTS:
+        found = _new_sdk_keys(state, prefix, ids)
+    else:
+        found = [prefix + request_id.encode() for request_id in ids if request_id]
+    if found is None or len(set(found)) < len(found) or state.reply_cache.contains_any(found):
+        return None
+    return found
+
+
+def _new_sdk_keys(state: State, prefix: bytes, ids: list[str]) -> list[bytes] | None:
+    found = []
+    for request_id in filter(None, ids):
+        call, _, attempt = request_id.rpartition("\0")
+        if SDK_MARK not in call:
+            call = request_id
+        elif attempt != "1" and (attempt != "0" or latest_reply(state, prefix + request_id.encode()) is not None):
+            return None
+        found.append(prefix + call.encode())
+    return found
