@@ -18,7 +18,8 @@ from typing import Annotated, Final, NamedTuple
 from raftq.bench import broker_comparison
 from raftq.bench.broker_comparison import Results, ratios, run_load
 from raftq.bench.report import BenchmarkResult, Row, Table, print_progress
-from raftq.bench.system_stats import median, percentile
+from raftq.bench.system_stats import median
+from raftq.percentiles import percentile
 
 THIS: Final = "this checkout"
 _ROUNDS_PER_START: Final = 6
