@@ -33,7 +33,7 @@ async def find_last_record(ctx: RequestContext, key: str, position: MessagePosit
     """
     if not JobReader(ctx).has_archive():
         return None
-    own = await _search(ctx, key, _PAGES_MAX, message=position)
+    own = await find_record(ctx, key, _PAGES_MAX, message=position)
     if own is not None and own.record.outcome != "dead":
         return own
     targets = await _usual_targets(ctx, key, has_died=own is not None)
@@ -41,7 +41,7 @@ async def find_last_record(ctx: RequestContext, key: str, position: MessagePosit
     found = [own]
     for target in targets[:_QUEUES_MAX]:
         pages = max(_PAGES_MAX // len(targets), 1)
-        found.append(await _search(ctx, target, pages, moved_from=position, since_ms=since_ms))
+        found.append(await find_record(ctx, target, pages, moved_from=position, since_ms=since_ms))
     return max(filter(None, found), key=lambda item: item.record.index, default=None)
 
 
@@ -57,10 +57,10 @@ async def _usual_targets(ctx: RequestContext, key: str, *, has_died: bool) -> li
     return keys
 
 
-async def _search(ctx: RequestContext, key: str, pages: int, **conditions: Any) -> ArchivedRecord | None:
+async def find_record(ctx: RequestContext, key: str, pages: int, **conditions: Any) -> ArchivedRecord | None:
     """Return the newest record of a queue that meets the `conditions`, which are fields of `Query`."""
     rights = JobReader(ctx)
-    if not (rights.may("read", key) and rights.may("admin", key)):
+    if not (rights.has_archive() and rights.may("read", key) and rights.may("admin", key)):
         return None
     assert ctx.shared.archive is not None
     view = ctx.node.replica.stale()

@@ -108,6 +108,7 @@ async def test_every_view_of_a_finished_job_shows_its_signal_or_timeout(raftq, c
         text = (await raftq(*command.split())).out
         assert ('pay-a: "paid"' in text, "pay-b: timed out" in text) == (True, True)
     assert "pay-b: timed out" in (await raftq("messages", "show", "jobs", late)).out
+    assert "had timed out" in (await client.story(late)).text
     assert "acked, timed out" in (await raftq("messages", "find", "pay-b")).out
     assert (await raftq("jobs", "finished", "--timed-out")).error == "timed out: 1\n"
     assert "time out again" in (await raftq("archive", "replay", "jobs", "--dry-run")).error
@@ -132,3 +133,8 @@ async def test_only_workers_that_request_or_hold_messages_are_live(raftq: Raftq,
     for queue in [], ["jobs"]:
         summary = (await raftq("queues", "consumers", *queue)).error
         assert summary == "live workers: 2 (1 of version 2), no longer seen: 1\n"
+
+
+async def test_an_error_in_a_file_is_a_sentence_before_its_advice(raftq: Raftq) -> None:
+    (raftq.folder / "jobs.jsonl").write_text('{"body": 1, "priority": "high"}\n')
+    assert ". Correct the file" in (await raftq("write", "jobs.jsonl", "--queue=jobs", "--json-lines")).error

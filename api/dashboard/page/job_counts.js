@@ -8,7 +8,7 @@ import { withFilter } from "./routing.js";
 
 /** The counters of a queue do not tell these states apart, so their jobs are listed to count them. */
 const DELAYED_STATES = ["retrying", "waiting", "scheduled"];
-const REQUESTS_MAX = 4;
+const REQUESTS_MAX = 2;
 
 /** Return a count, with a plus sign if there may be more. */
 export const countText = (number, isComplete) => `${compactCount(number)}${isComplete ? "" : "+"}`;

@@ -45,7 +45,7 @@ const COLUMNS = {
   due: { label: "Due", number: true, kind: "long-label lead", value: (job) => job.due_ms, cell: timeCell("due_ms", (seconds) => (seconds < 0 ? `in ${duration(Math.ceil(-seconds))}` : "now")) },
   signal: { label: "Waits for", kind: "place", value: (job) => job.wait_for, cell: (job) => text(job.wait_for) },
   send: { label: "Action", kind: "send lead", cell: (job) => signalButton(job.queue, job.wait_for) },
-  got: { label: "Signal", kind: "action", value: (job) => (job.timed_out ? "" : (job.signal ?? "~")), cell: signalCell },
+  got: { label: "Signal", kind: "signal", value: (job) => (job.timed_out ? "" : (job.signal ?? "~")), cell: signalCell },
   ended: { label: "Ended", number: true, kind: "long-label lead", value: (job) => -job.ended_at_ms, cell: timeCell("ended_at_ms", (seconds) => `${since(seconds)} ago`) },
   outcome: { label: "Outcome", kind: "job-id", value: (job) => job.outcome, cell: (job) => h("span", { class: `level ${outcomeOf(job).level ?? ""}`, title: job.error }, outcomeOf(job).label) },
   ran: { label: "Ran", number: true, kind: "minor", value: runMs, cell: (job) => elapsed(runMs(job)) },

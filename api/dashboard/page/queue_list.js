@@ -57,11 +57,11 @@ export const queues = (params) => {
     [
       { name: "name", label: "Queue", value: (queue) => queue.name, cell: name },
       { ...number("ready", "Ready"), kind: "lead", unit: "ready" },
-      number("leased", "Leased"),
+      { ...number("leased", "Leased"), kind: "minor" },
       number("delayed", "Delayed"),
       { ...number("bytes", "Size"), kind: "size", cell: (queue) => bytes(queue.bytes) },
       { name: "oldest", label: "Oldest", number: true, kind: "lead", unit: "oldest", value: (queue) => -(queue.oldest_ready_ms ?? Infinity), cell: (queue) => age(queue.oldest_ready_ms) },
-      speed("enqueued", "Enqueued"),
+      { ...speed("enqueued", "Enqueued"), kind: "minor" },
       speed("acked", "Acked"),
       { ...number("failed", "Failed", (queue) => recentAttempts(queue).share), cell: failureShare },
       { ...number("dead", "Dead letters", deadLetterCount), kind: "long-label", cell: deadLetterCell },

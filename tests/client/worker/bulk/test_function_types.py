@@ -12,7 +12,7 @@ TYPED = """
 from dataclasses import dataclass
 from typing import assert_type
 
-from raftq import BulkResult, Delivery, Worker, outbox
+from raftq import BulkResult, Client, Delivery, HandlerFunction, Worker, outbox
 
 worker = Worker()
 
@@ -61,6 +61,13 @@ async def main() -> None:
     await embed.enqueue(7)  # wrong
     await embed.aenqueue_many([7])  # wrong
     store([Event("click")])  # wrong
+
+def is_done(client: Client, handler: HandlerFunction[[int], None]) -> bool:
+    client.list_jobs("dead")
+    client.list_jobs("failed")  # wrong
+    job = client.job("events", handler.enqueue(7).id)
+    print(job.state == "acked")
+    return job.state == "done"  # wrong
 """
 
 
