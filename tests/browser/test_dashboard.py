@@ -665,7 +665,7 @@ def test_the_views_have_no_serious_barriers(page: Any, url: str, client: Client,
     client.define_topic("news")
     page.emulate_media(color_scheme=theme)
     paths = "", "queues", "queues/work", "jobs?state=ready", "topics", "topics/news", "batches", "schedules"
-    for path in (*paths, "tokens", "cluster"):
+    for path in (*paths, "workers", "tokens", "cluster"):
         page.goto(f"{url}/#/{path}")
         page.reload()
         page.locator("h1").wait_for()
@@ -674,7 +674,7 @@ def test_the_views_have_no_serious_barriers(page: Any, url: str, client: Client,
         assert [
             (one["id"], [node["html"] for node in one["nodes"]])
             for one in found
-            if one["impact"] in ("serious", "critical")
+            if one["impact"] in ("serious", "critical") or one["id"] == "empty-table-header"
         ] == []
 
 

@@ -137,4 +137,4 @@ async def test_only_workers_that_request_or_hold_messages_are_live(raftq: Raftq,
 
 async def test_an_error_in_a_file_is_a_sentence_before_its_advice(raftq: Raftq) -> None:
     (raftq.folder / "jobs.jsonl").write_text('{"body": 1, "priority": "high"}\n')
-    assert ". Correct the file" in (await raftq("write", "jobs.jsonl", "--queue=jobs", "--json-lines")).error
+    assert ". Correct the file" in (await raftq("write", "jobs", "jobs.jsonl", "--json-lines")).error
