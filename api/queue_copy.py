@@ -66,6 +66,7 @@ LEFT_OUT: Final = {
     "finished_dedup_id": "dedup ids of finished messages",
     "result": "outcomes and results of finished messages",
     "signal": "stored signals (a message that begins to wait later does not get them)",
+    "signal_value": "stored signals that the queue has with another value (it keeps its own)",
     "counters": "counters of the queue (they start again)",
     "redrive": "redrives that were running (start them again)",
     "pause_end": "the end of a timed pause (it needs version 0.5.0 on the nodes: resume the queue yourself)",
@@ -80,6 +81,8 @@ class CopyReport(msgspec.Struct):
     messages: int = 0
     #: Number of messages that an earlier run of the same copy enqueued. They are not counted in `messages`.
     restored_before: int = 0
+    #: Number of stored signals that were new in the target.
+    signals: int = 0
     #: Names of the topics to which this copy subscribed the queue.
     subscribed: list[str] = []
     counts: dict[str, int] = {}
@@ -246,7 +249,6 @@ class DefinitionCopier:
         source, report = self._source, self._report
         report.leave_out("finished_dedup_id", source.finished_dedup_ids)
         report.leave_out("result", source.results)
-        report.leave_out("signal", source.signals)
         report.leave_out("redrive", source.is_redriving)
         for index, group in enumerate(source.paused_groups):
             report.leave_out("group_pause", detail=group if index < _GROUPS_NAMED_MAX else "")

@@ -62,6 +62,7 @@ from raftq.queues.features.schedules.schedules import (
     ScheduleKey,
     Tick,
 )
+from raftq.queues.features.signal_copies import CopySignals
 from raftq.queues.features.signals import DeleteSignal, SendSignal, Waits
 from raftq.queues.features.tokens import CreateToken, Grant, RevokeToken, Scope, required_version
 from raftq.queues.features.topics.durable_subscriptions import SubscribeDurable

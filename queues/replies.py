@@ -23,7 +23,7 @@ from raftq.queues.features.message_edits import MessageEdited
 from raftq.queues.features.metadata import QueueDefinedWithMetadata
 from raftq.queues.features.purges import MessageDeleted, Purged
 from raftq.queues.features.quarantine.quarantines import QuarantineLifted, Voided
-from raftq.queues.features.queue_moves import MessagesMoved
+from raftq.queues.features.queue_moves import MessagesMoved, MovedWithSignals
 from raftq.queues.features.queue_options import QueueDefinedWithOptions
 from raftq.queues.features.redrives import RedriveProgress
 from raftq.queues.features.replay_states import ReplayStateSaved
@@ -35,6 +35,7 @@ from raftq.queues.features.schedules.schedules import (
     ScheduleWithRepeatDefined,
     Ticked,
 )
+from raftq.queues.features.signal_copies import SignalsCopied
 from raftq.queues.features.signals import SignalDeleted, SignalSent
 from raftq.queues.features.tokens import TokenCreated, TokenRevoked
 from raftq.queues.features.topics.publishing import Published

@@ -19,7 +19,7 @@ from raftq.api.request import auth
 from raftq.api.request.context import RequestContext
 from raftq.api.request.reads import up_to_date_view
 from raftq.api.request.routing import Handler
-from raftq.api.routes import queues, topics
+from raftq.api.routes import queues, signals, topics
 from raftq.api.routes.messages.copies import CopyResult, FromArchive, enqueue_copies
 from raftq.api.sqs import queue_metadata
 from raftq.queues.commands import Scope
@@ -50,6 +50,11 @@ class InternalRequests:
         self._ctx.changed = True
         await asyncio.sleep(0)  # the caller goes through all messages again
         return msgspec.convert(response["messages"], list[CopyResult])
+
+    async def copy_signals(self, queue: str, page: list[dict[str, Any]], *, partial: bool) -> Mapping[str, int]:
+        response = await self._call(signals.copy, "produce", [queue], {"signals": page, "partial": partial})
+        self._ctx.changed = True
+        return dict(response)
 
     async def define_queue(self, queue: str, settings: Mapping[str, Any], /) -> None:
         await self._call(queues.define, "admin", [queue], settings)

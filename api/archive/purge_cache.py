@@ -50,6 +50,18 @@ class _BlockPlace(NamedTuple):
     message_bytes: int
 
 
+class SignalProgress(NamedTuple):
+    """How far this node has copied the signals of an undo.
+
+    It is not saved with the run, where no erasure would reach the name. Another node starts again, which is harmless.
+    """
+
+    report: queue_copy.CopyReport
+    #: Number of copied signals from the archive, and the last copied name of the live queue.
+    archived: int = 0
+    last_live_name: str = ""
+
+
 class PurgedQueue:
     """A purged queue, whose messages are read once from `after` on. Create it in a thread."""
 
@@ -75,6 +87,8 @@ class PurgedQueue:
         )
         #: True if a gap may also hide delays, chains or cancellations of the other messages.
         self.has_gap = False
+        #: By the `start_index` of the run, and the number of the target.
+        self.signal_progress: dict[tuple[int, int], SignalProgress] = {}
         messages: Iterator[MessageCopy] = self.source.messages if remains else iter(())
         self._messages = dropwhile(lambda copy: position_of(copy) <= after, messages)
         self._after, self._buffer = after, list(islice(self._messages, queue_copy.PAGE_MESSAGES))

@@ -104,6 +104,8 @@ class UndoProgress(_Progress, kw_only=True):
     left: Count
     #: true if the undo gives the queue its old settings.
     defines_queue: bool
+    #: Number of stored signals that were copied.
+    signals: Count
     #: The topics to which the queue was subscribed again.
     subscribed: list[str]
     #: The queue that gets the messages, if it is another one, and what to do when the undo is done.

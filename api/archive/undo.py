@@ -1,6 +1,7 @@
 """The route that undoes a purge or a deletion, with the code of `raftq restore --queue` (`api.queue_copy`).
 
-An undo first defines a deleted queue again, then enqueues the messages as `runs` explains, and subscribes it last.
+An undo first defines a deleted queue again, and copies its stored signals. Then it enqueues the messages as `runs`
+explains, and subscribes the queue last.
 """
 
 from __future__ import annotations
@@ -8,14 +9,16 @@ from __future__ import annotations
 import asyncio
 import shlex
 from collections.abc import Iterator, Sequence
+from copy import deepcopy
+from functools import partial
 from typing import Final, Literal
 
 import msgspec
 
-from raftq.api import queue_copy
+from raftq.api import queue_copy, signal_copy
 from raftq.api.archive import purge_cache, run_schemas, runs
 from raftq.api.archive.internal_requests import InternalRequests
-from raftq.api.archive.purge_cache import PurgedQueue, position_of
+from raftq.api.archive.purge_cache import PurgedQueue, SignalProgress, position_of
 from raftq.api.archive.reader import ArchiveReader, Purge
 from raftq.api.archive.routes import archived_name, describe_purge
 from raftq.api.archive.run_schemas import UndoProgress, UndoRequest
@@ -29,11 +32,13 @@ from raftq.api.request import auth
 from raftq.api.request.audit import RequestActivity
 from raftq.api.request.context import RequestContext
 from raftq.api.request.reads import PAGE_MAX, linearizable_view
+from raftq.queues import records, versions
 from raftq.queues.archive import withheld
 from raftq.queues.archive.queries import Span
 from raftq.queues.archive.records import PURGED
 from raftq.queues.features.batches.follow_ups import has_failure_message
 from raftq.queues.features.queue_export import MessageCopy, SubscriptionCopy
+from raftq.queues.features.signal_copies import STEP_SIGNALS_MAX
 from raftq.queues.views.view import QueueInfo
 
 #: How long the client should wait while the purge is being archived or rebuilt.
@@ -63,13 +68,15 @@ class UndoRun(Run, kw_only=True):
     passed: int = 0
     #: The wall time that decides which messages of the saved page have expired.
     page_ms: int = 0
+    #: Whether the step that copies the stored signals is behind it.
+    has_signals: bool = False
 
 
 async def undo(ctx: RequestContext) -> Response:
     """POST /v1/queues/{queue}/archive/undo: Take the next step of undoing a purge or a deletion. Repeat the request
     until `done` is true: no message is enqueued twice. Also needs `read`, and the rights of each enqueue.
 
-    A deleted queue gets its settings and subscriptions back. The cluster remembers the progress for 7 days.
+    A deleted queue gets its settings, signals and subscriptions back. The cluster remembers the progress for 7 days.
     """
     request = await ctx.decode(run_schemas.UNDO)
     ctx.activity = RequestActivity("")
@@ -280,12 +287,52 @@ class _Step:
         if self._store.latest is None or run.start_index != self._store.latest.start_index:
             if await self._store.save(run):
                 self._ctx.activity = RequestActivity("undo started", {"purge": self._event.purge_id})
-        elif not run.is_prepared or self._target() is None:
+        elif not run.is_prepared or (target := self._target()) is None:
             await self._prepare(run, definition)
+        elif not run.has_signals and run.page_end is None and (queue.source.signals or self._has_live_signals()):
+            await self._copy_signals(run, queue, target)
         elif run.page_end is not None or copies:
             await self._send_page(run, queue, copies)
         else:
-            await self._finish(run, definition)
+            await self._finish(run, queue, definition)
+
+    def _has_live_signals(self) -> bool:
+        """Return whether the old name stores signals that the restored messages would miss in another queue."""
+        return self._request.to is not None and self._ctx.node.replica.stale().has_signals(self._ctx.queue)
+
+    async def _copy_signals(self, run: UndoRun, queue: PurgedQueue, target: QueueInfo) -> None:
+        """Copy the next page of signals. The archived signals are older than the live signals, so they go first."""
+        view = self._ctx.node.replica.stale()
+        key = run.start_index, target.number
+        progress = deepcopy(queue.signal_progress.get(key) or SignalProgress(run.report))
+        send = partial(InternalRequests(self._ctx).copy_signals, self._to, partial=self._request.partial)
+        if view.version < versions.SIGNAL_COPIES:
+            signal_copy.leave_out_before_upgrade(1, progress.report)
+        elif progress.archived < len(queue.source.signals):
+            archived = await signal_copy.send_page(send, queue.source.signals, progress.archived, progress.report)
+            queue.signal_progress[key] = progress._replace(archived=archived)
+            return
+        elif run.to and (live := view.signals(self._ctx.queue, "", progress.last_live_name, STEP_SIGNALS_MAX)):
+            count = await signal_copy.send_page(send, live, 0, progress.report)
+            queue.signal_progress[key] = progress._replace(last_live_name=live[count - 1].name)
+            return
+        run.report = progress.report
+        run.has_signals = True
+        await self._store.save(run)
+
+    def _report_unarchived_signals(self, run: UndoRun, queue: PurgedQueue) -> None:
+        definition = self._event.definition
+        if self._event.kind != "queue-deleted" or definition is None or definition.has_signals is False:
+            return
+        version = records.decode_cluster(definition.cluster).version
+        if version < versions.SIGNALS:
+            return
+        if version < versions.SIGNAL_COPIES:
+            run.report.leave_out("signal", detail="any that it had: the archive keeps them only from version 0.9.0 on")
+        elif self._purge.state in _NOT_KEPT:
+            run.report.leave_out("signal", detail=f"all, because {_NOT_KEPT[self._purge.state]}")
+        elif queue.has_gap or queue.missing:
+            run.report.leave_out("signal", detail="any that are in a gap of the archive")
 
     async def _send_page(self, run: UndoRun, queue: PurgedQueue, copies: list[MessageCopy]) -> None:
         if run.page_end is None:
@@ -320,6 +367,7 @@ class _Step:
         # An earlier attempt of this step may have created the queue.
         run.defines_queue = run.defines_queue or info is None or self._restores_definition
         if info is None:
+            run.has_signals = False
             await definition.create(replica.wall_ms())
         elif run.defines_queue:
             await definition.restore_defaults(info, replica.stale().archive_mode(info.key).mode, replica.wall_ms())
@@ -355,13 +403,18 @@ class _Step:
         keeps_partition = copy.partition is not None and partitions == queue.source.info.partitions
         return Outgoing.of(copy, f"{self._to}.{copy.partition}" if keeps_partition else self._to, fields)
 
-    async def _finish(self, run: UndoRun, definition: DefinitionCopier) -> None:
+    async def _finish(self, run: UndoRun, queue: PurgedQueue, definition: DefinitionCopier) -> None:
         if run.takes != "parts":
             if run.defines_queue and (info := self._target()) is not None:
                 await definition.restore_size_limits(info)
             if run.defines_queue or self._event.kind == "queue-deleted":
                 await definition.copy_subscriptions()
                 definition.report_history()
+            else:
+                run.report.leave_out("redrive", queue.source.is_redriving)
+            if queue.source.info.options.get("result_ms"):
+                run.report.leave_out("result", detail="any that it had: the archive does not keep them")
+            self._report_unarchived_signals(run, queue)
             missing = max(self._purge.messages - run.passed, 0)
             run.report.leave_out("body" if self._purge.state in _NOT_KEPT else "gap", missing)
         run.is_done = True
@@ -386,6 +439,7 @@ class _Step:
             purge=describe_purge(self._purge),
             left=0 if run.is_done else max(self._purge.messages - run.passed, 0),
             defines_queue=run.defines_queue,
+            signals=run.report.signals,
             subscribed=run.report.subscribed,
             warnings=list(self._warnings(run)) if self._request.dry_run and not run.is_done else [],
             to=run.to,

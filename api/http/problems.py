@@ -170,6 +170,8 @@ def from_refusal(reason: str, detail: str, queue: str) -> Problem:
         case "invalid":
             field, colon, what = detail.partition(": ")
             return invalid(field, what) if colon and field.isidentifier() else invalid("request", detail)
+        case "signal_awaited":
+            return signal_awaited(detail, queue)
         case "too_large":
             return Problem("too-large", f"{detail}.")
         case "full":
@@ -179,6 +181,16 @@ def from_refusal(reason: str, detail: str, queue: str) -> Problem:
     return Problem(
         "conflict", f"{detail or reason}. Nothing was changed.", reason=reason, **refusal_fields(reason, detail)
     )
+
+
+def signal_awaited(name: str, queue: str) -> Problem:
+    """Return the problem for the copy of a signal that could wake a job for which it was not sent."""
+    target = queue.partition("/")[2]
+    detail = (
+        f"A job of {target} waits for the signal {name!r}, which the source stores, perhaps for another job. "
+        f"If the signal is meant for this job too, send it to {target} yourself, and repeat this."
+    )
+    return Problem("conflict", detail, reason="signal_awaited", signal=name)
 
 
 def refusal_fields(reason: str, detail: str) -> dict[str, Any]:

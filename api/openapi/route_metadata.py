@@ -296,6 +296,7 @@ PROBLEMS: Final[dict[str, tuple[str, ...]]] = {
     "GET /v1/queues/{queue}/origins": ("conflict", "overloaded"),
     "POST /v1/queues/{queue}/messages/{id}/edit": ("queue-full", "disk-reserve"),
     "POST /v1/queues/{queue}/signals": ("conflict", "disk-reserve"),
+    "POST /v1/queues/{queue}/signals/copies": ("conflict", "disk-reserve"),
     "POST /v1/queues/{queue}/signals/delete": ("conflict",),
     "GET /v1/queues/{queue}/groups": ("conflict",),
     "GET /v1/queues/{queue}/history": ("conflict",),

@@ -10,26 +10,38 @@ from raftq.api.request.audit import activity_for_messages
 from raftq.api.request.context import RequestContext
 from raftq.api.request.proposals import propose, read_before_change, request_key
 from raftq.api.request.reads import up_to_date_view
-from raftq.queues import commands, replies
+from raftq.queues import commands, replies, versions
 from raftq.queues.features.quarantine.quarantines import holding_queue
 
 
 async def step(ctx: RequestContext) -> Response:
     """POST /v1/queues/{queue}/move: Move the next messages of a queue to another queue. Repeat the request until `done`
-    is true: no message is moved twice. The queue must be quarantined, or have no leased messages. Also needs `admin`
-    and `produce` on the target."""
+    is true: no message is moved twice. Stored signals are copied first. The queue must be quarantined, or have no
+    leased messages. Also needs `admin` and `produce` on the target."""
     queue = ctx.queue
     payload = await ctx.decode(request_schemas.MOVE)
     auth.require(ctx, "admin", payload.to)
     auth.require(ctx, "produce", payload.to)
     request = request_key(payload.request_id, payload.request_seconds)
     command = commands.MoveMessages(queue, identifiers.queue_key(payload.to, "to"), request)
+    view = await up_to_date_view(ctx)
     # The usual refusal of a quarantined queue is temporary, and would make the client wait.
-    if (await up_to_date_view(ctx)).queue_quarantine(command.target) is not None:
+    if view.queue_quarantine(command.target) is not None:
         raise problems.invalid("to", f"{payload.to} is quarantined: name another queue, or lift its quarantine first")
+    signals: int | None = 0
+    if view.has_signals(queue):
+        if view.version < versions.SIGNAL_COPIES:
+            signals = None
+        else:  # the signals of a partition belong to its whole queue
+            auth.require(ctx, "admin", identifiers.queue_name(view.names(queue)[-1]))
+            auth.require(ctx, "produce", identifiers.queue_name(view.names(command.target)[-1]))
     lost_keys = read_before_change(ctx, lambda view: view.next_lost_replace_keys(queue, command.target)) or []
     reply, _ = await propose(ctx, command, replies.MessagesMoved, queue)
     ctx.activity = activity_for_messages(reply.moved)
+    lost_signals = 0
+    if isinstance(reply, replies.MovedWithSignals):
+        signals = reply.signals
+        lost_signals = reply.lost_signals
     held = holding_queue(queue)
     is_holding = held != command.target and read_before_change(ctx, lambda view: view.message_count(held) > 0)
     return ctx.respond(
@@ -43,5 +55,7 @@ async def step(ctx: RequestContext) -> Response:
             unreadable=[identifiers.message_id(*position) for position in reply.unreadable],
             holding_queue=identifiers.queue_name(held) if is_holding else None,
             lost_replace_keys=sum(lost_keys[: reply.moved]),
+            signals=signals,
+            lost_signals=lost_signals,
         )
     )

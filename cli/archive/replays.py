@@ -16,7 +16,7 @@ from raftq.cli.archive.selection import selection_options
 from raftq.cli.common.confirmation import confirm, yes_option
 from raftq.cli.common.connection import ErrorHints, call_cluster, print_result, queue_options
 from raftq.cli.common.interruption import reporting_interruption
-from raftq.cli.common.left_out import left_out_lines
+from raftq.cli.common.left_out import copied_signals_lines, left_out_lines
 from raftq.cli.common.name_arguments import queue_argument, queue_option
 from raftq.cli.common.option_types import REST_OF_SECOND, Number, PastTime, Rate, resolve_period_end
 from raftq.cli.common.output import echo
@@ -185,6 +185,7 @@ def undelete(queue: str, yes: bool, dry_run: bool, **options: Any) -> None:
     if result.defines_queue:
         others = ", except those below" if "setting" in result.left_out else ""
         lines.append(f"{result.to or queue} has its old settings{others}")
+    lines += copied_signals_lines(result.signals)
     lines += [f"subscribed {queue} to the topic {topic}" for topic in result.subscribed]
     result.next_steps[:] = map(complete_commands, result.next_steps)
     if result.next_steps:

@@ -287,6 +287,12 @@ def _staging_file(file: Path) -> Iterator[Path]:
     "days, no message is added twice.",
 )
 @click.option(
+    "--partial",
+    "is_partial",
+    is_flag=True,
+    help="With --queue or --stranded: leave out the stored signals that the cluster refuses, instead of stopping.",
+)
+@click.option(
     "--stranded",
     is_flag=True,
     help="After raftq recover: FILE is a backup of the old site. Add the messages that never reached the recovered "
@@ -304,6 +310,7 @@ def restore(
     queue: str | None,
     target: str | None,
     adds: bool,
+    is_partial: bool,
     stranded: bool,
     config_file: Path | None,
     **flags: str | None,
@@ -330,8 +337,10 @@ def restore(
         with rereadable_file(file) as backup_file:
             from raftq.cli.backups.stranded_messages import restore_stranded  # imported lazily, like `restore_queue`
 
-            restore_stranded(backup_file, queue)
+            restore_stranded(backup_file, queue, is_partial=is_partial)
         return
+    if queue is None and is_partial:
+        raise click.UsageError("--partial is for a running cluster: add --queue or --stranded")
     if queue is None and (target is not None or adds):
         raise click.UsageError("--as and --add are for a single queue: add --queue")
     if queue is not None:
@@ -341,7 +350,7 @@ def restore(
             # imported lazily: it loads the storage layer and the state machine
             from raftq.cli.backups.restore_queue import restore_queue
 
-            restore_queue(backup_file, queue, target or queue, adds=adds)
+            restore_queue(backup_file, queue, target or queue, adds=adds, is_partial=is_partial)
         return
     variables = (config_sources.FILE_VARIABLE, config_sources.variable("node_id"))
     if config_file or flags["node_id"] or any(name in os.environ for name in variables):

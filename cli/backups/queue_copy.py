@@ -9,11 +9,13 @@ from __future__ import annotations
 import hashlib
 import time
 from collections.abc import Mapping, Sequence
+from functools import partial
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from raftq.api import signal_copy
 from raftq.api.http import identifiers
 from raftq.api.page_sender import Outgoing, PageSender
 from raftq.api.queue_copy import CopyReport, DefinitionCopier, as_new_message, message_fields, paginate
@@ -34,12 +36,18 @@ _REQUEST_SECONDS: Final = KEEP_MS / 1000
 class QueueCopier:
     """Copies one queue into the queue `target`.
 
-    `source_id` identifies the source's content: equal ids mean equal messages.
+    `source_id` identifies the source's content: equal ids mean equal messages. With `is_partial`, refused signals are
+    left out, instead of stopping the copy.
     """
 
-    def __init__(self, client: AsyncClient, source: QueueCopy, target: str, source_id: str) -> None:
+    def __init__(
+        self, client: AsyncClient, source: QueueCopy, target: str, source_id: str, *, is_partial: bool = False
+    ) -> None:
         self._client, self._source, self._target, self._source_id = client, source, target, source_id
         self.report = CopyReport()
+        self._is_partial = is_partial
+        #: The target's messages from before this wall time are also messages of the source.
+        self._shared_until_ms = 0
         self._definition = DefinitionCopier(client, Refused, source, target, self.report)
         self._keeps_partitions = self._keeps_dedup_ids = self._keeps_replace_keys = True
         #: False if the nodes are too old for the route of copies, or if the token may only enqueue.
@@ -56,11 +64,12 @@ class QueueCopier:
         await self._copy_content()
         await self._definition.set_deferred_limits()
 
-    async def add_stranded(self) -> None:
-        """Copy only the messages into a queue that has never had them, and is otherwise newer than the source.
+    async def add_stranded(self, since_ms: int) -> None:
+        """Copy only the messages and signals into a queue that has parted from the source at `since_ms`.
 
-        They keep their dedup ids, so that a message which its producer has sent again is not added twice.
+        The messages keep their dedup ids, so that a message which its producer has sent again is not added twice.
         """
+        self._shared_until_ms = since_ms
         whole_definition = self._definition
         enqueued = (await self._client.stats(self._target))["totals"]["enqueued"]
         self._source = self._source._replace(metadata={}, subscriptions=[])
@@ -96,12 +105,30 @@ class QueueCopier:
 
     async def _copy_content(self) -> None:
         await self._definition.copy_metadata()
+        await self._copy_signals()
         position = 0
         for page in paginate(self._source.messages):
             await self._send(page, f"restore-{self._source_id}-{self._source.info.number}-{position}")
             position += len(page)
         await self._definition.copy_subscriptions()
         self._definition.report_history()
+
+    async def _copy_signals(self) -> None:
+        signals = self._source.signals
+        send = partial(
+            self._client.copy_signals, self._target, shared_until_ms=self._shared_until_ms, partial=self._is_partial
+        )
+        position = 0
+        try:
+            while position < len(signals):
+                position = await signal_copy.send_page(send, signals, position, self.report)
+        except Refused as error:
+            if error.fields.get("reason") == "version":
+                signal_copy.leave_out_before_upgrade(len(signals) - position, self.report)
+            elif isinstance(error, Forbidden) and self._is_partial:
+                self.report.leave_out("signal", len(signals) - position, detail=error.detail)
+            else:
+                raise
 
     async def _send(self, page: Sequence[MessageCopy], request_id: str) -> None:
         """Enqueue a page of messages of one partition."""

@@ -18,7 +18,7 @@ from raftq.cli.backups.backup_age import backup_time_ms, backup_warning
 from raftq.cli.backups.queue_copy import QueueCopier
 from raftq.cli.common.connection import call_cluster, print_result
 from raftq.cli.common.interruption import reporting_interruption
-from raftq.cli.common.left_out import left_out_lines
+from raftq.cli.common.left_out import copied_signals_lines, left_out_lines
 from raftq.client.errors import NotFound
 from raftq.node import data_folders
 from raftq.node.exit_codes import Exit, Fatal
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
 
 
-def restore_queue(file: Path, queue: str, target: str, *, adds: bool) -> None:
+def restore_queue(file: Path, queue: str, target: str, *, adds: bool, is_partial: bool) -> None:
     """Restore `queue` from the backup `file` under the name `target`.
 
     With `adds`, the target may already exist. Raises Fatal.
@@ -42,15 +42,19 @@ def restore_queue(file: Path, queue: str, target: str, *, adds: bool) -> None:
     with reporting_interruption(f"the restore of {target} is incomplete. {advice}"):
         head = restore.verify_backup(file)
         with open_backup(file) as view:
-            report = call_cluster(lambda client: _restore(client, view, head.digest, queue, target, adds=adds))
+            report = call_cluster(
+                lambda client: _restore(client, view, head.digest, queue, target, adds=adds, is_partial=is_partial)
+            )
     left_out, warning = report.left_out(), backup_warning(head)
     lines = [f"restored {target} with {format_count(report.messages)}, from entry {head.index:,} of {head.cluster_id}"]
     if report.restored_before:
         lines.append(f"{report.restored_before:,} messages were restored by an earlier run, and were not added again")
+    lines += copied_signals_lines(report.signals)
     lines += [f"subscribed {target} to the topic {topic}" for topic in report.subscribed]
     lines += [warning, *left_out_lines(left_out)]
     result = {"queue": target, "messages": report.messages, "index": head.index, "backup_ms": backup_time_ms(head)}
     result["restored_before"] = report.restored_before
+    result["signals"] = report.signals
     print_result(result | {"warning": warning, "subscribed": report.subscribed, "left_out": left_out}, "\n".join(lines))
     if "refused" in left_out:
         line = f"the cluster refused {left_out['refused']['count']:,} of the messages, and the queue has all others"
@@ -72,13 +76,15 @@ def open_backup(file: Path) -> Iterator[View]:
             database.close()
 
 
-async def _restore(client: AsyncClient, view: View, digest: str, queue: str, target: str, *, adds: bool) -> CopyReport:
+async def _restore(
+    client: AsyncClient, view: View, digest: str, queue: str, target: str, *, adds: bool, is_partial: bool
+) -> CopyReport:
     token = (await client.read("/v1/token", dict[str, Any]))["token"]
     key = f"{effective_namespace(client.namespace, token)}/{queue}"
     source = view.copy(key, time.time_ns() // 1_000_000)
     if source is None:
         raise Fatal(Exit.REFUSED, f"the backup has no queue {key}: name another one, or add --namespace")
-    copier = QueueCopier(client, source, target, digest)
+    copier = QueueCopier(client, source, target, digest, is_partial=is_partial)
     if not await queue_exists(client, target):
         # a plain queue with a partition's name would block creating the partitioned queue
         if target == queue and _is_partition(view, key):

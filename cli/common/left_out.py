@@ -1,4 +1,4 @@
-"""Prints what a restore, a replay or an undo has left out."""
+"""Prints what a restore, a replay or an undo has left out, and the signals that it has copied."""
 
 from __future__ import annotations
 
@@ -18,3 +18,8 @@ def left_out_lines(left_out: dict[str, dict[str, Any]]) -> Iterator[str]:
         yield from (f"    {detail}" for detail in details[:_DETAILS_MAX])
         if len(details) > _DETAILS_MAX:
             yield f"    and {len(details) - _DETAILS_MAX:,} more"
+
+
+def copied_signals_lines(count: int) -> Iterator[str]:
+    if count:
+        yield f"copied {count:,} stored {'signal' if count == 1 else 'signals'}"

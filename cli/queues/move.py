@@ -15,6 +15,7 @@ import msgspec
 from raftq.cli.archive.output import format_count
 from raftq.cli.common.connection import ErrorHints, after_partial_change, call_cluster, print_result, queue_options
 from raftq.cli.common.interruption import reporting_interruption
+from raftq.cli.common.left_out import copied_signals_lines
 from raftq.cli.common.name_arguments import queue_argument, queue_option
 from raftq.cli.common.progress import progress_bar
 from raftq.cli.common.suggested_commands import suggest
@@ -29,8 +30,8 @@ if TYPE_CHECKING:
 _AGAIN = "run the same command again, which moves no message twice"
 _LEFT_OUT = (
     "Left out: ids and enqueue times (retention starts again), leases (their messages are ready), dedup ids, pauses of "
-    "groups, stored signals, and the failure counts of messages that did not wait for a retry. A quarantined queue "
-    "also loses the results of its finished messages."
+    "groups, and the failure counts of messages that did not wait for a retry. Counters, redrives and the results of "
+    "finished messages stay with the old queue, and a quarantined queue loses those results."
 )
 
 
@@ -44,6 +45,10 @@ class _Report(msgspec.Struct):
     left: int = 0
     missing: int = 0
     lost_replace_keys: int = 0
+    signals: int = 0
+    lost_signals: int = 0
+    #: True if the cluster is too old to copy stored signals.
+    leaves_signals: bool = False
     unreadable: list[str] = []
     next_steps: list[str] = []
 
@@ -60,7 +65,7 @@ def move(queue: str, to: str) -> None:
     """Move all messages of a queue, such as a quarantined queue, to another queue.
 
     The messages keep their content, order, priority, delay, expiry, `then` and batch, and get new ids. Messages that
-    arrived during a quarantine are moved last.
+    arrived during a quarantine are moved last. Stored signals are copied first.
 
     QUEUE must be quarantined, or have no leased messages. The token needs the scope admin on both queues, and produce
     on the target. If the command is interrupted, run it again, on any computer, and it continues.
@@ -111,6 +116,9 @@ async def _finish(client: AsyncClient, report: _Report, queue: str, step: MoveSt
             moved += step.moved
             report.missing += step.missing
             report.lost_replace_keys += step.lost_replace_keys
+            report.signals += step.signals or 0
+            report.lost_signals += step.lost_signals
+            report.leaves_signals = report.leaves_signals or step.signals is None
             show(moved, moved + step.left)
             if step.done:
                 return moved, step
@@ -124,6 +132,7 @@ async def _next_steps(client: AsyncClient, queue: str, to: str) -> list[str]:
     if queue.endswith(HOLDING_SUFFIX):  # no program uses the name of a holding queue
         return steps
     steps.append(f"Start workers on {to}, and send the producers of {queue} there, also in `then`.")
+    steps.append(f"If programs send signals to {queue}, switch them to {to} first, and then repeat this move.")
     if dead := source["dead_letter_queue"]:
         steps.append(_redrive_step(dead, queue, to, target["partitions"] or 0))
     names = {queue, *[f"{queue}.{index}" for index in range(source["partitions"] or 0)]}
@@ -141,10 +150,10 @@ def _redrive_step(dead: str, queue: str, to: str, partitions: int) -> str:
     if partitions > 1:  # a redrive with --to fills one partition, which would split the groups of the others
         return (
             f"{fact} To get them into the right partitions of {to}, while {queue} exists and is not quarantined: "
-            f"{suggest('queues redrive', dead)}, and then repeat this move."
+            f"{suggest('queues redrive', dead, origin=queue)}, and then repeat this move."
         )
-    redrive = suggest("queues redrive", dead, to=f"{to}.0" if partitions else to)
-    return f"{fact} To send all of {dead} to {to}: {redrive}"
+    redrive = suggest("queues redrive", dead, origin=queue, to=f"{to}.0" if partitions else to)
+    return f"{fact} To send them to {to}: {redrive}"
 
 
 async def _dead_letter_steps(client: AsyncClient, names: set[str], queue: str, to: str) -> list[str]:
@@ -184,6 +193,14 @@ def _lines(report: _Report) -> Iterator[str]:
     yield f"moved {format_count(report.moved)} from {report.queue} to {report.to}"
     if report.moved_from_holding_queue:
         yield f"moved {report.moved_from_holding_queue:,} more, which had arrived during the quarantine"
+    yield from copied_signals_lines(report.signals)
+    if report.lost_signals:
+        yield f"Left out: signals that are unreadable, or have another value in {report.to}: {report.lost_signals:,}"
+    if report.leaves_signals:
+        yield (
+            f"Any stored signals stay in {report.queue}, and moved jobs do not get them. To copy them, upgrade every "
+            "node to 0.9.0, and repeat this move."
+        )
     if report.missing:
         yield f"the counters of {report.queue} had {report.missing:,} more messages, which were not stored"
     if report.moved or report.moved_from_holding_queue:

@@ -59,6 +59,8 @@ class UndoProgress(RunProgress, kw_only=True):
     defines_queue: bool
     #: The topics to which the queue was subscribed again.
     subscribed: list[str]
+    #: Number of stored signals that were copied.
+    signals: int = 0
     #: The queue that gets the messages, if it is another one, and what to do when the undo is done.
     to: str | None = None
     next_steps: list[str] = msgspec.field(default_factory=list)

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from typing import Any, Literal, cast
 
 import msgspec
 
+from raftq.client.connection.api_request import ApiRequest
 from raftq.client.connection.request_ids import FRESH, request_fields
 from raftq.client.models import StoredSignal
-from raftq.client.operations.base import BaseOperations, Consistency, queue_path
+from raftq.client.operations.base import BaseOperations, Consistency, needing_release, queue_path
 from raftq.client.validation import check_seconds
 from raftq.requests import SIGNAL_BYTES_MAX
 
@@ -44,15 +46,40 @@ class SignalOperations(BaseOperations):
         more = request_fields(FRESH if request_id is None else request_id) | (
             {} if keep_seconds is None else {"keep_seconds": keep_seconds}
         )
-        response = await self._post(queue_path(queue, "/signals"), body | more, dict[str, Any])
+        with needing_release("Signals", "0.8.0"):
+            response = await self._post(queue_path(queue, "/signals"), body | more, dict[str, Any])
         return cast("SignalOutcome", response["outcome"])
 
     async def signals(
         self, queue: str, *, prefix: str = "", consistency: Consistency = "linearizable"
     ) -> list[StoredSignal]:
         """Return the stored signals of a `queue` whose names begin with `prefix`, sorted by name."""
-        return await self._list(queue_path(queue, "/signals"), "signals", StoredSignal, consistency, prefix=prefix)
+        with needing_release("Signals", "0.8.0"):
+            return await self._list(queue_path(queue, "/signals"), "signals", StoredSignal, consistency, prefix=prefix)
 
     async def delete_signal(self, queue: str, name: str) -> bool:
         """Delete the stored signal with this `name` from a `queue`. Return whether it existed."""
-        return bool((await self._post(queue_path(queue, "/signals/delete"), {"name": name}, dict[str, Any]))["existed"])
+        with needing_release("Signals", "0.8.0"):
+            response = await self._post(queue_path(queue, "/signals/delete"), {"name": name}, dict[str, Any])
+        return bool(response["existed"])
+
+    async def copy_signals(
+        self, queue: str, signals: Sequence[Mapping[str, Any]], *, shared_until_ms: int = 0, partial: bool = False
+    ) -> dict[str, int]:
+        """Store signals from a backup, as `raftq restore --queue` does.
+
+        Returns the counts of `POST /v1/queues/{queue}/signals/copies`. Only the first `taken` signals were handled.
+
+        Args:
+            queue: The queue, which must exist.
+            signals: Up to 100 stored signals, with the fields of that route.
+            shared_until_ms: Waiting messages that were enqueued before this time get the signals.
+            partial: Leave out the signals that are refused, instead of raising.
+
+        Raises:
+            Refused: A later message waits for one of the signals, or the namespace cannot store them.
+        """
+        body = {"signals": list(signals), "shared_until_ms": shared_until_ms, "partial": partial}
+        request = ApiRequest("POST", queue_path(queue, "/signals/copies"), idempotent=True)
+        with needing_release("Copies of signals", "0.9.0"):
+            return await self._exchange(request, dict[str, Any], body)

@@ -79,6 +79,8 @@ class QueueDefinition(msgspec.Struct):
     mode: ArchiveMode
     #: The encoded `Cluster` record, with the machine version and the clocks.
     cluster: bytes
+    #: Whether the queue stored signals. None in the records of releases up to 0.8.0.
+    has_signals: bool | None = None
 
 
 class Cleared(Record, array_like=True, gc=False):

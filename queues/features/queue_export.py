@@ -26,7 +26,7 @@ from raftq.queues.features.pauses import Pause, Pauses
 from raftq.queues.features.redrives import REDRIVE, decode_redrive
 from raftq.queues.features.replace_keys import REPLACE_KEY
 from raftq.queues.features.results import JOB, OUTCOME, JobRecord, decode_job, decode_outcome
-from raftq.queues.features.signals import SIGNAL, Signals
+from raftq.queues.features.signals import SignalCopy, Signals, copy_of
 from raftq.queues.features.topics.topics import Topics
 from raftq.queues.invariants import InvariantBroken
 from raftq.queues.reads import PeekedMessage, QueueInfo, Reads
@@ -83,8 +83,8 @@ class QueueCopy(NamedTuple):
     finished_dedup_ids: int
     #: Number of finished messages whose outcome is still retained.
     results: int
-    #: Number of stored signals.
-    signals: int
+    #: The stored signals, sorted by name.
+    signals: list[SignalCopy]
     is_redriving: bool
     #: The pause by an operator or a worker, which redefining the queue does not lift.
     pause: Pause | None
@@ -118,7 +118,7 @@ class CopyReads(Reads):
             self.subscription_copies(key),
             finished_dedup_ids=sum([finished for _, finished in ids]),
             results=sum(outcome.count for outcome in outcomes if outcome.expires_ms > now_ms),
-            signals=sum(1 for _ in self._records(SIGNAL, queues[0].ids_number)),
+            signals=self._signals(queues[0], now_ms),
             is_redriving=any(redrive.due_ms is not None for redrive in redrives),
             pause=state.component(Pauses).find(key),
             paused_groups=sorted({group for group, pause in pauses if (pause.until_ms or keys.MS_MAX) > now_ms}),
@@ -131,6 +131,11 @@ class CopyReads(Reads):
                 for message in self._all_messages(queue)
             ),
         )
+
+    def _signals(self, queue: QueueRecord, now_ms: int) -> list[SignalCopy]:
+        prefix = self._state.component(Signals).stored_key(queue, "")
+        copies = (copy_of(key, value) for key, value in self._state.txn.scan(prefix, prefix + b"\xff"))
+        return [copy for copy in copies if copy.due_ms > now_ms]
 
     def _with_batch_cancellation(self, copy: MessageCopy) -> MessageCopy:
         """Mark a part of a cancelled batch as cancelled, even if the cancellation has not reached the part yet."""
@@ -252,7 +257,7 @@ class CopyReads(Reads):
         )
 
     def _with_pending_signal(self, queue: QueueRecord, message: PeekedMessage) -> PeekedMessage:
-        """Wake the copy of a message that a signal has reached, since the signal does not follow it."""
+        """Wake the copy of a message that a signal has reached, since the signal may no longer be stored."""
         name = message_format.extension_of(message.data).awaited_name
         if name is None or (value := self._state.component(Signals).pending_value(queue, name, message.number)) is None:
             return message

@@ -3,7 +3,7 @@
 Each `MoveMessages` command moves the next messages in enqueue order, atomically, so a move can be interrupted and
 repeated by anyone. A moved message keeps its bytes, priority, due time, TTL and replace key. Features follow it through
 their `on_move` hooks, so it stays the same part of its batch or chain. The target's limits and default delay do not
-apply.
+apply. The queue's stored signals are copied before the messages, see `signal_copies`.
 
 The indexes of a quarantined queue may be corrupt, so nothing is taken out of them. A cursor marks the moved
 messages, and the last step clears the queue as a purge does, which reads no index either. If a message is unreadable,
@@ -38,6 +38,7 @@ from raftq.queues.features.queue_export import CopyReads, MessageCopy
 from raftq.queues.features.queue_options import DefineQueueWithOptions, QueueOptions
 from raftq.queues.features.redrives import REDRIVEN
 from raftq.queues.features.replace_keys import ReplaceKeys
+from raftq.queues.features.signal_copies import MovedSignals
 from raftq.queues.features.signals import Signals
 from raftq.queues.invariants import raise_invariant_broken
 from raftq.queues.keys import table
@@ -93,6 +94,14 @@ class MessagesMoved(Reply, tag=121):
     unreadable: list[MessagePosition] = []
 
 
+class MovedWithSignals(MessagesMoved, tag=193):
+    """The reply to a step that has copied stored signals, or has left some out."""
+
+    signals: int = 0
+    #: Number of signals that the target stores with another value, or that are unreadable.
+    lost_signals: int = 0
+
+
 class MoveRecord(msgspec.Struct, array_like=True, gc=False):
     target: QueueKey
     #: All messages with a lower sequence number were moved, or are unreadable.
@@ -143,11 +152,19 @@ def move(state: State, meta: Meta, command: MoveMessages) -> tuple[MessagesMoved
         return unknown_queue(command.queue), []
     if (refusal := _validate(state, command, queues)) is not None:
         return refusal, []
+    signals = MovedSignals(state, queues, command.target) if state.cluster.version >= versions.SIGNAL_COPIES else None
+    if signals is not None and (refusal := signals.check()) is not None:
+        return refusal, []
     reply = MessagesMoved(0, 0, done=True, created_target=not exists(state, command.target))
     if reply.created_target and (refusal := _create_target(state, meta, command, queues[0])) is not None:
         return refusal, []
+    if signals is not None:
+        signals.store()
+        if (lost := signals.reply.different + signals.reply.refused) or signals.reply.copied:
+            reply = MovedWithSignals(0, 0, True, reply.created_target, signals=signals.reply.copied, lost_signals=lost)
+        reply.done = signals.is_complete
     effects: list[Effect] = []
-    if pending := [index for index, queue in enumerate(queues) if has_work(state, queue)]:
+    if reply.done and (pending := [index for index, queue in enumerate(queues) if has_work(state, queue)]):
         # Equal partition counts route each key alike, so a partition can keep even the messages that have no key.
         target = state.partitioned.get(command.target)
         is_alike = name is not None and target is not None and len(target.queues) == len(queues)
@@ -158,6 +175,8 @@ def move(state: State, meta: Meta, command: MoveMessages) -> tuple[MessagesMoved
         reply.left += max(_count(queue) - record.moved, 0)
         reply.done = reply.done and not has_work(state, queue)
         reply.unreadable = [*reply.unreadable, *record.unreadable][:UNREADABLE_MAX]
+    if signals is not None and reply.done:
+        signals.finish()
     return reply, effects
 
 

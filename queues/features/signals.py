@@ -57,6 +57,10 @@ SIGNAL_TOTALS = table(b"\xe3")
 DELIVERED = table(b"\xe4")
 #: Table: namespace -> (number, bytes) of the signals in DELIVERED.
 DELIVERED_TOTALS = table(b"\xe5")
+#: Table: (queue as in SIGNAL, target likewise) -> the name of the last stored signal that a move has passed.
+COPY_CURSOR = table(b"\xe6", cleanup_order=230, survives_purge=True)
+#: Table: (key as in COPY_CURSOR, name) -> empty, for each stored signal that has arrived behind that cursor.
+UNCOPIED = table(b"\xe7", cleanup_order=231, survives_purge=True)
 
 #: Limits of the stored signals of one namespace. Names and values count.
 STORED_MAX: Final = 1_000_000
@@ -85,6 +89,16 @@ class TrackedSignal(SignalRecord, array_like=True, gc=False):
     sent_ms: int = 0
     #: Whether the signal is known to have reached a message.
     is_delivered: bool = False
+
+
+class SignalCopy(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False):
+    """A stored signal on its way to another queue. See `TrackedSignal` and `signal_copies`."""
+
+    name: str
+    value: bytes
+    due_ms: int
+    sent_ms: int
+    is_delivered: bool
 
 
 class StoreUsage(NamedTuple):
@@ -171,6 +185,16 @@ def size_of(key: bytes, record: SignalRecord) -> int:
     return len(key) - keys.QUEUE_PREFIX_BYTES + len(record.value)
 
 
+def copy_of(key: bytes, value: bytes) -> SignalCopy:
+    record = decode(value)
+    name = key[keys.QUEUE_PREFIX_BYTES :].decode()
+    return SignalCopy(name, record.value, record.due_ms, record.sent_ms, record.is_delivered)
+
+
+def is_valid(name: str, value: bytes) -> bool:
+    return 0 < len(name.encode()) <= ID_BYTES_MAX and value not in (b"", TIMED_OUT)
+
+
 def _delivered_prefix(namespace: str) -> bytes:
     return DELIVERED + namespace.encode() + b"\0"
 
@@ -253,7 +277,7 @@ class Signals(Feature):
             self._txn.delete(totals_key)
 
     def store(self, key: bytes, record: TrackedSignal) -> None:
-        """Store a signal for which `has_room` is true."""
+        """Store a signal that is delivered, or for which `has_room` is true."""
         self.delete(key)  # it has expired
         if self._state.cluster.version >= versions.DELIVERED_SIGNALS:
             self._txn.put(key, records.encode(record))
@@ -261,6 +285,8 @@ class Signals(Feature):
             self._txn.put(key, records.encode(SignalRecord(record.value, record.namespace, record.due_ms)))
         self._state.wall_timers.add(record.due_ms, key)
         self.count(key, record, 1)
+        for cursor, _ in self._cursors_past(key):
+            self._txn.put(UNCOPIED + cursor[1:] + key[keys.QUEUE_PREFIX_BYTES :], b"")
         prefix = _delivered_prefix(record.namespace)
         while not _fits(*self.totals(record.namespace)):
             oldest = next(iter(self._txn.keys(prefix, prefix + b"\xff")))
@@ -280,6 +306,27 @@ class Signals(Feature):
             self._txn.delete(key)
             self._state.wall_timers.remove((record := decode(value)).due_ms, key)
             self.count(key, record, -1)
+            self._remove_from_moves(key)
+
+    def _cursors_past(self, key: bytes) -> list[tuple[bytes, bytes]]:
+        """Return the records in COPY_CURSOR of the unfinished moves that have passed the name of this signal."""
+        queue = keys.queue_of(key)
+        cursors = self._txn.scan(keys.queue_prefix(COPY_CURSOR, queue), keys.queue_prefix(COPY_CURSOR, queue + 1))
+        return [(cursor, last_name) for cursor, last_name in cursors if key[keys.QUEUE_PREFIX_BYTES :] <= last_name]
+
+    def _remove_from_moves(self, key: bytes) -> None:
+        """Erase the name of a deleted signal. So an abandoned move leaves nothing behind once the signals expire."""
+        name = key[keys.QUEUE_PREFIX_BYTES :]
+        for cursor, last_name in self._cursors_past(key):
+            if self._txn.get(uncopied := UNCOPIED + cursor[1:] + name) is not None:
+                self._txn.delete(uncopied)
+            if name != last_name:
+                continue
+            previous = next(iter(self._txn.keys(key[: keys.QUEUE_PREFIX_BYTES], key, reverse=True)), None)
+            if previous is None:
+                self._txn.delete(cursor)
+            else:
+                self._txn.put(cursor, previous[keys.QUEUE_PREFIX_BYTES :])
 
     # Waiting messages
 
@@ -413,7 +460,7 @@ class Signals(Feature):
         step.remove(self._state.wall_timers, record.due_ms, key)
 
 
-def _queues_of(state: State, key: str) -> list[QueueRecord]:
+def queues_of(state: State, key: str) -> list[QueueRecord]:
     """Return the queue, or its partitions. The list is empty if there is no such queue."""
     partitioned = state.partitioned.get(key)
     found = map(state.queues.get_flushed, partitioned.queues if partitioned else [key])
@@ -422,11 +469,11 @@ def _queues_of(state: State, key: str) -> list[QueueRecord]:
 
 @handles(SendSignal, weight=4 + WOKEN_MAX, accepts_partitioned=True)
 def send(state: State, meta: Meta, command: SendSignal) -> tuple[SignalSent | Refused, list[Effect]]:
-    name, signals, queues = command.name, state.component(Signals), _queues_of(state, command.queue)
-    if not 0 < len(name.encode()) <= ID_BYTES_MAX or command.value in (b"", TIMED_OUT) or command.keep_ms < 1:
+    name, signals, queues = command.name, state.component(Signals), queues_of(state, command.queue)
+    if not is_valid(name, command.value) or command.keep_ms < 1:
         return Refused("invalid", "a signal needs a name, a value and a lifetime"), []
     if (parent := state.component(Partitions).parent_of(command.queue)) is not None:
-        queues = _queues_of(state, parent.key)
+        queues = queues_of(state, parent.key)
     if queues and signals.stored(queues[0], name):
         return SignalSent("duplicate"), []
     namespace = command.queue.partition("/")[0]
@@ -448,7 +495,7 @@ def send(state: State, meta: Meta, command: SendSignal) -> tuple[SignalSent | Re
 
 @handles(DeleteSignal, accepts_partitioned=True)
 def delete(state: State, _meta: Meta, command: DeleteSignal) -> tuple[SignalDeleted, list[Effect]]:
-    signals, queues = state.component(Signals), _queues_of(state, command.queue)
+    signals, queues = state.component(Signals), queues_of(state, command.queue)
     if not queues or len(command.name.encode()) > ID_BYTES_MAX or signals.stored(queues[0], command.name) is None:
         return SignalDeleted(existed=False), []
     signals.delete(signals.stored_key(queues[0], command.name))
@@ -480,11 +527,17 @@ class SignalReads(Reads):
         """Yield the namespaces that store signals."""
         return (key[1:].decode() for key in self._state.txn.keys(SIGNAL_TOTALS, SIGNAL_TOTALS + b"\xff"))
 
-    def signals(self, key: str, prefix: str, after: str, limit: int) -> list[tuple[str, TrackedSignal]]:
-        """Return (name, record) of up to `limit` stored signals after the name `after`. Some may have just expired."""
+    def has_signals(self, key: str) -> bool:
+        if not (queues := self._queue_records(key)):
+            return False
+        prefix = self._state.component(Signals).stored_key(queues[0], "")
+        return any(self._state.txn.keys(prefix, prefix + b"\xff"))
+
+    def signals(self, key: str, prefix: str, after: str, limit: int) -> list[SignalCopy]:
+        """Return up to `limit` stored signals after the name `after`. Some may have just expired."""
         if not (queues := self._queue_records(key)):
             return []
         low = self._state.component(Signals).stored_key(queues[0], prefix)
         start = max(low, low[: keys.QUEUE_PREFIX_BYTES] + after.encode() + b"\0")
         found = islice(self._state.txn.scan(start, low + b"\xff"), limit)
-        return [(item[keys.QUEUE_PREFIX_BYTES :].decode(), decode(value)) for item, value in found]
+        return [copy_of(item, value) for item, value in found]

@@ -294,6 +294,9 @@ def body_of(route: Route, held: Held) -> dict[str, Any]:
             return {"operations": [{"enqueue": {"queue": "q00000", "messages": [message] * held.batch}}]}
         case "PUT", "/schedules/{schedule}":
             return {"interval_seconds": 3600, "queue": "jobs", "message": {"body": 1}}
+        case _, "/signals/copies":
+            value = f"[{'1,' * 2000}1]"
+            return {"signals": [{"name": str(n), "value_json": value, "expires_at_ms": 10**13} for n in range(100)]}
         case _, "/signals" | "/signals/delete":
             return {"name": "paid"}
         case _, "/notes":

@@ -48,7 +48,7 @@ async def test_an_interrupted_move_is_continued_and_the_next_steps_are_printed(r
     for text in (
         "moved 3 messages from jobs to fresh\nmoved 1 more, which had arrived during the quarantine\n",
         "raftq queues resume fresh\n",
-        "raftq queues redrive dead --to fresh.0\n",
+        "raftq queues redrive dead --origin jobs --to fresh.0\n",
         "raftq queues set source --dead-letter-queue fresh\n",
         "The schedule nightly sends to jobs",
         "jobs subscribes to news",
@@ -107,4 +107,4 @@ async def test_a_move_suggests_no_redrive_that_puts_all_groups_into_one_partitio
     ended = await raftq("move", "source", "--to", "fresh")
     assert "moved 1 message from" in ended.out
     assert "--to fresh.0" not in ended.out
-    assert "raftq queues redrive jobs, and then repeat this move" in ended.out
+    assert "raftq queues redrive jobs --origin source, and then repeat this move" in ended.out

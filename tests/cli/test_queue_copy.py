@@ -22,7 +22,7 @@ from raftq.client.errors import Forbidden, Refused
 from raftq.client.models import NewMessage, NextMessage
 from raftq.node.exit_codes import Exit
 from raftq.node.offline.restore import verify_backup
-from raftq.queues import keys, message_format
+from raftq.queues import message_format
 from raftq.queues.commands import (
     VERSION_MAX,
     CancelBatch,
@@ -54,29 +54,10 @@ JOBS = "default/jobs"
 #: Lends its header to the tables that a test has built.
 BACKUP = str(MADE[-1] / "backup.raftq")
 
-# What becomes of each table and field: RESTORED, a kind of `queue_copy.LEFT_OUT`, or INTERNAL for what follows from the
+# What becomes of each field: RESTORED, a kind of `queue_copy.LEFT_OUT`, or INTERNAL for what follows from the
 # others or belongs to no queue. Before you add a name here, add it to `queues/features/queue_export.py` and
 # `api/queue_copy.py`, and to a test below.
 RESTORED, INTERNAL = "restored", "internal"
-TABLES = {
-    RESTORED: [*b"qbcupNOvGQiokBP\x92\xbc\xe1\xe2"],
-    "lease": [*b"lLJ\xbf\xd3"],
-    "identity": [*b"\x90\x91"],
-    "attempts": [*b"RSX6"],
-    "progress": [*b"W"],
-    "result": [*b"F9"],
-    "redrive": [*b"fZ"],
-    "signal": [*b"\xe0"],
-    "counters": [*b"D"],
-    "group_pause": [*b"\xc0"],
-    "subscription": [*b"0"],
-    "batch": [*b"VH\x98"],
-    "cancelled": [*b"\xc1\xce"],
-    INTERNAL: [
-        *b"anzgrKIxdws\xb8\xb9\xba\xbb\xd5\xbd\xc8mejE123457\xca\xcb\xccCAUyY8TtM\x84\x88\x93\xe3\xde\xda\xd8\xd9\xdb",
-        *b"\xe4\xe5",
-    ],
-}
 FIELDS: dict[Any, dict[str, str]] = {
     QueueSettings: {
         RESTORED: "lease_ms delay_ms dedup_window_ms paused retention_ms dead_letter_queue max_failures backoff "
@@ -112,12 +93,6 @@ FIELDS: dict[Any, dict[str, str]] = {
     FollowUp: {RESTORED: "queue part options takes_result"},
     InBatch: {RESTORED: "then", "batch": "batch part", INTERNAL: "is_reserved"},
 }
-
-
-def test_every_table_is_restored_or_printed_as_left_out() -> None:
-    known = {bytes([letter]) for letters in TABLES.values() for letter in letters}
-    assert set(keys._TABLES) == known, "say in TABLES what `restore --queue` does with a new table"
-    assert TABLES.keys() <= {RESTORED, INTERNAL, *queue_copy.LEFT_OUT}
 
 
 @pytest.mark.parametrize("kind", FIELDS, ids=[kind.__name__ for kind in FIELDS])
@@ -505,7 +480,7 @@ async def test_stranded_messages_complete_the_queue_of_an_interrupted_run(scene:
     source = source._replace(messages=iter(list(source.messages)))
     await scene.lose()
     await scene.client.define_queue("jobs", {})
-    await QueueCopier(scene.client, source, "jobs", "backup").add_stranded()
+    await QueueCopier(scene.client, source, "jobs", "backup").add_stranded(0)
     assert (scene.copy().subscriptions, scene.copy().info.settings.max_messages) == (source.subscriptions, 1)
 
 

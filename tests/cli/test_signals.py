@@ -73,7 +73,9 @@ async def test_a_json_value_arrives_as_that_value(raftq: Raftq, value: str) -> N
     assert (await raftq("lease", "jobs")).error == f"signal paid: {value}\n"
 
 
-async def test_a_move_says_that_it_leaves_out_the_stored_signals(raftq: Raftq) -> None:
-    await wait(raftq)
-    await raftq("signal", "jobs", "early")
-    assert "stored signals" in (await raftq("move", "jobs", "--to", "other")).out
+async def test_the_list_tells_whether_a_job_has_received_a_signal(raftq: Raftq) -> None:
+    await raftq("enqueue", "jobs", "ship", "--wait-for", "a", "--delay", "1h")
+    for name in "ab":
+        await raftq("signal", "jobs", name)
+    rows = (await raftq("signal", "jobs", "--list")).out.splitlines()
+    assert [row.split()[-2] for row in rows[1:]] == ["yes", "no"]

@@ -47,7 +47,7 @@ _STEP_MESSAGES: Final = 200
 
 _Number = Annotated[int, Meta(ge=0, le=NUMBER_MAX)]
 #: A wall time that readers can still format as a date.
-_Time = Annotated[int, Meta(ge=0, le=10**13)]
+Time = Annotated[int, Meta(ge=0, le=10**13)]
 _Reason = Annotated[str, Meta(max_length=4096)]
 _decode_attributes = msgspec.json.Decoder(dict[str, str | int | float | bool]).decode
 
@@ -60,8 +60,8 @@ class CopiedOrigin(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     reason: _Reason
     failures: _Number
     deliveries: _Number
-    enqueued_at_ms: _Time
-    dead_at_ms: _Time
+    enqueued_at_ms: Time
+    dead_at_ms: Time
     redriven: _Number
     nack_reason: _Reason | None = None
     traceback: Annotated[str, Meta(max_length=TRACEBACK_BYTES_MAX)] | None = None
@@ -175,7 +175,7 @@ async def _checked_progress(ctx: RequestContext, messages: Sequence[CopiedMessag
     options = {}
     for index, text in texts.items():
         await asyncio.sleep(0)
-        if progress := _json_value(text, f"messages[{index}].progress_json", PROGRESS_BYTES_MAX):
+        if progress := json_value(text, f"messages[{index}].progress_json", PROGRESS_BYTES_MAX):
             options[index] = msgspec.Raw(records.encode(commands.CopiedProgress(progress)))
     return options
 
@@ -239,11 +239,11 @@ def _extension(message: CopiedMessage, field: str) -> message_format.Extension:
         return message_format.Extension()
     if not message.signal_json:
         return message_content.wait_extension(message, field)
-    signal = _json_value(message.signal_json.encode(), f"{field}signal_json", SIGNAL_BYTES_MAX)
+    signal = json_value(message.signal_json.encode(), f"{field}signal_json", SIGNAL_BYTES_MAX)
     return message_content.wait_extension(message, field, signal or message_format.TIMED_OUT)
 
 
-def _json_value(text: bytes, field: str, bytes_max: int) -> bytes:
+def json_value(text: bytes, field: str, bytes_max: int) -> bytes:
     """Return the validated JSON text, or b"" for null. Raises Problem 413 or 422."""
     try:
         raw = msgspec.json.decode(text, type=msgspec.Raw)

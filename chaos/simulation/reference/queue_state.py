@@ -336,6 +336,8 @@ class Queue:
     group_pauses: dict[str, Pause] = field(default_factory=dict)
     #: Name -> (expiry time, value) of the stored signals. The first partition has those of its whole queue.
     signals: dict[str, tuple[int, bytes]] = field(default_factory=dict)
+    #: Original number of the target of an unfinished move -> the names of the signals that the move has passed.
+    moved_signals: dict[int, set[str]] = field(default_factory=dict)
     #: The order in which groups are served. Used only if the queue is fair.
     round_robin: RoundRobin = field(default_factory=RoundRobin)
     #: The cumulative counters of `QueueInfo` since the queue was created, such as "acked".

@@ -35,6 +35,20 @@ def check(txn: Tables, queues: Mapping[int, object]) -> None:
     delivered = {key: record for key, record in stored.items() if record.is_delivered}
     _check_totals(txn, signals.SIGNAL_TOTALS, stored)
     _check_totals(txn, signals.DELIVERED_TOTALS, delivered)
+    _check_indexes(txn, stored, delivered)
+
+
+def _check_indexes(
+    txn: Tables, stored: Mapping[bytes, object], delivered: Mapping[bytes, signals.TrackedSignal]
+) -> None:
+    cursors = dict(_table(txn, signals.COPY_CURSOR))
+    for key, _ in _table(txn, signals.UNCOPIED):
+        if txn.get(keys.queue_prefix(keys.DELETED, keys.queue_of(key))) is not None:
+            continue
+        name = key[9:]  # after the table and two queue numbers
+        is_stored = keys.queue_prefix(signals.SIGNAL, keys.queue_of(key)) + name in stored
+        if not is_stored or name > cursors.get(signals.COPY_CURSOR + key[1:9], b""):
+            raise_invariant_broken(f"{key!r} is no stored signal behind the cursor of a move")
     index = {key for key, _ in _table(txn, signals.DELIVERED)}
     if wrong := index ^ {signals.delivered_key(key, record) for key, record in delivered.items()}:
         raise_invariant_broken(f"the index of delivered signals differs in {sorted(wrong)}")

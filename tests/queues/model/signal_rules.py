@@ -15,7 +15,9 @@ from tests.queues.model.batch_rules import raw
 from tests.queues.model.strategies import QUEUES, REQUESTS
 
 STEPS = st.lists(
-    st.sampled_from(["wait", "wait", "signal", "signal", "delete", "redrive", "time", "lease"]), min_size=2, max_size=6
+    st.sampled_from(["wait", "wait", "signal", "signal", "delete", "redrive", "time", "lease", "copy", "move"]),
+    min_size=2,
+    max_size=6,
 )
 
 
@@ -42,6 +44,13 @@ class SignalRules(RuleBasedStateMachine):
                 self.do(
                     c.ManageMessages(queue, "redrive", ids, next((k for k in self.model.queues if k != queue), None))
                 )
+            elif step == "copy":
+                self.do(SetVersion(c.CopySignals.since))
+                copy = signals.SignalCopy(name, b"0", self.clocks.wall_ms + ms, 1, is_delivered=bool(turn % 2))
+                self.do(c.CopySignals(queue, [copy], 10**13 * (turn % 2), skips_refused=turn > 2))
+            elif step == "move" and (others := [key for key in self.model.queues if key != queue]):
+                self.do(SetVersion(c.CopySignals.since))
+                self.do(c.MoveMessages(queue, others[0]))
             elif step == "time":
                 self.time_passes(500, 600, 1_000)
             else:

@@ -9,6 +9,7 @@ import msgspec
 from raftq.queues import commands as c
 from raftq.queues import message_format
 from raftq.queues.features.message_ttl import Expires
+from raftq.queues.features.signals import SignalCopy
 from raftq.queues.receipt_checks import check_of
 from raftq.requests import DIED_ALONE
 from tests.queues.swarm import messages
@@ -131,6 +132,21 @@ def send_signal(load: Workload, kind: Any) -> Any:
         return c.EnqueueWithOptions(queue, [first], options=[c.AppliedOption(msgspec.Raw(c.encode(then)))])
     options = [*load.pick([], [], [msgspec.Raw(c.encode(Expires(100)))]), waits]
     return c.EnqueueWithOptions(queue, [part] * load.pick(1, 2, 4), options=[*map(c.AppliedOption, options)])
+
+
+@generates(c.CopySignals, weight=2)
+def copy_signals(load: Workload, kind: Any) -> Any:
+    copies = [
+        SignalCopy(
+            load.pick("s0", "s1", "s2"),
+            b"1",
+            load.replicas.wall_ms + load.pick(0, 300, 60_000),
+            load.pick(0, 1),
+            load.pick(True, False),
+        )
+        for _ in range(load.pick(1, 3))
+    ]
+    return kind(load.queue(), copies, load.pick(0, 10**13), load.pick(True, False))
 
 
 @generates(c.DeleteSignal)

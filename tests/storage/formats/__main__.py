@@ -123,6 +123,7 @@ from raftq.queues.commands import (
 from raftq.queues.features.batches.follow_ups import SendCondition
 from raftq.queues.features.message_ttl import Expires
 from raftq.queues.features.queue_moves import SHORT_STEP_MESSAGES_MAX
+from raftq.queues.features.signals import SignalCopy
 from raftq.queues.features.unique_jobs import PREFIXES, HoldsId
 from raftq.queues.machine import Machine
 from raftq.queues.repeated_requests import sdk_request_id
@@ -235,6 +236,8 @@ class Story:
             SendSignal("default/signalled", "paid", b"false", 60 * MINUTE_MS, RequestKey("s-1", 60 * MINUTE_MS))
         )
         await self._do(DeleteSignal("default/waiting", "paid"))
+        await self._do(commands.CopySignals("default/signalled", [SignalCopy("early", b"1", 10**13, 1, True)], 1, True))
+        await self._do(commands.MoveMessages("default/signalled", "default/signalled-moved"))
         sent_parts = [EnqueuePart(0, None, message_format.pack([message_format.pack_message(b"1")]))]
         for attempt in 1, 1, 2:
             request = RequestKey(sdk_request_id("sqs 1", "content", attempt), 5 * MINUTE_MS)

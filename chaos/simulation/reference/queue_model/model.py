@@ -43,7 +43,7 @@ from raftq.chaos.simulation.reference.queue_model.redrives import start_redrive
 from raftq.chaos.simulation.reference.queue_model.refusals import TOO_EARLY, UNKNOWN_QUEUE
 from raftq.chaos.simulation.reference.queue_model.repeated_requests import cache_ids, subject_of
 from raftq.chaos.simulation.reference.queue_model.schedules import apply_to_schedule, pause_or_resume_schedule
-from raftq.chaos.simulation.reference.queue_model.signals import delete_signal, send_signal
+from raftq.chaos.simulation.reference.queue_model.signals import copy_signals, delete_signal, send_signal
 from raftq.chaos.simulation.reference.queue_model.tokens import apply_to_token
 from raftq.chaos.simulation.reference.queue_model.topics import apply_to_topic, publish
 from raftq.chaos.simulation.reference.queue_model.transactions import transact_partitioned
@@ -235,7 +235,7 @@ class Model(ModelState):
                 return define_with_metadata(self, meta, command)
             case commands.SetArchiveMode() | commands.ForgetArchive():
                 return change_archive(self, meta, command)
-            case commands.SendSignal() | commands.DeleteSignal():
+            case commands.SendSignal() | commands.DeleteSignal() | commands.CopySignals():
                 return self._apply_to_signal(meta, command)
             case commands.CheckAttempts():
                 return check_attempts(self, command)
@@ -254,7 +254,9 @@ class Model(ModelState):
             queue = create_queue(self, meta, command.queue, QueueSettings())
         return UNKNOWN_QUEUE if queue is None else self.apply_to_queue(meta, command, queue)
 
-    def _apply_to_signal(self, meta: Meta, command: commands.SendSignal | commands.DeleteSignal) -> Reply:
+    def _apply_to_signal(
+        self, meta: Meta, command: commands.SendSignal | commands.DeleteSignal | commands.CopySignals
+    ) -> Reply:
         if self.version < command.since:
             return TOO_EARLY
         key = self.partitioned[command.queue].keys[0] if command.queue in self.partitioned else command.queue
@@ -262,6 +264,8 @@ class Model(ModelState):
         queue = queue.partitions[0] if queue is not None and queue.partitions else queue
         if isinstance(command, commands.DeleteSignal):
             return replies.SignalDeleted(existed=False) if queue is None else delete_signal(command, queue)
+        if isinstance(command, commands.CopySignals):
+            return UNKNOWN_QUEUE if queue is None else copy_signals(self, meta, command, queue)
         return send_signal(self, meta, command, queue or create_queue(self, meta, key, QueueSettings()))
 
     def apply_to_queue(self, meta: Meta, command: Any, queue: Queue) -> Reply:

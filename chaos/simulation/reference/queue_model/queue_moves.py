@@ -9,12 +9,19 @@ from raftq.chaos.simulation.reference.queue_model.enqueue import add_successor, 
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import purge_queue
 from raftq.chaos.simulation.reference.queue_model.refusals import INVALID, TOO_EARLY, UNKNOWN_QUEUE
-from raftq.chaos.simulation.reference.queue_model.signals import wake_if_signalled
+from raftq.chaos.simulation.reference.queue_model.signals import (
+    Signals,
+    check_copies,
+    signal_awaited,
+    store_signals,
+    wake_if_signalled,
+)
 from raftq.chaos.simulation.reference.queue_state import Message, Queue
-from raftq.queues import commands, message_format
+from raftq.queues import commands, message_format, versions
 from raftq.queues.commands import EnqueuePart, MoveMessages
 from raftq.queues.features import queue_moves, redrives
-from raftq.queues.replies import MessagesMoved, Refused, Reply
+from raftq.queues.features.message_history import Move
+from raftq.queues.replies import MessagesMoved, MovedWithSignals, Refused, Reply, SignalsCopied
 from raftq.replication.state_machine import Meta
 
 
@@ -25,6 +32,12 @@ def move_messages(model: ModelState, meta: Meta, command: MoveMessages) -> Reply
     if (refusal := _refusal(model, command, queues)) is not None:
         return refusal
     is_partitioned, reply = command.queue in model.partitioned, MessagesMoved(0, 0, True, not targets)
+    source = _first_partition(queues[0])
+    signals, counts = _check_signals(model, meta, source, targets)
+    if counts.refused:
+        return signal_awaited(model, command.target)
+    if counts.copied or counts.different:
+        reply = MovedWithSignals(0, 0, True, not targets, signals=counts.copied, lost_signals=counts.different)
     if not targets:
         partitions = len(queues) if is_partitioned else None
         define = commands.DefineQueueWithOptions(
@@ -36,6 +49,7 @@ def move_messages(model: ModelState, meta: Meta, command: MoveMessages) -> Reply
         if mode := model.archive_modes.get(model.owner_of_queue(command.queue).removeprefix("queue ")):
             model.archive_modes[command.target] = mode
         targets = _queues(model, command.target)
+    store_signals(model, targets[0], signals)
     for index, queue in enumerate(queues):
         if queue.messages:
             is_alike = is_partitioned and command.target in model.partitioned and len(targets) == len(queues)
@@ -43,7 +57,29 @@ def move_messages(model: ModelState, meta: Meta, command: MoveMessages) -> Reply
             break
     reply.left = sum(message.moved_to is None for queue in queues for message in queue.messages)
     reply.done = not reply.left
+    if model.version >= versions.SIGNAL_COPIES:
+        passed = set() if reply.done else set(source.signals)
+        source.moved_signals[_first_partition(targets[0]).first_queue_number] = passed
     return reply
+
+
+def _first_partition(queue: Queue) -> Queue:
+    return (queue.partitions or [queue])[0]
+
+
+def _check_signals(model: ModelState, meta: Meta, source: Queue, targets: list[Queue]) -> tuple[Signals, SignalsCopied]:
+    if model.version < versions.SIGNAL_COPIES:
+        return {}, SignalsCopied()
+    owners = model.owner_of_queue(source.key), model.owner_of_queue(model.receiver(source.key))
+
+    def was_moved(message: Message) -> bool:
+        origins = [entry.origin.queue for entry in message.history if isinstance(entry, Move)]
+        return any(model.owner_of_queue(origin) in owners for origin in origins)
+
+    target = _first_partition(targets[0]) if targets else None
+    passed = () if target is None else source.moved_signals.get(target.first_queue_number, ())
+    signals = {name: signal for name, signal in sorted(source.signals.items()) if name not in passed}
+    return check_copies(meta, signals, target, was_moved)
 
 
 def _queues(model: ModelState, key: str) -> list[Queue]:

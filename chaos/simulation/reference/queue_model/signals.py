@@ -1,16 +1,22 @@
 """Reference model of signals. The state machine implements them in `queues/features/signals.py`.
 
 The model wakes all messages at once, so it holds only while a signal has no more waiters than it wakes itself.
+It also copies all signals at once, and its store has no limit.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_state import Message, Queue
 from raftq.queues import message_format
-from raftq.queues.commands import DeleteSignal, SendSignal
-from raftq.queues.replies import SignalDeleted, SignalSent
+from raftq.queues.commands import CopySignals, DeleteSignal, SendSignal
+from raftq.queues.replies import Refused, SignalDeleted, SignalsCopied, SignalSent
 from raftq.replication.state_machine import Meta
+
+#: Name -> (expiry time, value).
+Signals = dict[str, tuple[int, bytes]]
 
 
 def _stored(queue: Queue, name: str) -> bytes | None:
@@ -22,16 +28,58 @@ def send_signal(model: ModelState, meta: Meta, command: SendSignal, queue: Queue
     """`queue` is the queue, or its first partition."""
     if _stored(queue, command.name) is not None:
         return SignalSent("duplicate")
-    queue.signals[command.name] = meta.wall_ms + command.keep_ms, command.value
-    found = [
+    found = _waiters(queue, command.name)
+    store_signals(model, queue, {command.name: (meta.wall_ms + command.keep_ms, command.value)})
+    return SignalSent("delivered" if found else "stored")
+
+
+def _waiters(queue: Queue, name: str) -> list[tuple[Queue, Message]]:
+    return [
         (owner, message)
         for owner in queue.partitions or [queue]
         for message in sorted(owner.in_state("delayed"), key=lambda message: message.sort_key)
-        if message.awaited_name == command.name
+        if message.awaited_name == name
     ]
-    for owner, message in found:
-        wake_if_signalled(model, owner, message)
-    return SignalSent("delivered" if found else "stored")
+
+
+def store_signals(model: ModelState, queue: Queue, signals: Signals) -> None:
+    (queue.partitions or [queue])[0].signals.update(signals)
+    for name in signals:
+        for passed in (queue.partitions or [queue])[0].moved_signals.values():
+            passed.discard(name)
+        for owner, message in _waiters(queue, name):
+            wake_if_signalled(model, owner, message)
+
+
+def signal_awaited(model: ModelState, target: str) -> Refused:
+    return Refused("signal_awaited", queue=model.owner_of_queue(target).removeprefix("queue "))
+
+
+def check_copies(
+    meta: Meta, signals: Signals, target: Queue | None, is_from_source: Callable[[Message], bool]
+) -> tuple[Signals, SignalsCopied]:
+    """Return the signals that the target accepts, and the counts."""
+    accepted, reply = {}, SignalsCopied(len(signals))
+    for name, (expires_ms, value) in signals.items():
+        if expires_ms <= meta.wall_ms:
+            continue
+        if target is not None and (existing := _stored(target, name)) is not None:
+            reply.different += existing != value
+        elif target is not None and not all(is_from_source(message) for _, message in _waiters(target, name)):
+            reply.refused += 1
+        else:
+            accepted[name] = expires_ms, value
+            reply.copied += 1
+    return accepted, reply
+
+
+def copy_signals(model: ModelState, meta: Meta, command: CopySignals, queue: Queue) -> SignalsCopied | Refused:
+    signals = {copy.name: (copy.due_ms, copy.value) for copy in command.signals}
+    accepted, reply = check_copies(meta, signals, queue, lambda item: item.enqueued_at_ms < command.shared_until_ms)
+    if reply.refused and not command.skips_refused:
+        return signal_awaited(model, command.queue)
+    store_signals(model, queue, accepted)
+    return reply
 
 
 def delete_signal(command: DeleteSignal, queue: Queue) -> SignalDeleted:

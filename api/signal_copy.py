@@ -1,0 +1,44 @@
+"""Copies the stored signals of a queue page by page, for a restore and an undo."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Any, Final
+
+from raftq.api.queue_copy import CopyReport
+from raftq.queues.features import signal_copies
+from raftq.queues.features.signals import SignalCopy
+
+#: Sends signals to `POST /v1/queues/{queue}/signals/copies`, and returns the response.
+Send = Callable[[list[dict[str, Any]]], Awaitable[Mapping[str, int]]]
+
+_NEEDS_UPGRADE: Final = "they need version 0.9.0 on every node"
+
+
+async def send_page(send: Send, signals: Sequence[SignalCopy], start: int, report: CopyReport) -> int:
+    """Send signals from the index `start` on, and return the index of the next signal."""
+    page, size = [], 0
+    for item in signals[start : start + signal_copies.STEP_SIGNALS_MAX]:
+        page.append(_fields(item))
+        size += len(item.value)
+        if size >= signal_copies.STEP_BYTES_MAX:
+            break
+    response = await send(page)
+    report.signals += response["copied"]
+    report.leave_out("signal_value", response["different"])
+    report.leave_out("signal", response["refused"])
+    return start + response["taken"]
+
+
+def leave_out_before_upgrade(count: int, report: CopyReport) -> None:
+    report.leave_out("signal", count, detail=_NEEDS_UPGRADE)
+
+
+def _fields(copy: SignalCopy) -> dict[str, Any]:
+    return {
+        "name": copy.name,
+        "value_json": copy.value.decode(),
+        "expires_at_ms": copy.due_ms,
+        "sent_at_ms": copy.sent_ms,
+        "delivered": copy.is_delivered,
+    }

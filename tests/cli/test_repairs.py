@@ -1,0 +1,238 @@
+"""Crosses every kind of state that a queue has with every repair tool: the state is carried, or reported as left out.
+
+Redrives, edits and replays copy single messages. `tests/pairs/test_copies.py` crosses them with a message's properties.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import nullcontext
+from typing import Any, NamedTuple
+
+import pytest
+from structlog.testing import capture_logs
+
+from raftq import AsyncClient, NewMessage, NextMessage
+from raftq.api.queue_copy import settings_of
+from raftq.api.state.member_reports import MemberReport
+from raftq.cli.backups import restore_queue, stranded_messages
+from raftq.queues import commands, keys
+from raftq.queues.features.queue_export import MessageCopy, QueueCopy
+from raftq.queues.machine import Machine
+from raftq.queues.message_format import extension_of
+from tests.api.archive.conftest import Cluster, cluster  # noqa: F401 - a fixture
+from tests.api.conftest import serve  # noqa: F401 - a fixture
+from tests.cli.conftest import Ended, Raftq
+from tests.cli.test_restore_queue import BACKUP
+from tests.cli.test_stranded_messages import recovery
+
+#: Tool -> its command, and the queue that it fills.
+TOOLS = {
+    "move": ("move jobs --to new", "new"),
+    "undo of a deletion": ("queues undelete jobs --yes", "jobs"),
+    "undo of a purge": ("queues undelete jobs --yes", "jobs"),
+    "restore": ("restore BACKUP --queue jobs --add", "jobs"),
+    "restore --stranded": ("restore BACKUP --stranded", "jobs"),
+}
+
+
+class Site:
+    """A node with an archive, whose queue `jobs` gets repaired."""
+
+    def __init__(self, nodes: Cluster, raftq: Raftq, client: AsyncClient, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.cluster, self.raftq, self.client, self._monkeypatch = nodes, raftq, client, monkeypatch
+        self.replica = nodes.client.replica
+        self.lose_standby()
+
+    def lose_standby(self) -> None:
+        """From now on, changes are stranded."""
+        recovered = recovery(self.replica.clock_ms, self.replica.clock_ms + 2000)
+        self.raftq.node.api.shared.members.own = lambda: MemberReport(recoveries=[recovered])
+
+    def back_up(self) -> None:
+        tables = self.cluster.members[0].copy_of_tables()
+        for module in restore_queue, stranded_messages:
+            self._monkeypatch.setattr(module, "open_backup", lambda _file: nullcontext(Machine(tables).view()))
+
+    async def cause_need_for(self, tool: str) -> None:
+        self.back_up()
+        if tool != "move":
+            await (self.client.purge_queue if tool == "undo of a purge" else self.client.delete_queue)("jobs")
+            self.cluster.expire()
+
+    async def repair(self, tool: str, *options: str) -> Ended:
+        return await self.raftq(
+            *[str(BACKUP) if word == "BACKUP" else word for word in TOOLS[tool][0].split()], *options
+        )
+
+    def copy(self, queue: str) -> QueueCopy:
+        return self.replica.stale().copy(f"default/{queue}", self.replica.clock_ms)
+
+    async def send(self, queue: str = "jobs", **fields: Any) -> str:
+        return (await self.client.enqueue(queue, [NewMessage(body=1, **fields)])).messages[0].id
+
+    async def lease(self, **fields: Any) -> list[str]:
+        await self.send(**fields)
+        return [message.receipt for message in await self.client.lease("jobs")]
+
+
+@pytest.fixture
+async def site(cluster, tmp_path, monkeypatch) -> AsyncIterator[Site]:  # noqa: F811
+    with capture_logs():
+        node = (await cluster.start()).node
+        node.replica.clock_ms = 1_800_000_000_000
+        monkeypatch.setattr(time, "time", lambda: node.replica.clock_ms / 1000)
+        monkeypatch.setattr(time, "time_ns", lambda: node.replica.clock_ms * 10**6)
+        async with AsyncClient(node.url) as client:
+            yield Site(cluster, Raftq(node, tmp_path), client, monkeypatch)
+
+
+class Kind(NamedTuple):
+    #: The first bytes of the keys of its tables.
+    tables: bytes
+    create: Callable[[Site], Awaitable[object]]
+    #: Returns the state from the queue and its first message.
+    read: Callable[[QueueCopy, MessageCopy], object]
+    #: A tool may leave the state out if it prints one of these texts. Without any, every tool must carry it.
+    reports: tuple[str, ...] = ()
+
+
+async def fail(site: Site) -> None:
+    receipts = await site.lease()
+    await site.client.extend("jobs", receipts, progress={"page": 7})
+    await site.client.nack("jobs", receipts, delay_seconds=0, reason="timeout")
+
+
+async def finish(site: Site) -> None:
+    await site.client.define_queue("jobs", {"result_seconds": 600})
+    await site.client.ack("jobs", await site.lease(dedup_id="done"))
+
+
+async def subscribe(site: Site) -> None:
+    await site.client.define_topic("sales")
+    await site.client.subscribe("sales", "jobs")
+
+
+async def redrive(site: Site) -> None:
+    await site.send()
+    await site.client.define_queue("other", {})
+    site.cluster.apply(commands.Redrive("default/jobs", "default/other"))
+
+
+async def add_part(site: Site) -> None:
+    await site.cluster.client("PUT", "/v1/batches/import", {})
+    await site.send(batch="import")
+
+
+async def cancel(site: Site) -> None:
+    await site.send()
+    [message] = await site.client.lease("jobs")
+    await site.client.cancel_message("jobs", message.id)
+
+
+def defining(**settings: Any) -> Callable[[Site], Awaitable[object]]:
+    return lambda site: site.client.define_queue("jobs", settings)
+
+
+def sending(**fields: Any) -> Callable[[Site], Awaitable[object]]:
+    return lambda site: site.send(**fields)
+
+
+def in_existing_queue(change: Callable[[AsyncClient], Awaitable[object]]) -> Callable[[Site], Awaitable[object]]:
+    async def create(site: Site) -> None:
+        await site.client.define_queue("jobs", {"max_leased_per_group": 1})
+        await change(site.client)
+
+    return create
+
+
+KINDS = {
+    "messages": Kind(b"b", sending(), lambda _, first: first.message.data),
+    "delays": Kind(b"cu", sending(delay_seconds=600), lambda _, first: first.message.state == "delayed"),
+    "expiry": Kind(b"G", sending(expires_seconds=600), lambda _, first: first.expires_ms is not None),
+    "waits": Kind(
+        b"\xe1\xe2",
+        sending(wait_for="paid", delay_seconds=600),
+        lambda _, first: extension_of(first.message.data).awaited_name,
+    ),
+    "signals": Kind(b"\xe0\xe4", lambda site: site.client.signal("jobs", "paid", 7), lambda queue, _: queue.signals),
+    "replace keys": Kind(b"ok", sending(replace_key="key"), lambda _, first: first.replace_key),
+    "chains": Kind(b"BP", sending(then=NextMessage(queue="next", body=2)), lambda _, first: first.then),
+    "progress": Kind(b"W", fail, lambda _, first: first.progress),
+    "settings": Kind(
+        b"qO",
+        defining(max_failures=3, max_leased=2),
+        lambda queue, _: settings_of(queue.info),
+    ),
+    "partitions": Kind(b"p", defining(partitions=2), lambda queue, _: queue.info.partitions),
+    "notes": Kind(
+        b"N",
+        in_existing_queue(lambda client: client.mute_causes("jobs", ["paused"])),
+        lambda queue, _: dict(queue.metadata),
+    ),
+    "archive mode": Kind(
+        b"\xbc",
+        in_existing_queue(lambda client: client.set_archive_mode("jobs", "no-bodies")),
+        lambda queue, _: queue.archive_mode,
+        ("kept no bodies",),
+    ),
+    "pause": Kind(
+        b"\x92",
+        in_existing_queue(lambda client: client.pause("jobs", seconds=600)),
+        lambda queue, _: queue.pause is not None,
+        ("new is paused",),
+    ),
+    "paused groups": Kind(
+        b"\xc0",
+        in_existing_queue(lambda client: client.pause("jobs", group="ada")),
+        lambda queue, _: queue.paused_groups,
+        ("pauses of groups",),
+    ),
+    "subscriptions": Kind(b"v0", subscribe, lambda queue, _: queue.subscriptions, ("subscribe new instead",)),
+    "dedup ids": Kind(b"i", finish, lambda queue, _: queue.finished_dedup_ids, ("dedup ids",)),
+    "unique jobs": Kind(
+        b"Q", sending(dedup_id="one", dedup_until="done"), lambda _, first: first.dedup_id, ("dedup ids",)
+    ),
+    "ages": Kind(b"\x90\x91", sending(), lambda _, first: first.message.enqueued_at_ms, ("enqueue times",)),
+    "leases": Kind(
+        b"lLJ\xbf\xd3", Site.lease, lambda queue, _: queue.info.leased, ("leases (their", "has leased messages")
+    ),
+    "attempts": Kind(b"RSX6", fail, lambda _, first: first.message.failures, ("failure counts", "failures, nack")),
+    "results": Kind(b"F9", finish, lambda queue, _: queue.results, ("results of finished messages",)),
+    "redrives": Kind(b"fZ", redrive, lambda queue, _: queue.is_redriving, ("redrives",)),
+    "counters": Kind(b"D", finish, lambda queue, _: queue.info.acked, ("counters",)),
+    "batches": Kind(b"VH\x98", add_part, lambda _, first: first.batch, ("parts of batches", "memberships in batches")),
+    "cancellations": Kind(
+        b"\xc1\xce", cancel, lambda _, first: first.obsolete, ("were cancelled", "has leased messages")
+    ),
+}
+#: The tables that follow from other tables, hold the progress of the cluster's own work, or belong to no queue.
+INTERNAL_TABLES = (
+    b"anzgrKIxdws\xb8\xb9\xba\xbb\xd5\xbd\xc8mejE123457\xca\xcb\xccCAUyY8TtM\x84\x88\x93\xde\xda\xd8\xd9\xdb"
+    b"\xe3\xe5\xe6\xe7"
+)
+
+
+def test_every_table_has_a_row() -> None:
+    known = b"".join(kind.tables for kind in KINDS.values()) + INTERNAL_TABLES
+    assert sorted(keys._TABLES) == sorted(bytes([letter]) for letter in known), "add the new table to KINDS"
+
+
+@pytest.mark.parametrize("tool", TOOLS)
+@pytest.mark.parametrize("name", KINDS)
+async def test_a_repair_carries_each_kind_of_state_or_reports_it(site: Site, name: str, tool: str) -> None:
+    kind = KINDS[name]
+
+    def read(queue: str) -> object:
+        copy = site.copy(queue)
+        return kind.read(copy, next(copy.messages))
+
+    await kind.create(site)
+    await site.send()
+    before = read("jobs")
+    assert before
+    await site.cause_need_for(tool)
+    ended = await site.repair(tool)
+    if ended.code or read(TOOLS[tool][1]) != before:
+        assert any(text in (ended.out + ended.error).lower() for text in kind.reports), ended
