@@ -27,8 +27,8 @@ def move_advice(wanted: Mapping[str, Any], defaults: Mapping[str, Any], archive_
     return (
         f"To keep the messages, move them to a new queue. Run {command('queues create', new, options)} and "
         f"{command('queues pause', name)}. When no message is leased, run {command('move', name, f'--to {new}')}. "
-        f"Then switch producers, subscriptions, schedules and workers to {new}, and repeat the move for the messages "
-        "that arrived meanwhile."
+        f"Then switch producers, signals, subscriptions, schedules and workers to {new}, and repeat the move for "
+        "the messages and signals that arrived meanwhile."
     )
 
 

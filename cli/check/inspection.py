@@ -12,14 +12,16 @@ from raftq.cli.check.error_texts import describe, safe_name
 from raftq.cli.check.ignored_fields import declared_names, ignored_fields
 from raftq.cli.check.report import Problem, Verdict
 from raftq.client.consuming.delivery import Delivery
+from raftq.client.encoding.kinds import KIND
 from raftq.client.errors import one_line
 from raftq.client.models import Message
+from raftq.client.worker import unseen_signals
 from raftq.client.worker.arguments.parameters import interpretations, is_deterministic, may_pass_elsewhere
 from raftq.client.worker.bindings import QueueBinding
 from raftq.client.worker.bulk.handler import BulkHandler
 from raftq.client.worker.delivery import HandlerDelivery, Rejected
 from raftq.client.worker.handler import Handler
-from raftq.client.worker.kind_routing import KIND, select_handler
+from raftq.client.worker.kind_routing import select_handler
 from raftq.client.worker.worker import Worker
 
 _CONTAINERS = (dict, Mapping, list, Sequence, tuple)
@@ -111,6 +113,14 @@ class Inspector:
             return [Problem("error", _routing_text(binding.handlers, message), str(error))]
         except Exception as error:  # of a validator, while the body was tried with each handler
             return [Problem("error", f"no handler can be selected: {describe(error, ())}", one_line(error))]
+        problems = self._body_problems(binding, handler, message, delivery)
+        if message.wait_for is not None and not handler.parameters.takes_delivery:
+            problems.append(Problem("warning", unseen_signals.warning_text(handler.name)))
+        return problems
+
+    def _body_problems(
+        self, binding: QueueBinding, handler: Handler, message: Message, delivery: HandlerDelivery
+    ) -> list[Problem]:
         try:
             arguments = handler.parameters.arguments(delivery)
         except Exception as error:

@@ -7,8 +7,8 @@ from collections import Counter
 
 from raftq.cli.check.inspection import Inspector
 from raftq.cli.check.report import QueueReport
+from raftq.client.encoding.kinds import KIND
 from raftq.client.models import Message
-from raftq.client.worker.kind_routing import KIND
 
 #: Number of acked messages that are checked for each handler and kind.
 RECENT_MESSAGES = 500

@@ -85,6 +85,14 @@ def parse_body(argument: str, *, is_json: bool) -> Any:
     return body
 
 
+def parse_bytes(argument: str) -> bytes:
+    """Like `parse_body`, for a binary body. Standard input is taken exactly as it is."""
+    if is_stdin(argument):
+        return _read_stdin()
+    body = parse_body(argument, is_json=False)
+    return body.encode() if isinstance(body, str) else bytes(body)
+
+
 def _check_mistyped_body(argument: str, *, is_json: bool) -> None:
     """Raise UsageError if BODY was clearly meant as an option or as `@file`. Only warn if that is uncertain."""
     dashed = _OPTION_WITH_TYPOGRAPHIC_DASH.fullmatch(argument)

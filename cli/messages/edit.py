@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import os
+import stat
+import sys
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -12,7 +15,7 @@ from raftq.cli.common.connection import call_cluster, print_result, queue_option
 from raftq.cli.common.name_arguments import queue_argument
 from raftq.cli.common.option_types import Number
 from raftq.cli.common.output import echo
-from raftq.cli.messages.body_argument import BodyCommand, parse_body
+from raftq.cli.messages.body_argument import BodyCommand, parse_body, parse_bytes
 from raftq.cli.messages.message_options import parse_attributes
 from raftq.client.models import Job, Message
 
@@ -58,9 +61,13 @@ def edit(
 
     changes = {name: value for name, value in options.items() if value is not None}
     new_attributes = parse_attributes(attributes, attribute_json)
+    if body is None:
+        _check_unread_input(has_changes=bool(new_attributes) or any(value is not False for value in changes.values()))
     message, job = call_cluster(read)
-    if body is not None:
-        changes["body"] = _parse(body, not isinstance(message.body, str | bytes) if body_json is None else body_json)
+    if body is not None and body_json is None and isinstance(message.body, bytes):
+        changes["body"] = parse_bytes(body)
+    elif body is not None:
+        changes["body"] = _parse(body, not isinstance(message.body, str) if body_json is None else body_json)
     if new_attributes:
         changes["attributes"] = message.attributes | new_attributes
     if not options["drop_checkpoints"]:
@@ -70,6 +77,20 @@ def edit(
         confirm("The signal was sent for the old body, and the copy keeps its value. Send with it?", yes)
     copy = call_cluster(lambda client: client.edit_message(queue, message_id, **changes))
     print_result({"queue": copy.queue, "id": copy.id}, f"sent to {copy.queue} as {copy.id}")
+
+
+def _check_unread_input(*, has_changes: bool) -> None:
+    """Raises UsageError for `< file` without `-`. The input of a shell loop is a pipe, or a partly read file."""
+    try:
+        descriptor = sys.stdin.fileno()
+        status = os.fstat(descriptor)
+    except (AttributeError, OSError, ValueError):  # there is no standard input
+        return
+    advice = "to read the new body from standard input, write - after the ID"
+    if stat.S_ISREG(status.st_mode) and status.st_size and os.lseek(descriptor, 0, os.SEEK_CUR) == 0:
+        raise click.UsageError(f"the file would be ignored: {advice}")
+    if stat.S_ISFIFO(status.st_mode) and not has_changes:
+        echo(f"raftq: the copy has the old body: {advice}", err=True)
 
 
 def _parse(body: str, is_json: bool) -> Any:

@@ -59,3 +59,15 @@ def with_handler(headers: Mapping[str, str], handler: str) -> dict[str, str]:
     """Return a worker's headers for the leases of a queue that has only this handler."""
     encoded = quote(handler[-_HANDLER_CHARACTERS_MAX:], errors="replace")
     return {**headers, APPLICATION_HEADER: f"handler={encoded}; {headers[APPLICATION_HEADER]}"}
+
+
+def with_changed_code(headers: Mapping[str, str]) -> dict[str, str]:
+    """Return the headers of a worker whose handler processes no longer all run the code of its `app_version`."""
+    started, separator, version = headers[APPLICATION_HEADER].partition("; version=")
+    if not version:
+        return dict(headers)
+    suffix = "+changed"
+    return {
+        **headers,
+        APPLICATION_HEADER: started + separator + version[: _VERSION_CHARACTERS_MAX - len(suffix)] + suffix,
+    }

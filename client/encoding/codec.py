@@ -72,9 +72,9 @@ class CodecFailure(ValueError):
 
 
 class _PreEncoded(NamedTuple):
-    """A body that is already encoded and must be sent unchanged."""
+    """A body that is already encoded, or must stay plain, and is sent unchanged."""
 
-    data: bytes
+    data: Any
 
 
 class PayloadCodec:
@@ -143,6 +143,13 @@ class PayloadCodec:
         if not self.is_used and isinstance(value, str) and value.startswith(MARK):
             raise ValueError(LOOKS_ENCODED)
         return self.encode_limited(value, bytes_max)
+
+    def for_edit(self, body: Any, stored: Any, attributes: Mapping[str, Any]) -> Any:
+        """Return what replaces the `stored` body. A plain body stays plain, for a worker without a codec."""
+        values = stored if isinstance(stored, list) else [stored]  # the results of a batch are encoded one by one
+        if not self.is_used or attributes.get(NEEDS_CODEC) or any(map(is_encoded, values)):
+            return body
+        return _PreEncoded(body)
 
     def reuse_encoding(self, body: Any, stored: bytes) -> Any:
         """Return a stand-in for `body` that is sent as exactly the `stored` bytes, since the codec may produce

@@ -9,14 +9,17 @@ from functools import cached_property, partial
 from typing import Any, Unpack
 from urllib.parse import urlencode
 
+import msgspec
 from msgspec import UNSET
 
 from raftq.client.connection.ack_with_lease import AckFieldSupport, AckWithLease
 from raftq.client.connection.api_request import ApiRequest, AttemptFailure
 from raftq.client.connection.request_ids import FRESH, RequestId, RequestOptions, reply_cache_seconds, request_fields
+from raftq.client.encoding import kinds
 from raftq.client.encoding.body_encoding import as_new_message, encode, prepare_messages
 from raftq.client.encoding.tracing import producer_span
-from raftq.client.errors import NotFound, Refused, unknown_field
+from raftq.client.errors import Forbidden, NotFound, Refused, unknown_field
+from raftq.client.log import Log
 from raftq.client.models import (
     AllManaged,
     Attribute,
@@ -34,12 +37,21 @@ from raftq.client.models import (
     Settled,
     Transacted,
 )
-from raftq.client.operations.base import BaseOperations, Consistency, message_path, queue_path
+from raftq.client.operations.base import BaseOperations, Consistency, message_path, needing_release, queue_path
 from raftq.client.operations.settle import SettleOperations
 from raftq.client.producing.dropped_message_warnings import warn_of_duplicate_parts, warn_of_own_duplicate
 from raftq.client.settings import Filter
 from raftq.client.transactions import Enqueue, Operation, to_api_operation, unsupported_field, without_field
 from raftq.client.validation import check_list, check_seconds
+
+_log = Log("raftq.client")
+
+
+class _StoredContent(msgspec.Struct):
+    """The content of a message, which no codec has decoded."""
+
+    raw: msgspec.Raw = msgspec.field(name="body")
+    attributes: dict[str, Attribute] = {}
 
 
 class MessageOperations(BaseOperations, SettleOperations):
@@ -89,6 +101,7 @@ class MessageOperations(BaseOperations, SettleOperations):
         wait_seconds: float = 0.0,
         groups: Sequence[str] | None = None,
         ack: Sequence[str] = (),
+        wait_for_queue: bool = False,
         request_id: RequestId = FRESH,
         request_seconds: float | None = None,
     ) -> LeasedMessages:
@@ -103,6 +116,7 @@ class MessageOperations(BaseOperations, SettleOperations):
             ack: Receipts of finished jobs, to ack in the same request. They are acked at once, even if the lease
                 then waits or fails. Their results are in the attribute `acked` of the returned list. If an error
                 has results in `acked`, only the lease has failed.
+            wait_for_queue: Treat a queue that does not exist as empty, instead of raising NotFound.
 
         Raises:
             NotFound: The queue does not exist.
@@ -118,6 +132,8 @@ class MessageOperations(BaseOperations, SettleOperations):
         check_list("ack", ack, "[message.receipt]")
         keys = None if groups is None else list(groups)
         fields: dict[str, Any] = {"max": max, "lease_seconds": lease_seconds, "groups": keys}
+        if wait_for_queue:  # older nodes refuse the field
+            fields["wait_for_queue"] = True
         if ack:
             return await self._lease_with_ack(
                 queue, ack, wait_seconds=wait_seconds, request_id=request_id, request_seconds=request_seconds, **fields
@@ -345,7 +361,7 @@ class MessageOperations(BaseOperations, SettleOperations):
         It keeps the job's checkpoints, its next steps and its batch.
 
         Args:
-            body: The new body. If the old body is encrypted, this client needs the codec.
+            body: The new body. It is encrypted only if the old body is, and this client then needs the codec.
             attributes: Replaces all attributes.
             group: The new group key, or "" for none.
             priority: The new priority.
@@ -355,19 +371,33 @@ class MessageOperations(BaseOperations, SettleOperations):
         Raises:
             NotFound: The message is not in the queue, or the queue of a dead letter does not exist.
             Refused: The message is leased, or a node is older than 0.8.0.
+            TypeError: The class of the body is not the kind of the message, so another handler would get it.
         """
         changes: dict[str, Any] = {"drop_checkpoints": drop_checkpoints, "reorder": reorder, "priority": priority}
-        changes |= {} if body is UNSET else {"body": body}
+        changes |= {} if body is UNSET else {"body": await self._edited_body(queue, message_id, body, attributes)}
         changes |= {} if attributes is None else {"attributes": attributes}
         changes |= {} if group is None else {"group": group or None}
         path = f"{message_path(queue, message_id)}/edit"
-        try:
+        with needing_release("Edits of messages", "0.8.0"):
             return await self._post(path, changes | request_fields(**request), EditedMessage)
-        except NotFound as error:
-            if not error.type.endswith("/not-found"):
-                raise
-            detail = "Edits of messages need raftq 0.8.0: upgrade every node."
-            raise Refused(409, {"detail": detail, "reason": "version"}) from None
+
+    async def _edited_body(
+        self, queue: str, message_id: str, body: Any, attributes: Mapping[str, Attribute] | None
+    ) -> Any:
+        """Compare the new body with the stored message, and return what to send. Raises TypeError."""
+        kind = kinds.kind_of_value(body)
+        if kind is None and not self._coding.is_used:
+            return body
+        try:
+            stored = await self._get(message_path(queue, message_id), _StoredContent)
+        except NotFound:  # the edit reports this, unless it repeats a request that has succeeded
+            return body
+        except Forbidden:
+            _log.warning_once(f"the token cannot read {queue}, so edits do not check the old body's kind and codec")
+            return body
+        if kind is not None:
+            kinds.check_edited_kind(kind, stored.attributes if attributes is None else attributes)
+        return self._coding.for_edit(body, msgspec.msgpack.decode(stored.raw), stored.attributes)
 
     async def end_leases(
         self, queue: str, *, ids: Sequence[str] | None = None, group: str | None = None, worker: str | None = None

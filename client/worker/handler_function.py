@@ -21,6 +21,7 @@ from raftq.client.models import Attribute, BatchName, EnqueuedMessage, NewMessag
 from raftq.client.operations.signals import SignalOutcome
 from raftq.client.producing.watch import JobWatch
 from raftq.client.sync import SyncDelivery
+from raftq.client.worker import unseen_signals
 from raftq.client.worker.arguments.parameters import RESULT_MARK, BodyConverter
 from raftq.client.worker.kind_routing import with_kind
 from raftq.requests import DedupUntil, When
@@ -400,6 +401,8 @@ class EnqueueTarget(NamedTuple):
     kind: Callable[[], str | None] = lambda: None
     #: The handler's worker. None for messages that are addressed by queue name.
     recipient: Recipient | None = None
+    #: False if the function cannot see how the wait for a signal has ended.
+    takes_delivery: bool = True
 
     def prepare_enqueue(self, bodies: tuple[Any, ...], options: dict[str, Any]) -> Callable[[Any], Any]:
         """Validate the arguments of `enqueue`, and return a function that sends the message with a given client.
@@ -481,6 +484,8 @@ class EnqueueTarget(NamedTuple):
             raise TypeError(
                 f"{self.name}.{method}() has no {option}: {_OPTION_HINTS.get(option, takes).format(options[option])}"
             )
+        if not self.takes_delivery and options.get("wait_for") is not None:
+            unseen_signals.warn_of_message(self.name)
 
 
 def _with_options(message: NextMessage, options: Mapping[str, Any]) -> NextMessage:

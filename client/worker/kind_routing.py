@@ -18,15 +18,10 @@ import msgspec
 
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.encoding.body_encoding import ATTRIBUTES_BYTES_MAX, ATTRIBUTES_MAX
+from raftq.client.encoding.kinds import KIND, MARK
 from raftq.client.models import Attribute
 from raftq.client.worker.delivery import Rejected
 
-#: Name of the message attribute that selects the handler.
-KIND = "kind"
-#: Name of the attribute that says that raftq, and not the program, has set the message's `kind` attribute. Its value is
-#: the queue that the message was built for. So it is ignored in any other queue, such as a dead-letter queue or a queue
-#: to which a program has copied the attributes.
-MARK = "raftq_kind_for"
 #: A message whose `kind` attribute matches no handler is released with this delay, so that a newer worker can take it.
 #: After UNKNOWN_SECONDS_MAX, each further delivery counts as a failure.
 UNKNOWN_DELAY_SECONDS = 10.0

@@ -22,7 +22,7 @@ from raftq.client.client import AsyncClient
 from raftq.client.connection import environment
 from raftq.client.connection.event_loop_binding import running_loop
 from raftq.client.connection.request_retries import Patience
-from raftq.client.connection.worker_identity import check_identity, worker_headers
+from raftq.client.connection.worker_identity import check_identity, with_changed_code, worker_headers
 from raftq.client.encoding.codec import Codec, PayloadCodec
 from raftq.client.log import Log
 from raftq.client.validation import (
@@ -60,6 +60,13 @@ M = TypeVar("M", bound=Middleware)
 H = TypeVar("H", bound=Callable[[], Any])
 
 _log = Log("raftq.worker")
+
+
+def _identify(client: AsyncClient, bindings: list[QueueBinding], headers: dict[str, str]) -> None:
+    client._caller.identify(headers, _only_handlers(bindings))
+    for binding in bindings:
+        if binding.client is not None:
+            binding.client._caller.identify(headers)
 
 
 def _only_handlers(bindings: Sequence[QueueBinding]) -> dict[str, str]:
@@ -359,7 +366,7 @@ class Worker:
             read = None if result_seconds is None else handler.result_converter(names)
             sent = lambda: handler.kind if handler.has_own_kind or len(binding.handlers) > 1 else None  # noqa: E731
             middlewares = () if isinstance(handler, BulkHandler) else self._middlewares
-            self._client.add_methods(function, name, read, handler.parameters.body, middlewares, sent)
+            self._client.add_methods(function, name, read, handler.parameters, middlewares, sent)
             return cast("HandlerFunction[P, R]", function)
 
         return register
@@ -572,10 +579,8 @@ class Worker:
         on_start = self._lifespans.for_parent(self._on_start) if run.has_processes else self._on_start
         with self._signals(signals), unawaited_coroutines.detection_enabled():
             async with self._health(), self._client.opened() as (client, loop):
-                client._caller.identify(headers, _only_handlers(bindings))
-                for binding in bindings:
-                    if binding.client is not None:
-                        binding.client._caller.identify(headers)
+                _identify(client, bindings, headers)
+                run.on_code_change = lambda: _identify(client, bindings, with_changed_code(headers))
                 if not isinstance(self.urls, AsyncClient):
                     urls = self.urls or environment.urls()
                     nodes = urls if isinstance(urls, str) else ", ".join(urls)

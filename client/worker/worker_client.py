@@ -26,7 +26,7 @@ from raftq.client.models import EnqueuedMessage, Job
 from raftq.client.operations.jobs import job_poller
 from raftq.client.producing.watch import JobWatch
 from raftq.client.sync import Client
-from raftq.client.worker.arguments.parameters import BodyConverter
+from raftq.client.worker.arguments.parameters import Parameters
 from raftq.client.worker.delivery import CompletedAwaitable, WorkerLoop
 from raftq.client.worker.handler_function import EnqueueTarget
 from raftq.client.worker.handler_methods import NAMES, HandlerMethod
@@ -76,7 +76,7 @@ class WorkerClient:
         function: Any,
         queue: str,
         read: Callable[[Any], Any] | None,
-        body: BodyConverter | None,
+        parameters: Parameters,
         middlewares: Sized,
         kind: Callable[[], str | None],
     ) -> None:
@@ -84,13 +84,13 @@ class WorkerClient:
         if `function` is.
 
         read: converts a stored result. None: the handler stores no results.
-        body, middlewares, kind: see `EnqueueTarget`.
+        middlewares, kind: see `EnqueueTarget`.
         """
         name, is_async = name_of(function), inspect.iscoroutinefunction(inspect.unwrap(function))
         existing = getattr(function, "enqueue", None)
         with suppress(AttributeError):  # attributes cannot be set on bound methods or on functions written in C
             if existing is None:
-                target = EnqueueTarget(name, queue, body, middlewares, kind, self)
+                target = EnqueueTarget(name, queue, parameters.body, middlewares, kind, self, parameters.takes_delivery)
                 for method in self._methods(target, is_async=is_async):
                     if getattr(function, vars(method)["__name__"], None) is None:
                         setattr(function, vars(method)["__name__"], method)

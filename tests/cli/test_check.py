@@ -593,3 +593,13 @@ async def test_the_errors_are_exactly_the_messages_that_a_worker_then_rejects(
     # Not only as many, but the same messages: the check flags every dead letter, and no acked message.
     assert await rejected() == {queue: +Counter(dead=count) for queue, count in dead.items()}
     assert {0, 6} < set(dead.values())
+
+
+async def test_a_wait_for_a_handler_without_a_delivery_is_a_warning(
+    raftq: Raftq, client: AsyncClient, release: Any
+) -> None:
+    await enqueue(client, "mails", NEW)
+    await enqueue(client, "mails", NEW, wait_for="approved", delay_seconds=900)
+    handle(release.worker)
+    [(level, text, counts)] = findings(await raftq("check", "release:worker", "--json"))
+    assert (level, text.startswith("`send` takes no Delivery"), counts) == ("warning", True, {"waiting": 1})

@@ -344,3 +344,8 @@ async def test_a_text_finds_messages_of_all_queues(raftq: Raftq) -> None:
     [one] = (await raftq("messages", "find", rows[0][1], "--json")).json["messages"]
     assert one["queue"] == rows[0][0]
     assert (await raftq("messages", "find", "4713")).error == "no message has the text 4713\n"
+
+
+async def test_a_lease_can_treat_a_missing_queue_as_empty(raftq: Raftq) -> None:
+    assert (await raftq("lease", "later")).code == Exit.REFUSED
+    assert (await raftq("lease", "later", "--wait-for-queue")).code == Exit.NOT_ALL

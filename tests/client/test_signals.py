@@ -3,32 +3,116 @@
 from __future__ import annotations
 
 import re
+import sys
 from pathlib import Path
+from types import ModuleType
+from typing import Any
 
 import pytest
 
-from raftq import Client, Refused, SyncDelivery, Worker
+from raftq import AsyncClient, Client, Refused, Rejected, SyncDelivery, Worker
 from raftq.testing import Recorder
+from tests.client.fake_nodes import running
 
 PAGE = Path(__file__).parents[2] / "docs/signals.md"
 
 
-def test_the_webhook_of_the_manual_may_arrive_before_its_message(capsys) -> None:
-    program = {"__name__": __name__}
-    exec(  # noqa: S102 - the example of the manual
-        compile(re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)[0], PAGE, "exec", dont_inherit=True),
-        program,
-    )
+def example(number: int, monkeypatch: pytest.MonkeyPatch) -> Any:
+    module = ModuleType("example")
+    monkeypatch.setitem(sys.modules, "example", module)
+    source = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)[number]
+    exec(compile(source, PAGE, "exec", dont_inherit=True), vars(module))  # noqa: S102 - the example of the manual
+    return module
+
+
+@pytest.mark.parametrize(
+    ("events", "printed"),
+    [
+        ("paid checkout", ["shipped"]),
+        ("checkout failed paid paid", ["shipped"]),
+        ("checkout cancelled", ["cancelled"]),
+        ("checkout failed", ["cancelled"]),
+        ("checkout timeout paid", ["cancelled", "late payment returned"]),
+    ],
+)
+def test_the_payment_of_the_manual_handles_every_outcome(events, printed, capsys, monkeypatch) -> None:
+    shop = example(0, monkeypatch)
     with Recorder() as recorder:
-        program["on_webhook"](1, "paid")
-        for order in 1, 2, 3:
-            program["on_checkout"](order)
-        recorder.work(program["worker"], seconds=0)
-        assert capsys.readouterr().out == "order 1: shipped\n"
-        outcomes = [program["ship"].signal("payment-2", status) for status in ("paid", "failed")]
-        recorder.work(program["worker"])
-        assert [*outcomes, program["ship"].signal("payment-3")] == ["delivered", "duplicate", "stored"]
-    assert capsys.readouterr().out == "order 2: shipped\norder 3: no payment within three days\n"
+        for event in events.split():
+            if event == "checkout":
+                shop.on_checkout(7)
+            elif event != "timeout":
+                shop.on_webhook(7, event)
+            recorder.work(shop.worker, seconds=4 * shop.DAY if event == "timeout" else 0)
+        recorder.work(shop.worker)
+        shop.on_checkout(8)
+        shop.ship.signal("payment-8")
+        with pytest.raises(Rejected, match="unknown payment status True"):
+            recorder.work(shop.worker)
+    assert capsys.readouterr().out.splitlines() == [f"order 7: {text}" for text in printed]
+
+
+def test_the_approval_of_the_manual_pays_only_after_a_timely_yes(capsys, monkeypatch) -> None:
+    shop = example(1, monkeypatch)
+
+    def ask() -> str:
+        shop.request_refund(7)
+        recorder.work(shop.worker, seconds=0)
+        return capsys.readouterr().out.strip().rpartition("/")[2]
+
+    def result() -> str:
+        recorder.work(shop.worker)
+        return capsys.readouterr().out
+
+    with Recorder() as recorder:
+        question = ask()
+        assert [shop.on_answer(question, text) for text in ("refused", "approved")] == [
+            "Thank you.",
+            "Already answered.",
+        ]
+        assert result() == "order 7: refused\n"
+        question = ask()
+        assert [result(), shop.on_answer(question, "approved"), result()] == ["order 7: no answer\n", "Too late.", ""]
+        shop.on_answer(ask(), "approved")
+        assert result() == "order 7: refunded\n"
+        shop.on_answer(ask(), "perhaps")
+        with pytest.raises(Rejected, match="unknown answer"):
+            result()
+
+
+@pytest.mark.parametrize("is_bulk", [False, True])
+def test_a_handler_that_cannot_see_the_outcome_still_runs_with_warnings(is_bulk: bool, caplog) -> None:
+    worker, paid = Worker(), []
+
+    def pay_one(order: int) -> None:
+        paid.append(order)
+
+    def pay_all(orders: list[int]) -> None:
+        paid.extend(orders)
+
+    @worker.handler("careful")
+    def careful(_delivery: SyncDelivery) -> None: ...
+
+    pay: Any = worker.bulk_handler("refunds", size=5)(pay_all) if is_bulk else worker.handler("refunds")(pay_one)
+    with Recorder() as recorder:
+        careful.enqueue(wait_for="a", delay_seconds=60)
+        pay.enqueue(1)
+        recorder.work(worker)
+        assert "takes no Delivery" not in caplog.text
+        for order in 2, 3:
+            pay.enqueue(order, wait_for=str(order), delay_seconds=60)
+        assert caplog.text.count("takes no Delivery") == 1
+        pay.signal("2", False)
+        recorder.work(worker)
+    assert paid == [1, 2, 3]
+    assert re.findall("It now (.*),", caplog.text) == ["ignores a signal's value", "runs after a timeout"]
+
+
+async def test_a_node_without_signals_is_reported_as_too_old(monkeypatch) -> None:
+    monkeypatch.setattr("raftq.client.operations.signals.queue_path", lambda *_: "/v1/unknown-route")
+    async with running() as node, AsyncClient(node.url) as client:
+        with pytest.raises(Refused, match=r"Signals need raftq 0\.8\.0: upgrade"):
+            await client.signal("refunds", "a")
 
 
 def test_the_recorder_repeats_the_first_outcome_and_runs_a_message_with_its_value() -> None:

@@ -17,7 +17,7 @@ from raftq.client.consuming.leases import WorkSpec
 from raftq.client.encoding import tracing
 from raftq.client.errors import LeaseLost
 from raftq.client.validation import check_count, check_seconds
-from raftq.client.worker import per_job_context, unawaited_coroutines
+from raftq.client.worker import per_job_context, unawaited_coroutines, unseen_signals
 from raftq.client.worker.bulk.call import BulkCall, await_entries, wait_for_futures
 from raftq.client.worker.bulk.signature import MARK, BulkParameters, entry_converter
 from raftq.client.worker.bulk.unfinished import Unfinished
@@ -66,6 +66,9 @@ class BulkHandler(Handler):
         return entry_converter(self._function, names)
 
     def prepare_call(self, deliveries: Sequence[HandlerDelivery]) -> BulkCall:
+        if not self.parameters.takes_delivery:
+            for delivery in deliveries:
+                unseen_signals.warn_of_job(self.name, delivery)
         wants_result = [self.result_seconds is not None or delivery.needs_result for delivery in deliveries]
         return BulkCall(self.name, self._function, self.parameters.lists(deliveries), wants_result)
 

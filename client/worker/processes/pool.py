@@ -23,6 +23,7 @@ from raftq.client.worker.concurrency_limit import ConcurrencyLimit
 from raftq.client.worker.delivery import HandlerDelivery
 from raftq.client.worker.processes.child_process import CLOSE_SECONDS, LIVENESS_CHECK_SECONDS, ChildProcess
 from raftq.client.worker.processes.messages import HandlerKey, JobNotStarted
+from raftq.client.worker.processes.source_files import SourceFiles
 from raftq.client.worker.processes.worker_import import ProgramWorker, WorkerLocation
 from raftq.client.worker.threads.thread_pool import ThreadPool
 
@@ -53,6 +54,7 @@ class ProcessPool:
     keys: the handlers that run in processes.
     limit: a limit without slots. Callers of `call` hold one of the slots that the pool adds.
     stopping: set when the worker leases no more messages.
+    on_code_change: called when a new process has first imported files that changed since the start.
     """
 
     def __init__(
@@ -63,7 +65,11 @@ class ProcessPool:
         settings: PoolSettings,
         limit: ConcurrencyLimit,
         stopping: asyncio.Event,
+        on_code_change: Callable[[], None],
     ) -> None:
+        self._on_code_change = on_code_change
+        #: None once a change was reported.
+        self._source_files: SourceFiles | None = SourceFiles()
         self._create: Callable[[], ChildProcess] = partial(
             ChildProcess, threads, WorkerLocation.of(worker), set(keys.values()), settings.max_memory_bytes is not None
         )
@@ -249,6 +255,7 @@ class ProcessPool:
             try:
                 async with timeout:
                     await self._start_one()
+                self._report_changed_code()
                 return
             except Exception as error:
                 if self._stopped.is_set():
@@ -262,6 +269,12 @@ class ProcessPool:
             _log.error("cannot start a process for handlers, retrying in %g s: %s%s", pause_seconds, failure, effect)
             await _is_set_within(self._stopped, pause_seconds)
             pause_seconds = min(pause_seconds * 2, PAUSE_SECONDS_MAX)
+
+    def _report_changed_code(self) -> None:
+        if self._source_files is not None and (path := self._source_files.first_changed()) is not None:
+            self._source_files = None
+            _log.warning("%s has changed, so new handler processes run other code than the worker: restart it", path)
+            self._on_code_change()
 
     async def _start_one(self) -> None:
         now = asyncio.get_running_loop().time

@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
 
 import pytest
 
-from raftq import BulkResult, Client, Delivery, NewMessage, PauseQueue, Worker
+from raftq import BulkResult, Client, Delivery, NewMessage, PauseQueue, SyncDelivery, Worker
 from raftq.testing import Recorder
 from tests.client.consuming.test_consumer import until as eventually
 from tests.client.worker.memory_worker import dead_bodies, drain, with_memory_node
@@ -361,3 +362,25 @@ async def test_a_failure_that_is_named_in_a_wrong_way_is_not_acked(client, funct
     await enqueued(client, 0, 1, 2)
     await worker.run(signals=False, until_empty=True)
     assert 1 in await dead_bodies(client)
+
+
+@dataclass
+class Row:
+    number: int
+
+
+@with_memory_node
+async def test_the_unconverted_body_of_a_delivery_names_its_message(client):
+    worker = Worker(client, retries=0, dead_letter_queue="dead")
+
+    @worker.bulk_handler(QUEUE, size=3)
+    def insert(rows: list[Row], deliveries: list[SyncDelivery]) -> BulkResult[None]:
+        result = BulkResult[None]()
+        for row, delivery in zip(rows, deliveries, strict=True):
+            if row.number == 1:
+                result.fail(delivery.body, ValueError("bad row"))
+        return result
+
+    await enqueued(client, *[{"number": number} for number in range(3)])
+    await drain(worker)
+    assert await dead_bodies(client) == [{"number": 1}]

@@ -6,11 +6,14 @@ import asyncio
 import logging
 import os
 import signal
+import sys
 from contextlib import suppress
+from types import SimpleNamespace
 
 import aiohttp
 import pytest
 
+from raftq.client.connection.worker_identity import APPLICATION_HEADER
 from raftq.client.worker.processes import pool
 from raftq.client.worker.worker import Worker
 from tests.client.consuming.test_consumer import until
@@ -212,3 +215,18 @@ async def test_a_lifespan_that_hangs_cannot_keep_its_process_from_being_replaced
         program.turn_off("slow to close")
     assert "lifespans had finished, the worker killed the process" in caplog.text
     assert "a new handler process already uses more than its limit" in caplog.text
+
+
+async def test_a_worker_does_not_report_its_old_version_once_a_process_imports_changed_code(
+    program: Program, client, tmp_path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    source = tmp_path / "billing.py"
+    source.write_text("RATE = 1")
+    monkeypatch.setitem(sys.modules, "billing", SimpleNamespace(__file__=str(source)))
+    worker = program.worker("process", max_jobs_per_process=1, app_version="v1")
+    async with at_work(worker):
+        await until(lambda: ready_processes(worker))
+        source.write_text("RATE = 20")
+        await program.enqueue("returns")
+        await until(lambda: "new handler processes run other code" in caplog.text)
+        assert client._caller._headers[APPLICATION_HEADER].endswith("version=v1+changed")

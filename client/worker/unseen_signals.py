@@ -1,0 +1,27 @@
+"""Warns of a message with `wait_for` whose handler takes no delivery, and so cannot tell an approval from a refusal."""
+
+from __future__ import annotations
+
+from raftq.client.consuming.delivery import Delivery
+from raftq.client.log import Log, RateLimitedLog
+
+_log = Log("raftq.worker")
+_job_log = RateLimitedLog(_log)
+
+
+def warning_text(handler: str) -> str:
+    return (
+        f"`{handler}` takes no Delivery, so a message with wait_for runs it after any signal and after a timeout: "
+        "add that parameter, and check delivery.signal and delivery.timed_out"
+    )
+
+
+def warn_of_message(handler: str) -> None:
+    _log.warning_once(warning_text(handler))
+
+
+def warn_of_job(handler: str, delivery: Delivery) -> None:
+    if delivery.timed_out:
+        _job_log.warning(f"{warning_text(handler)}. It now runs after a timeout", f", for {delivery.id}")
+    elif delivery.signal is not None:
+        _job_log.warning(f"{warning_text(handler)}. It now ignores a signal's value", f", for {delivery.id}")

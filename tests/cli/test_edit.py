@@ -1,0 +1,64 @@
+"""An edit keeps the format, the kind and the encryption of the old body."""
+
+from __future__ import annotations
+
+import sys
+from dataclasses import dataclass
+
+import click
+import pytest
+
+from raftq import AsyncClient
+from raftq.cli.messages import edit
+from raftq.client.worker.kind_routing import with_kind
+from tests.cli.conftest import Raftq
+from tests.cli.test_check import Cipher
+
+
+@dataclass
+class Charge:
+    cents: int
+
+
+class Refund(Charge):
+    pass
+
+
+@pytest.mark.parametrize(
+    ("arguments", "body"), [(["-"], b"7,10\r\n"), (["7,10"], b"7,10"), (["-", "--body-text"], "7,10")]
+)
+async def test_a_binary_body_stays_binary_unless_another_format_is_named(raftq: Raftq, arguments, body) -> None:
+    async with AsyncClient(raftq.node.url) as client:
+        sent = await client.queue("jobs").enqueue(b"7,1O\r\n")
+        await raftq("messages", "edit", "jobs", sent.id, *arguments, stdin=b"7,10\r\n")
+        assert (await client.lease("jobs"))[0].body == body
+
+
+def test_a_redirected_file_needs_a_dash_unless_a_shell_loop_reads_it(tmp_path, monkeypatch) -> None:
+    (tmp_path / "input").write_text("1-0-1\n1-0-2\n")
+    with (tmp_path / "input").open("rb", buffering=0) as file:
+        monkeypatch.setattr(sys, "stdin", file)
+        with pytest.raises(click.UsageError, match="write - after the ID"):
+            edit.edit.main(["jobs", "1-0-1"], standalone_mode=False)
+        file.readline()
+        edit._check_unread_input(has_changes=False)
+
+
+async def test_a_body_of_another_kind_is_refused(raftq: Raftq, caplog) -> None:
+    async with AsyncClient(raftq.node.url) as client:
+        sent = await client.queue("jobs").enqueue(Charge(-5), attributes=with_kind({}, "Charge", "jobs"))
+        with pytest.raises(TypeError, match="the handler of Charge would get this Refund"):
+            await client.edit_message("jobs", sent.id, body=Refund(5))
+        first, repeated = [await client.edit_message("jobs", sent.id, body=Charge(5), request_id="a") for _ in "12"]
+        assert first == repeated
+        await client.edit_message("jobs", first.id, body=Refund(5), attributes=with_kind({}, "refund.v2", "jobs"))
+        assert "an edit keeps the kind refund.v2" in caplog.text
+
+
+@pytest.mark.parametrize("is_encrypted", [False, True])
+async def test_the_new_body_is_encrypted_only_if_the_old_body_was(raftq: Raftq, is_encrypted: bool) -> None:
+    async with AsyncClient(raftq.node.url) as plain, AsyncClient(raftq.node.url, codec=Cipher()) as client:
+        sent = await (client if is_encrypted else plain).queue("jobs").enqueue("old")
+        copy = await client.edit_message("jobs", sent.id, body=Charge(5))
+        assert (await client.message("jobs", copy.id)).body == {"cents": 5}
+        assert isinstance((await plain.message("jobs", copy.id)).body, bytes) == is_encrypted
