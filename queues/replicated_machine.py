@@ -1,7 +1,7 @@
 """Adapts the queue state machine to the replication engine, and adds the work that only the leader does.
 
 The leader proposes commands for due timers and schedules, refuses commands that would have no effect, and applies
-backpressure to large leases. Every node also reports jobs to `FailureStreaks` and `JobTimings`, which only observe.
+backpressure to large leases. Every node also reports jobs to the trackers in `views/`, which only observe.
 """
 
 from __future__ import annotations
@@ -25,13 +25,17 @@ from raftq.queues.features.quarantine import blame, refusals
 from raftq.queues.features.quarantine.failed_commands import FailedCommands
 from raftq.queues.features.results import CompletedRange
 from raftq.queues.features.schedules.tick_proposer import TickProposer
+from raftq.queues.features.signals import SendSignal, Signals
 from raftq.queues.features.transactions import Transact
 from raftq.queues.leases import Ack, Lease, Leased, ReleaseLater
 from raftq.queues.machine import Machine
 from raftq.queues.state import State
+from raftq.queues.views.failure_shares import FailureShares
 from raftq.queues.views.failure_streaks import FailureStreaks
-from raftq.queues.views.job_timings import JobTimings
+from raftq.queues.views.job_timings import JobTimings, Sample
+from raftq.queues.views.run_time_trends import RunTimeTrends
 from raftq.queues.views.view import Delivery, View
+from raftq.queues.views.wait_outcomes import WaitOutcomes
 from raftq.replication.commands import Control
 from raftq.replication.entries import Clocks
 from raftq.replication.replica import NothingReady, Quarantined, ReplicaError, TokenRefused
@@ -47,8 +51,10 @@ from raftq.replication.state_machine import (
     Tables,
 )
 
-#: Commands that can release messages with a delay.
-_MAY_DELAY: Final = frozenset(kind for kind in commands.COMMANDS if issubclass(kind, ReleaseLater | Transact))
+#: The commands besides acks that trackers see before they are applied.
+_OBSERVED: Final = frozenset(
+    kind for kind in commands.COMMANDS if issubclass(kind, ReleaseLater | Transact | SendSignal)
+)
 
 
 class QueueMachine(Machine, StateMachine[View]):
@@ -79,8 +85,13 @@ class QueueMachine(Machine, StateMachine[View]):
         self._failed_commands = FailedCommands()
         self._lease_backpressure = LeaseBackpressure(self.view)
         self._streaks = self._state.component(FailureStreaks)
-        self._hooks.features += (self._streaks,)
+        self._shares = self._state.component(FailureShares)
+        self._trends = self._state.component(RunTimeTrends)
+        self._waits = self._state.component(WaitOutcomes)
+        self._hooks.features += (self._streaks, self._shares, self._trends, self._waits)
+        self._state.component(Signals).on_wait_end = self._waits.on_wait_end
         self._timings = self._state.component(JobTimings)
+        self._timings.on_run_time = self._trends.add
         self._recorder = None if archive is None else Recorder.attach(self._state, archive)
         self._due_commands = DueCommands(self, self._state, self._recorder)
         self._part_canceller = PartCanceller(self._state)
@@ -94,12 +105,12 @@ class QueueMachine(Machine, StateMachine[View]):
         if isinstance(command, Ack):
             if command.queue_number in self._streaks.by_number:
                 self._streaks.before_command(meta, command)
+            if command.queue in self._shares.watched:
+                self._shares.before_ack(meta.wall_ms, command)
             if weight := next(timings.ack_weights[command.queue_number]):
                 run_times = timings.before_ack(meta, command, weight)
-        elif type(command) in _MAY_DELAY and isinstance(command, QueueCommand):
-            self._streaks.before_command(meta, command)
-            if isinstance(command, Transact):
-                run_times = timings.before_transaction(meta, command)
+        elif type(command) in _OBSERVED and isinstance(command, QueueCommand):
+            run_times = self._observe(meta, command)
         reply, effects = self.run(meta, command)
         if effects:
             self._effects += effects
@@ -118,6 +129,18 @@ class QueueMachine(Machine, StateMachine[View]):
                     size += len(delivery.data)
             return DetailedReply(reply, deliveries, size)
         return reply
+
+    def _observe(self, meta: Meta, command: QueueCommand) -> list[Sample]:
+        """Show the command to the trackers. Return the run times of the jobs that it is about to ack."""
+        self._streaks.before_command(meta, command)
+        if isinstance(command, SendSignal):
+            self._waits.before_signal(command.queue, command.name)
+        if not isinstance(command, Transact):
+            return []
+        for operation in command.operations:
+            if isinstance(operation, Ack) and operation.queue in self._shares.watched:
+                self._shares.before_ack(meta.wall_ms, operation)
+        return self._timings.before_transaction(meta, command)
 
     def control(self, meta: Meta, command: Control) -> Any:
         reply, effects = self.run(meta, command)

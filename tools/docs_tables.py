@@ -71,7 +71,8 @@ _DEFAULT_FACTS = {
     "length": "12 s",
 }
 _MORE_WORKERS = "Start more workers, unless a limit of the queue holds them back."
-_FAILURE_FACTS = {"failed": "failed", "since": "since 14:02 UTC", "last": ', last with "503"', "how": ""}
+_FAILURE_FACTS = {"failed": "failed", "since": "since 14:02 UTC", "last": ', last with "503"', "how": "", "details": ""}
+_VERSION = " This began under version `2.4.1`, deployed at 00:29 UTC."
 _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
     "no-consumer": {"since": "since 00:30 UTC", "wait": "1,961 messages wait"},
     "silent-worker": {"leased": "5 messages", "seen": " then"},
@@ -92,9 +93,37 @@ _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
         "failures": "89 times",
         "last": ', last with "500 from partner"',
         "next": "The next attempt is in 4 s",
+        "advice": "If you set `max_failures` and a dead-letter queue, such messages leave the queue automatically.",
     },
     "failing-queue": {"queue": "crm", "workers": ", on 3 workers", "attempts": "185", **_FAILURE_FACTS},
     "failing-worker": {"queue": "crm", "who": "Only `worker-3`", "attempts": "96", **_FAILURE_FACTS},
+    "failing-jobs": {
+        "queue": "mails",
+        "attempts": "All 31",
+        "of_handler": " of `Reminder`",
+        "latest": "00:31 UTC",
+        "last": ' with "TemplateNotFound: reminder.html"',
+        "how": "",
+        "details": "",
+        "version": _VERSION,
+    },
+    "crash-loop": {
+        "message": "9-0-1",
+        "of_handler": " of `resize`",
+        "attempts": "3",
+        "workers": ", on 3 workers",
+        "others": "",
+        "version": "",
+    },
+    "slower-jobs": {"usual": "2 s", "version": _VERSION},
+    "timed-out-waits": {
+        "queue": "orders",
+        "count": "14",
+        "state": "and the last 52 new signals have woken no job",
+        "names": " The last wait was for `payment-7`, and the last signal was `payment_45`.",
+        "version": "",
+    },
+    "signal-store": {"namespace": "default", "percent": "83"},
     "all-delayed": {"all": "All 41 messages are", "next": "The next is due in 5 h 40 min"},
     "paused": {
         "paused": "has been paused since 00:30 UTC",

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from time import monotonic
 
@@ -20,16 +20,20 @@ from raftq.api.diagnosis import (
     certificate_rules,
     discard_rules,
     failure_rules,
+    incident_rules,
     node_rules,
     quarantine_rules,
     queue_rules,
     recovery_rules,
+    signal_store_rules,
     token_rules,
 )
+from raftq.api.diagnosis.applications import Application, query_applications
 from raftq.api.diagnosis.cause_types import Finding
 from raftq.api.diagnosis.consumer_activity import UNKNOWN_ACTIVITY, query_consumer_activity
 from raftq.api.diagnosis.dead_letter_reasons import DeadLetterReasons
 from raftq.api.diagnosis.failure_rules import FailureFacts
+from raftq.api.diagnosis.incident_rules import IncidentFacts
 from raftq.api.diagnosis.job_progress import Progress, ProgressTracker
 from raftq.api.diagnosis.queue_rules import FAILURES_MIN, GROWING_MINUTES, MinuteStats, QueueFacts
 from raftq.api.diagnosis.sweep_rules import SweepWatch
@@ -48,6 +52,7 @@ from raftq.queues.features.quarantine.quarantines import HOLDING_SUFFIX
 from raftq.queues.replies import BatchState
 from raftq.queues.views.diagnostics import QueueDiagnostics
 from raftq.queues.views.failure_streaks import FailureReads
+from raftq.queues.views.incidents import IncidentReads
 from raftq.replication.replica import NotLeader
 
 #: How long the result of a search over all queues is reused.
@@ -134,7 +139,7 @@ class CauseFinder:
                 await self._refresh_batches()
                 self._findings = [
                     *self._queue_findings,
-                    *await self._find_failures(list(FailureReads(self._node.replica.stale()).failure_streaks())),
+                    *await self._find_failures(self._suspect_queues()),
                     *await self._scan_pages(self._schedule_page),
                     *self._batch_findings,
                 ]
@@ -143,6 +148,7 @@ class CauseFinder:
                 self._findings += [
                     *token_rules.find(view, self._members.all(), now_ms),
                     *discard_rules.find(view, now_ms),
+                    *signal_store_rules.find(view),
                     *self._sweeps.find(now_ms, is_sweeping=view.is_sweeping()),
                 ]
                 self._findings_at = monotonic()
@@ -180,20 +186,36 @@ class CauseFinder:
         return list(backup_rules.find(replica.stale().backups(), voters, replica.wall_ms()))
 
     async def _find_failures(self, keys: Sequence[str]) -> list[Finding]:
-        """Return the causes about failing jobs. These also apply to queues that are empty, because every message has
+        """Return the causes about how jobs end. These also apply to queues that are empty, because every message has
         become a dead letter. A partitioned queue is judged as a whole.
         """
+        findings = await self._scanner.map_in_steps(keys, partial(self._judge_jobs, {}), _STREAKS_PER_STEP)
+        if not findings:
+            return []
+        # Only now query the other nodes for handlers and versions, and describe the affected queues again.
+        keys = list(dict.fromkeys(finding.key for finding in findings if finding.key))
+        applications = await query_applications(self._node, self._consumers, keys)
+        return await self._scanner.map_in_steps(keys, partial(self._judge_jobs, applications), _STREAKS_PER_STEP)
 
-        def evaluate(chunk: Sequence[str]) -> list[Finding]:
-            view, now_ms = FailureReads(self._node.replica.stale()), self._node.replica.wall_ms()
-            findings: list[Finding] = []
-            for key in chunk:
-                if (streaks := view.failure_streaks().get(key)) is not None:
-                    reason = partial(view.failure_reason, key)
-                    findings += failure_rules.find(FailureFacts(streaks, now_ms, view.waiting_count(key), reason))
-            return findings
+    def _judge_jobs(self, applications: Mapping[str, Application], keys: Sequence[str]) -> list[Finding]:
+        view, now_ms = FailureReads(self._node.replica.stale()), self._node.replica.wall_ms()
+        incidents = IncidentReads(view)
+        findings: list[Finding] = []
+        for key in keys:
+            application = applications.get(key, Application())
+            outages: list[Finding] = []
+            if (streaks := view.failure_streaks().get(key)) is not None:
+                reason = partial(view.failure_reason, key)
+                handlers = incidents.failed_handlers(key)
+                facts = FailureFacts(streaks, now_ms, view.waiting_count(key), reason, application, handlers)
+                outages = failure_rules.find(facts)
+            findings += outages
+            findings += incident_rules.find(incidents, IncidentFacts(key, now_ms, application, outages))
+        return findings
 
-        return await self._scanner.map_in_steps(keys, evaluate, _STREAKS_PER_STEP)
+    def _suspect_queues(self) -> list[str]:
+        view = self._node.replica.stale()
+        return list(dict.fromkeys([*FailureReads(view).failure_streaks(), *IncidentReads(view).suspect_queues()]))
 
     async def _refresh_queues(self) -> None:
         """Reload the cached state of the queues that have changed.

@@ -98,7 +98,7 @@ def _subject(cause: Cause) -> tuple[SubjectKind, str]:
     for kind in _SUBJECT_KINDS:
         if (name := getattr(cause, kind)) is not None:
             return kind, name
-    return "node", "all"  # only a finding about the cluster's shared clock names no queue, schedule, batch or node
+    return "node", "all"  # the finding concerns the whole cluster or a namespace
 
 
 def condense(causes: Iterable[PastCause]) -> list[PastCause]:

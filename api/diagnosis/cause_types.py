@@ -26,6 +26,11 @@ CauseType = Literal[
     "failing-message",
     "failing-queue",
     "failing-worker",
+    "failing-jobs",
+    "crash-loop",
+    "slower-jobs",
+    "timed-out-waits",
+    "signal-store",
     "all-delayed",
     "paused",
     "timed-pause",
@@ -142,7 +147,8 @@ class Cause(ResponseStruct, kw_only=True, omit_defaults=True):
 class Finding(msgspec.Struct, array_like=True, omit_defaults=True, frozen=True, gc=False):
     """A detected cause in two variants: complete for clients with the scope `read`, and redacted for other clients."""
 
-    #: Key of the affected queue, schedule or batch. None if the finding concerns a node or the whole cluster.
+    #: Key of the affected queue, schedule or batch, or `NAMESPACE/`. None if the finding concerns a node or the whole
+    #: cluster.
     key: str | None
     cause: Cause
     redacted: Cause
@@ -207,14 +213,14 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "look",
         "{message} has failed {failures}{last}. {next}.",
         "A message of `{queue}` has failed {failures}. {next}.",
-        "`raftq messages show {queue} {message}` shows the message. Fix the worker's code, or delete the message. If "
-        "you set `max_failures` and a dead-letter queue, such messages leave the queue automatically.",
+        "`raftq messages show {queue} {message}` shows the message. Fix the worker's code, or delete the message. "
+        "{advice}",
         "A message has failed 10 times. `raftq why QUEUE` also reports a message with fewer failures, if the message "
         "is waiting for a retry and the queue has nothing else to deliver.",
     ),
     "failing-queue": CauseTemplate(
         "stuck",
-        "All {attempts} attempts in `{queue}` have {failed} {since}{workers}{last}.{how}",
+        "All {attempts} attempts in `{queue}` have {failed} {since}{workers}{last}.{how}{details}",
         "All {attempts} attempts in `{queue}` have {failed} {since}{workers}.{how}",
         "Check the last deployment, and the services that the jobs depend on. Meanwhile, run `raftq queues pause "
         "{queue} --for 30m`, so that the messages do not use up their retries. Python workers can also back off with "
@@ -231,7 +237,7 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
     "failing-worker": CauseTemplate(
         "look",
         "{who} fails in `{queue}`, while the others succeed: all its {attempts} attempts have {failed} {since}{last}."
-        "{how}",
+        "{how}{details}",
         "{who} fails in `{queue}`, while the others succeed: all its {attempts} attempts have {failed} {since}.{how}",
         "Stop `{worker}`, then compare its version, settings and machine with the others. In a Python worker, set "
         "`circuit_breaker_seconds`, so that a broken worker does not use up the retries of good messages.",
@@ -242,6 +248,72 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         harm=Harm.ENDANGERS_WORK,
         alert="RaftqWorkerFails",
         added=Added("0.5", "failing-message"),
+    ),
+    "failing-jobs": CauseTemplate(
+        "look",
+        "{attempts} attempts{of_handler} in `{queue}` have failed since {since}, last at {latest}{last}.{how}{details}"
+        "{version}",
+        "Many attempts in `{queue}` have failed since {since}, last at {latest}.{how}",
+        "Check the last deployment, and the services that the jobs depend on. `raftq reasons {queue}` lists the errors "
+        "of the waiting retries, and `raftq jobs dead --queue {queue}` lists the jobs that have failed for good.",
+        "For 20 seconds, more than about a tenth of the attempts of a queue or of one handler have failed. That takes "
+        "at least 5 failures of 2 messages, and more if many jobs succeed or leases expire. "
+        "The cause ends when less than 5 % of 60 or "
+        "more attempts fail, or after 6 minutes without a failure. It lasts longer if failures are rare.",
+        harm=Harm.ENDANGERS_WORK,
+        alert="RaftqJobsFail",
+        added=Added("0.9", "failing-message"),
+    ),
+    "crash-loop": CauseTemplate(
+        "look",
+        "{message}{of_handler} may be crashing its workers: its lease has expired {attempts} times in a row since "
+        "{since}{workers}.{others}{version}",
+        "A message of `{queue}` may be crashing its workers: its lease has expired {attempts} times in a row since "
+        "{since}{workers}.",
+        "`raftq messages show {queue} {message}` shows the message and its workers. Check whether they ran out of "
+        "memory. If they are alive, the job outlasts its lease, or fails without a nack, as is usual with SQS.",
+        "The last 3 failures of a message are all expired leases. The cause ends when the message leaves its queue.",
+        harm=Harm.ENDANGERS_WORK,
+        alert="RaftqCrashLoop",
+        added=Added("0.9", "failing-message"),
+    ),
+    "slower-jobs": CauseTemplate(
+        "look",
+        "Since {since}, the jobs of `{queue}` take about {length} instead of {usual}.{version}",
+        "Since {since}, the jobs of `{queue}` take about {length} instead of {usual}.",
+        "Check the last deployment, and the services that the jobs depend on. `raftq jobs running --queue {queue}` "
+        "shows whether other kinds of jobs run than usual.",
+        "For 30 seconds and 6 jobs, the typical time from lease to ack has been three times as long as before, and at "
+        "least a second. The threshold is higher if run times vary a lot. In a busy queue, the new time counts as "
+        "usual after at most half an hour.",
+        added=Added("0.9", "slow-consumers"),
+    ),
+    "timed-out-waits": CauseTemplate(
+        "look",
+        "{count} waits in `{queue}` have timed out since {since}, {state}.{names}{version}",
+        "{count} waits in `{queue}` have timed out since {since}, {state}.",
+        "Check that the sender of the signals runs, and uses the right queue and names. Compare `raftq signal {queue} "
+        "--list` with `raftq jobs waiting --queue {queue}`.",
+        "Since a [signal](signals.md) last woke a job, 5 waits have timed out and 3 signals have gone unused, "
+        "with at least one such signal for 4 timeouts. The "
+        "cause is also reported if 8 waits time out four times as often as before. Waits that usually time out are "
+        "not reported.",
+        harm=Harm.ENDANGERS_WORK,
+        alert="RaftqWaitsTimeOut",
+        added=Added("0.9", "all-delayed"),
+    ),
+    "signal-store": CauseTemplate(
+        "look",
+        "Signals that are not known to have reached a job fill {percent} % of the signal store of the namespace "
+        "`{namespace}`. When it is full, a signal that arrives before its job is refused.",
+        "",
+        "`raftq signal QUEUE --list` shows the stored signals of a queue. Stop sending signals for which no job waits, "
+        "or send them with a shorter `keep_seconds`. `raftq signal QUEUE NAME --delete` deletes a signal.",
+        "Undelivered [signals](signals.md) take 80 % of the number or of the bytes that a namespace may store. Only a "
+        "token with a grant for all queues of the namespace sees this cause.",
+        harm=Harm.ENDANGERS_WORK,
+        alert="RaftqSignalStoreFills",
+        added=Added("0.9", "full"),
     ),
     "all-delayed": CauseTemplate(
         "look",

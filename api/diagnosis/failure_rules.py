@@ -7,9 +7,10 @@ had never failed before, and compare a worker with the other workers of its queu
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
+from raftq.api.diagnosis.applications import Application
 from raftq.api.diagnosis.cause_types import (
     INVALID_BODY_HELP,
     CauseType,
@@ -58,6 +59,9 @@ class FailureFacts(NamedTuple):
     #: Returns the nack reason stored with a waiting message, or "". Called only if the failures may have begun before
     #: this node started, so that the node has not seen their reason.
     stored_reason: Callable[[], str]
+    application: Application
+    #: The handlers that have failed lately, with the time of their last failure.
+    handlers: Mapping[str, int]
 
 
 def find(facts: FailureFacts) -> list[Finding]:
@@ -123,6 +127,13 @@ def _failing_queue_cause(facts: FailureFacts, streak: Streak) -> Finding:
     )
 
 
+def _describe_application(facts: FailureFacts, streak: Streak) -> str:
+    names = [name for name, last_ms in facts.handlers.items() if last_ms >= streak.since_ms]
+    handler = names[0] if len(names) == 1 else facts.application.only_handler
+    text = f" The failing handler is `{shorten(handler)}`." if handler else ""
+    return text + facts.application.describe_version(streak.since_ms, facts.now_ms)
+
+
 def _make_finding(
     kind: CauseType, facts: FailureFacts, streak: Streak, level: Level, stored_reason: str = "", **more: object
 ) -> Finding:
@@ -148,5 +159,6 @@ def _make_finding(
         reason=reason or None,
         last=f', last with "{shorten(reason)}"' if reason else "",
         how=how,
+        details=_describe_application(facts, streak),
         **more,
     )

@@ -375,8 +375,8 @@ def _full_cause(facts: QueueFacts) -> Finding | None:
 
 
 _SIGNAL_HELP = (
-    "A message waits for a signal, and making it ready would be a timeout. See all waits with "
-    "`raftq jobs waiting`, or send the signal: `raftq signal {whole_queue} {signal}`"
+    "A message waits for the signal {signal}, and making it ready would be a timeout. "
+    "`raftq jobs waiting --queue {queue}` lists the waits."
 )
 
 
@@ -416,7 +416,18 @@ def _failing_message_cause(facts: QueueFacts, failing: FailingMessage) -> Findin
         failures=format_count(failing.failures, "time", "times"),
         last="" if failing.reason is None else f', last with "{shorten(failing.reason)}"',
         next=next_attempt,
+        advice=_failure_limit_advice(queue),
     )
+
+
+def _failure_limit_advice(queue: QueueDiagnostics) -> str:
+    limit = queue.settings.failures_max()
+    if limit is None:
+        return "If you set `max_failures` and a dead-letter queue, such messages leave the queue automatically."
+    failures = format_count(limit, "failure", "failures")
+    if queue.settings.dead_letter_queue is None:
+        return f"It is discarded after {failures}, unless you set a dead-letter queue."
+    return f"It becomes a dead letter after at most {failures}."
 
 
 def _slow_consumers_cause(facts: QueueFacts) -> Finding | None:

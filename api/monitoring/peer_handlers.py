@@ -15,13 +15,12 @@ from raftq.api.http import identifiers, problems
 from raftq.api.http.problems import Problem
 from raftq.api.http.response_schemas import Count, ResponseStruct
 from raftq.api.http.responses import Response
-from raftq.api.inspection.jobs import job_reader
 from raftq.api.interfaces import Node
 from raftq.api.monitoring import diagnosis_routes, producers, restart_safety, secret_status
 from raftq.api.monitoring.monitoring_state import MonitoringState
 from raftq.api.request.context import RequestContext
 from raftq.api.request.peer_client import TIMEOUT_SECONDS
-from raftq.api.state import member_reports
+from raftq.api.state import consumer_records, member_reports
 from raftq.queues.features.tokens import TokenRecord
 from raftq.replication.replica import ChangeRefused, ReplicaError
 
@@ -86,7 +85,7 @@ async def handle_peer_request(shared: MonitoringState, name: str, data: bytes) -
             return msgspec.msgpack.encode(await shared.consumers.for_namespace(msgspec.msgpack.decode(data, type=str)))
         case version_marks.PEER_CALL:
             return msgspec.msgpack.encode(shared.consumers.starts(msgspec.msgpack.decode(data, type=str)))
-        case job_reader.HANDLERS_CALL:
+        case consumer_records.HANDLERS_CALL:
             return msgspec.msgpack.encode(shared.consumers.handlers(msgspec.msgpack.decode(data, type=str)))
         case "producers":
             return msgspec.msgpack.encode(producers.local_producers(shared, msgspec.msgpack.decode(data, type=str)))

@@ -10,10 +10,10 @@ from typing import Any, Final
 
 from raftq.api.archive.routes import OUTCOMES
 from raftq.api.http.identifiers import MESSAGE_ID_PATTERN
-from raftq.api.inspection.jobs.job_rows import HANDLER_CHARACTERS_MAX
 from raftq.api.inspection.jobs.job_states import STATES
 from raftq.api.request.reads import PAGE_MAX
 from raftq.api.request.search_text import TEXT_CHARACTERS_MAX
+from raftq.queues.views.handler_names import HANDLER_CHARACTERS_MAX
 from raftq.requests import (
     ID_BYTES_MAX,
     LEASE_SECONDS_MAX,

@@ -17,6 +17,8 @@ from raftq.api.state.monitoring_file import MonitoringFile
 from raftq.api.state.worker_starts import WorkerStart
 from raftq.queues.views.view import Delivery
 
+#: The peer request for `ConsumerTracker.handlers`.
+HANDLERS_CALL = "queue-handlers"
 #: Maximum number of consumers tracked over all queues, and of queues restored after a restart.
 _TRACKED_MAX = 10_000
 #: A consumer that has sent no lease request for this long is no longer listed.

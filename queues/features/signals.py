@@ -14,7 +14,7 @@ signal is the first in WAKING with the name and with an end above the message's 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from typing import Final, Literal, NamedTuple
 
@@ -221,6 +221,8 @@ class Signals(Feature):
         self._woken: dict[int, QueueRecord] = {}
         #: The waiter whose delay has just ended, and its name. It is valid only until `on_delay_end`.
         self._forgotten: tuple[MessagePosition | None, str] = None, ""
+        #: An observer, which gets (queue, sequence number, name, whether the wait has timed out).
+        self.on_wait_end: Callable[[QueueRecord, int, str, bool], None] | None = None
 
     @override
     def applies_to(self, queue: QueueRecord) -> bool:
@@ -415,6 +417,9 @@ class Signals(Feature):
         blocks = self._state.blocks
         [data] = blocks.block_of(queue.number, message_range).messages(0, 1)
         queue.bytes += blocks.rewrite(queue.number, message_range, message_format.with_signal(data, value))
+        if self.on_wait_end is not None:
+            name = message_format.extension_of(data).wait_for or ""
+            self.on_wait_end(queue, message_range.first, name, value == TIMED_OUT)
 
     def _wake(self, queue: QueueRecord, position: MessagePosition, value: bytes) -> int:
         """Make a waiting message ready with the value of its signal. Return its size."""

@@ -12,7 +12,7 @@ applied, where an exception would stop every node. So it catches `OBSERVER_BUGS`
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, repeat
 from typing import Final, NamedTuple, TypeVar
 
@@ -129,6 +129,8 @@ class JobTimings:
         self.minutes = deque([self._current], maxlen=WINDOW_MINUTES + 1)
         self.minute_end_ms = self._current.end_ms
         self.lease_weights, self.ack_weights = _Weights(), _Weights()
+        #: Gets (wall time, queue key, run time in ms) for one job of each sampled ack.
+        self.on_run_time: Callable[[int, str, int], None] = lambda _now_ms, _key, _run_ms: None
         self._has_logged_bug = False
 
     def _on_bug(self, error: Exception) -> None:
@@ -203,6 +205,8 @@ class JobTimings:
                 held = leases.bits_of(receipts.slots, lease.count) & ~decode_bits(lease.settled)
                 if held:
                     samples.append((queue.ids_number, meta.wall_ms - lease.since_ms, held.bit_count() * step * weight))
+        if samples:
+            self.on_run_time(meta.wall_ms, queue.key, samples[meta.index % len(samples)][1])
         return samples
 
     def after_ack(self, samples: list[Sample]) -> None:

@@ -43,7 +43,7 @@ async def test_why_the_history_and_the_batch_name_the_signal(raftq: Raftq) -> No
             waiting = NewMessage(body=1, wait_for="paid {7}", delay_seconds=60, batch="import")
             [sent] = (await client.enqueue("jobs", [waiting])).messages
         [cause] = await client.causes("jobs")
-    assert cause.help.endswith("`raftq signal jobs 'paid {7}'`")
+    assert "waits for the signal 'paid {7}'" in cause.help
     assert "messages ready" not in cause.help
     for command in ("messages", "show", "jobs", sent.id), ("batches", "show", "import"):
         assert "because it needs the signal paid {7}, or else waits until" in (await raftq(*command)).out

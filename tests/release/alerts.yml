@@ -358,3 +358,133 @@ tests:
               runbook_url: docs/runbooks.md#raftqloglinesdropped
               summary: "n1 has dropped log lines, because its stderr was not read."
               description: "Repair the log collector. raftq_dropped_audit_lines_total says whether audit lines are missing too."
+
+  - name: RaftqDeadLetters fires for the very first message, and for later ones
+    interval: 1m
+    input_series:
+      - {series: 'raftq_queue_messages_dead_lettered_total{job="raftq", instance="n1"}', values: "0 0 1x20 4x5"}
+      - {series: 'raftq_queue_messages_dead_lettered_total{job="raftq", instance="n2"}', values: "0 0 1x20 4x5"}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: RaftqDeadLetters, exp_alerts: []}
+      - eval_time: 2m
+        alertname: RaftqDeadLetters
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftq}
+            exp_annotations:
+              runbook_url: docs/runbooks.md#raftqdeadletters
+              summary: Messages have become dead letters (1 in 15 minutes).
+              description: "`raftq jobs dead` lists them, with their queues and errors."
+      - {eval_time: 20m, alertname: RaftqDeadLetters, exp_alerts: []}
+      - eval_time: 24m
+        alertname: RaftqDeadLetters
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftq}
+            exp_annotations:
+              runbook_url: docs/runbooks.md#raftqdeadletters
+              summary: Messages have become dead letters (3 in 15 minutes).
+              description: "`raftq jobs dead` lists them, with their queues and errors."
+
+  - name: RaftqDeadLetters ignores old messages, a restart and a new node
+    interval: 1m
+    input_series:
+      - {series: 'raftq_queue_messages_dead_lettered_total{job="raftq", instance="n1"}', values: "9x19 7 9x20"}
+      - {series: 'raftq_queue_messages_dead_lettered_total{job="raftq", instance="n2"}', values: "_x20 0 9x20"}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: RaftqDeadLetters, exp_alerts: []}
+      - {eval_time: 22m, alertname: RaftqDeadLetters, exp_alerts: []}
+      - {eval_time: 35m, alertname: RaftqDeadLetters, exp_alerts: []}
+
+  - name: RaftqMessagesDiscarded fires for the very first message, and for later ones
+    interval: 1m
+    input_series:
+      - {series: 'raftq_queue_messages_discarded_total{job="raftq", instance="n1"}', values: "0 0 1x20 4x5"}
+      - {series: 'raftq_queue_messages_discarded_total{job="raftq", instance="n2"}', values: "0 0 1x20 4x5"}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: RaftqMessagesDiscarded, exp_alerts: []}
+      - eval_time: 2m
+        alertname: RaftqMessagesDiscarded
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftq}
+            exp_annotations:
+              runbook_url: docs/runbooks.md#raftqmessagesdiscarded
+              summary: Messages were discarded (1 in 15 minutes).
+              description: "Their queue has no dead-letter queue. The runbook shows how to find it, and how to replay them."
+      - {eval_time: 20m, alertname: RaftqMessagesDiscarded, exp_alerts: []}
+      - eval_time: 24m
+        alertname: RaftqMessagesDiscarded
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftq}
+            exp_annotations:
+              runbook_url: docs/runbooks.md#raftqmessagesdiscarded
+              summary: Messages were discarded (3 in 15 minutes).
+              description: "Their queue has no dead-letter queue. The runbook shows how to find it, and how to replay them."
+
+  - name: RaftqMessagesDiscarded ignores old messages, a restart and a new node
+    interval: 1m
+    input_series:
+      - {series: 'raftq_queue_messages_discarded_total{job="raftq", instance="n1"}', values: "9x19 7 9x20"}
+      - {series: 'raftq_queue_messages_discarded_total{job="raftq", instance="n2"}', values: "_x20 0 9x20"}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: RaftqMessagesDiscarded, exp_alerts: []}
+      - {eval_time: 22m, alertname: RaftqMessagesDiscarded, exp_alerts: []}
+      - {eval_time: 35m, alertname: RaftqMessagesDiscarded, exp_alerts: []}
+
+  - name: Many jobs fail
+    interval: 30s
+    input_series:
+      - {series: 'raftq_causes{job="raftq", instance="n1", type="failing-jobs", level="look"}', values: "0 1x6"}
+    alert_rule_test:
+      - {eval_time: 30s, alertname: RaftqJobsFail, exp_alerts: []}
+      - eval_time: 2m
+        alertname: RaftqJobsFail
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftq}
+            exp_annotations:
+              runbook_url: docs/runbooks.md#raftqjobsfail
+              summary: Many jobs fail in 1 of the queues.
+              description: "`raftq why` names the queue, the handler, the error and the version."
+
+  - name: A message may be crashing its workers
+    interval: 30s
+    input_series:
+      - {series: 'raftq_causes{job="raftq", instance="n1", type="crash-loop", level="look"}', values: "0 1x6"}
+    alert_rule_test:
+      - {eval_time: 30s, alertname: RaftqCrashLoop, exp_alerts: []}
+      - eval_time: 2m
+        alertname: RaftqCrashLoop
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftq}
+            exp_annotations:
+              runbook_url: docs/runbooks.md#raftqcrashloop
+              summary: A message may be crashing its workers in 1 of the queues.
+              description: "`raftq why` names the message, whose lease keeps expiring."
+
+  - name: Waits for signals time out
+    interval: 30s
+    input_series:
+      - {series: 'raftq_causes{job="raftq", instance="n1", type="timed-out-waits", level="look"}', values: "0 1x6"}
+    alert_rule_test:
+      - {eval_time: 30s, alertname: RaftqWaitsTimeOut, exp_alerts: []}
+      - eval_time: 2m
+        alertname: RaftqWaitsTimeOut
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftq}
+            exp_annotations:
+              runbook_url: docs/runbooks.md#raftqwaitstimeout
+              summary: Waits for signals time out in 1 of the queues.
+              description: "`raftq why` names the queue, the awaited signal, and any signal that went unused."
+
+  - name: A signal store fills
+    interval: 1m
+    input_series:
+      - {series: 'raftq_causes{job="raftq", instance="n1", type="signal-store", level="look"}', values: "1x6"}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: RaftqSignalStoreFills, exp_alerts: []}
+      - eval_time: 6m
+        alertname: RaftqSignalStoreFills
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftq}
+            exp_annotations:
+              runbook_url: docs/runbooks.md#raftqsignalstorefills
+              summary: The signal store of a namespace is at least 80 % full.
+              description: When it is full, signals that arrive before their jobs are refused. Run `raftq why` in that namespace.

@@ -33,6 +33,11 @@ const CAUSE_TYPES = {
   "failing-message": { title: "A message keeps failing", button: "Open message", open: message },
   "failing-queue": { title: "All jobs fail", button: "Pause", act: pause, mayAct: ({ help }) => help.includes("`raftq queues pause "), link: "Show workers", open: tab("workers") },
   "failing-worker": { title: "One worker fails", button: "Show workers", open: tab("workers") },
+  "failing-jobs": { title: "Many jobs fail", button: "Show reasons", open: tab("reasons") },
+  "crash-loop": { title: "A message may crash its workers", button: "Open message", open: message },
+  "slower-jobs": { title: "Jobs have become slower", button: "Show workers", open: tab("workers") },
+  "timed-out-waits": { title: "Waits time out", button: "Show waits", open: delayed },
+  "signal-store": { title: "The signal store is filling" },
   "all-delayed": { title: "All messages are delayed", button: "Show them", open: delayed },
   paused: { title: "Paused", button: "Resume", act: resume },
   "timed-pause": { title: "Paused temporarily", button: "Resume", act: resume },
@@ -79,13 +84,13 @@ const CAUSE_TYPES = {
 export const causeTitle = ({ type }) => CAUSE_TYPES[type]?.title ?? type.replaceAll("-", " ");
 
 /** Cause types that only a command resolves. Most of them belong to no queue, so no queue's page would show that command. */
-const NEED_A_COMMAND = new Set(["quarantined", "halted", "damaged-node", "differing-nodes", "reseed", "other-cluster"]);
+const NEED_A_COMMAND = new Set(["quarantined", "halted", "damaged-node", "differing-nodes", "reseed", "other-cluster", "signal-store"]);
 
 /** Return whether every list shows the advice of a cause, and not only the list on its queue's page. */
 export const alwaysShowsAdvice = ({ type }) => NEED_A_COMMAND.has(type);
 
 /** Cause types whose text quotes the error of a job, which even the short rows on a phone show. */
-const QUOTE_AN_ERROR = new Set(["failing-message", "failing-queue", "failing-worker", "failing-schedule", "dead-letters"]);
+const QUOTE_AN_ERROR = new Set(["failing-message", "failing-queue", "failing-worker", "failing-jobs", "failing-schedule", "dead-letters"]);
 
 export const quotesError = ({ type }) => QUOTE_AN_ERROR.has(type);
 

@@ -23,7 +23,7 @@ from raftq.api.inspection.jobs.job_reader import (
     records_of,
     scan_dead_letter_settings,
 )
-from raftq.api.inspection.jobs.job_rows import HANDLER_CHARACTERS_MAX, ListedJob, StateName, live_job
+from raftq.api.inspection.jobs.job_rows import ListedJob, StateName, live_job
 from raftq.api.inspection.jobs.job_states import STATES, is_dead_letter
 from raftq.api.request import auth
 from raftq.api.request.context import RequestContext
@@ -32,6 +32,7 @@ from raftq.api.request.search_text import search_forms
 from raftq.api.routes.messages.message_search import run_scan
 from raftq.api.state.incremental_scans import RECORDS_PER_STEP
 from raftq.queues.counters import COUNTS, TOTALS
+from raftq.queues.views.handler_names import HANDLER_CHARACTERS_MAX
 from raftq.queues.views.view import QueueCounters
 
 #: A page ends after reading this many records, even if it has no jobs.

@@ -16,14 +16,13 @@ from raftq.api.inspection.jobs.job_rows import ListedJob, finished_job
 from raftq.api.request import grants
 from raftq.api.request.context import RequestContext
 from raftq.api.request.peer_client import query_peers
+from raftq.api.state.consumer_records import HANDLERS_CALL
 from raftq.api.state.incremental_scans import RECORDS_PER_STEP
 from raftq.queues.archive.queries import Position, Query
 from raftq.queues.archive.records import FINISHED
 from raftq.queues.commands import Scope
 from raftq.queues.views.view import PAGE_BYTES_MAX, PeekedMessage, View
 
-#: Name of the request between nodes for the handlers that workers have named.
-HANDLERS_CALL = "queue-handlers"
 #: A list does not wait longer for these names, since most of it does not depend on them.
 _HANDLERS_SECONDS = 0.5
 #: Number of queues whose settings are read to find the dead-letter queues.

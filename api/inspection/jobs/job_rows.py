@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from typing import Any, Final, Literal
 
 import msgspec
@@ -15,17 +14,13 @@ from raftq.queues.archive import queries
 from raftq.queues.archive.records import Messages
 from raftq.queues.blocks import Block
 from raftq.queues.message_format import UnpackedMessage
+from raftq.queues.views.handler_names import HANDLER_CHARACTERS_MAX, handler_of
 from raftq.queues.views.view import PeekedMessage
 from raftq.requests import ArchiveOutcome
 
 StateName = Literal["running", "ready", "retrying", "waiting", "scheduled", "dead", "finished"]
 
 _PREVIEW_BYTES: Final = 200
-HANDLER_CHARACTERS_MAX: Final = 200
-#: The attributes that name a handler: of raftq's workers, and of Celery.
-_HANDLER_ATTRIBUTES: Final = ("kind", "task")
-#: The beginning of the body of a Django task.
-_DJANGO_TASK: Final = re.compile(rb'\{"task": ?"([^"\\]{1,200})"')
 
 
 class ListedJob(ResponseStruct, kw_only=True, omit_defaults=True):
@@ -120,11 +115,8 @@ def _content_fields(message: UnpackedMessage, *, has_body: bool = True) -> dict[
     fields = _signal_fields(message.extension, has_body=has_body)
     if has_body and message.kind == message_format.JSON:
         fields["preview"] = message.body[:_PREVIEW_BYTES].decode(errors="ignore")
-        if task := _DJANGO_TASK.match(message.body):
-            fields["handler"] = task[1].decode(errors="replace")
+    fields["handler"] = handler_of(message)
     attributes = _decode_attributes(message.attributes)
-    if names := [value for name in _HANDLER_ATTRIBUTES if isinstance(value := attributes.get(name), str)]:
-        fields["handler"] = names[0][:HANDLER_CHARACTERS_MAX]
     schedule, tick_at_ms = attributes.get("schedule"), attributes.get("tick_at_ms")
     if isinstance(schedule, str) and type(tick_at_ms) is int and 0 <= tick_at_ms < 10**13:
         fields["schedule"], fields["tick_at_ms"] = schedule[:HANDLER_CHARACTERS_MAX], tick_at_ms

@@ -242,4 +242,4 @@ async def test_a_cause_names_the_signal_only_for_a_token_that_may_read(serve, sc
     client = await guarded(serve)
     await client("POST", f"{JOBS}/messages", WAITING, headers=bearer(client, "produce:*"))
     [cause] = (await client("GET", f"{JOBS}/causes", headers=bearer(client, f"{scope}:jobs"))).json["causes"]
-    assert cause["help"].endswith(f"`raftq signal jobs {name}`")
+    assert f"waits for the signal {name}," in cause["help"]

@@ -31,11 +31,13 @@ class Cache(NamedTuple):
 _CONSUMERS = Cache("raftq.api.state.consumer_records._TRACKED_MAX")
 _METADATA = Cache("raftq.queues.features.metadata._CACHE_MAX")
 _BLOCKS = Cache("raftq.queues.blocks._CACHE_BYTES_MAX", items=2000, value=64 * 1024)
+_OBSERVED = Cache("raftq.queues.views.observer.QUEUES_MAX")
 _CACHES = {
     "Journal._tail": Cache("raftq.replication.raft.journal.TAIL_BYTES", items=2200, value=256 * 1024),
     "BlockStore._cache": _BLOCKS,
     "Block._groups": _BLOCKS,
     "ChangeTracker._last": Cache("raftq.queues.counters._CHANGED_MAX"),
+    **dict.fromkeys(("FailureShares.by_key", "RunTimeTrends.by_key", "WaitOutcomes.by_key"), _OBSERVED),
     "FailureStreaks._leases": Cache("raftq.queues.views.failure_streaks._LEASES_CACHED_MAX"),
     "FairSchedules._cache": Cache("raftq.queues.features.groups.fair_schedule._CACHE_MAX"),
     "FirstKeyCaches._caches": Cache("raftq.queues.timer_index._CACHES_MAX", items=8 * _SMALL),
@@ -63,6 +65,7 @@ _FIXED = {
     "Verifier._reports": 4 * 16,
     "Segment.offsets": 2048,  # one for each 64 KiB of the log
     "Store.segments": 64,  # the archive's files
+    **dict.fromkeys(("Trend.periods", "QueueWaits.ended_names"), 4096 * _SMALL),
     "SharedLeases._free": 1024,
     **dict.fromkeys(("StatsHistory.marks", "SavedHistory.marks"), 500),
     # Writes that were repeated after an unknown outcome, and their table.

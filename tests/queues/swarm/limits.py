@@ -91,6 +91,10 @@ STEP_LIMITS: dict[str, tuple[int, ...]] = {
     "timer_turns.TURNS_MAX": (1, 2),
     "topics.body_index._UNINDEXED_MAX": _COUNTS,
     "views.next_lease_estimate._SMALL_BYTES": _SIZES,
+    "views.failure_shares.HANDLERS_MAX": _COUNTS,
+    "views.failure_shares._READS_MAX": _COUNTS,
+    "views.failure_shares._SUSPECTS_MAX": _COUNTS,
+    "views.observer.QUEUES_MAX": _COUNTS,
     "views.failure_streaks.STREAKS_MAX": _COUNTS,
     "views.failure_streaks.WORKERS_MAX": (1, 2),
     "views.failure_streaks._LEASES_CACHED_MAX": _COUNTS,
@@ -187,6 +191,10 @@ FIXED: set[str] = {
     "schedules.tick_proposer.TICKS_MAX",
     # Memory of an observer, on which no command depends
     "late_retention._QUEUES_MAX",
+    "views.failure_shares._REASON_CHARACTERS_MAX",
+    "views.handler_names.HANDLER_CHARACTERS_MAX",
+    "views.run_time_trends._PERIODS_MAX",
+    "views.wait_outcomes._NAMES_MAX",
     "views.failure_streaks._PARTITIONS_MAX",
     "views.failure_streaks._REASON_CHARACTERS_MAX",
 }

@@ -62,6 +62,8 @@ class _Leader(QueueMachine):
         super().__init__(tables, archive=cast("Any", _Archive()))
         cast("Any", self._recorder)._on_bug = lambda _kind, error: _raise(error)
         self._streaks._on_bug = _raise  # type: ignore[method-assign]
+        for tracker in (self._shares, self._trends, self._waits):
+            tracker.on_bug = _raise  # type: ignore[method-assign]
         self._timings._on_bug = _raise  # type: ignore[method-assign]
 
     def run(self, meta: Meta, command: Command) -> tuple[Reply, list[Effect]]:

@@ -1,0 +1,154 @@
+"""Diagnostic rules for incidents in a queue that still works: a share of failures, a crash loop, slower jobs, and waits
+that time out. The trackers in `queues/views/` decide what is unusual, and these rules describe it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+from raftq.api.diagnosis.applications import Application
+from raftq.api.diagnosis.cause_types import (
+    INVALID_BODY_HELP,
+    CauseType,
+    Finding,
+    format_count,
+    format_duration,
+    format_list,
+    format_time,
+    make_finding,
+    shorten,
+)
+from raftq.api.http import identifiers
+from raftq.queues.views.failure_shares import QueueShares
+from raftq.queues.views.incidents import CrashLoop, IncidentReads
+from raftq.queues.views.run_time_trends import Slowdown
+from raftq.queues.views.wait_outcomes import QueueWaits
+from raftq.requests import INVALID_BODY
+
+_OTHER_HANDLERS_MAX: Final = 3
+
+
+class IncidentFacts(NamedTuple):
+    key: str
+    now_ms: int
+    application: Application
+    #: The queue's causes of the types `failing-queue` and `failing-worker`.
+    outages: Sequence[Finding]
+
+
+def find(view: IncidentReads, facts: IncidentFacts) -> Iterator[Finding]:
+    if (shares := view.shares(facts.key)) is not None:
+        yield from _failing_jobs(facts, shares)
+        if loops := view.crash_loops(shares):
+            yield _crash_loop(facts, loops)
+    if (slowdown := view.slowdown(facts.key)) is not None and facts.now_ms < slowdown.until_ms:
+        yield _slower_jobs(facts, slowdown)
+    if (waits := view.waits(facts.key)) is not None:
+        yield from _timed_out_waits(facts, waits)
+
+
+def _failing_jobs(facts: IncidentFacts, shares: QueueShares) -> Iterator[Finding]:
+    """Yield at most one cause: for the handler with the most failures, or else for the whole queue."""
+    names = [name for name, tally in shares.handlers.items() if tally.is_incident(facts.now_ms)]
+    names.sort(key=lambda name: -shares.handlers[name].failed)
+    handler = facts.application.only_handler
+    if names:
+        handler = names.pop(0)
+        tally = shares.handlers[handler]
+    elif shares.total is not None and shares.total.is_incident(facts.now_ms):
+        tally = shares.total
+    else:
+        return
+    # A streak that began later is part of this incident, which must not seem to end whenever such a streak is reported.
+    if any((outage.cause.since_ms or 0) <= tally.onset_ms for outage in facts.outages):
+        return
+    attempts = f"{tally.failed:,} of {tally.failed + tally.acked:,}" if tally.acked else f"All {tally.failed:,}"
+    details = ""
+    if tally.group and 2 * tally.group_lead > tally.failed:
+        details = f" Most of the failures are in the group `{tally.group}`."
+    if names:
+        others = [f"`{shorten(name)}`" for name in names[:_OTHER_HANDLERS_MAX]]
+        if len(names) > _OTHER_HANDLERS_MAX:
+            others.append("other handlers")
+        details += f" Jobs of {format_list(others)} fail too."
+    expired = format_count(tally.expired, "attempt was", "attempts were")
+    yield _make_finding(
+        "failing-jobs",
+        facts,
+        tally.since_ms,
+        tally.onset_ms,
+        INVALID_BODY_HELP["failing-queue"] if INVALID_BODY in tally.reason else None,
+        attempts=f"{attempts} sampled" if tally.is_sample else attempts,
+        of_handler=_of_handler(handler),
+        reason=tally.reason or None,
+        latest=format_time(tally.last_ms, facts.now_ms),
+        last=f' with "{shorten(tally.reason)}"' if tally.reason else "",
+        how=f" {expired} not acked before the lease expired." if tally.expired else "",
+        details=details,
+    )
+
+
+def _crash_loop(facts: IncidentFacts, loops: Sequence[CrashLoop]) -> Finding:
+    loop = min(loops, key=lambda item: (-len(item.attempts), item.position))
+    workers = {attempt.worker for attempt in loop.attempts if attempt.worker}
+    since_ms = loop.attempts[-1].began_ms or loop.attempts[-1].ended_ms
+    return _make_finding(
+        "crash-loop",
+        facts,
+        since_ms,
+        since_ms,
+        message=identifiers.message_id(*loop.position),
+        of_handler=_of_handler(loop.handler or facts.application.only_handler),
+        attempts=len(loop.attempts),
+        workers=f", on {format_count(len(workers), 'worker', 'workers')}" if workers else "",
+        others=" Other messages keep losing their leases too, so the culprit may be among them." if loops[1:] else "",
+    )
+
+
+def _slower_jobs(facts: IncidentFacts, slowdown: Slowdown) -> Finding:
+    return _make_finding(
+        "slower-jobs",
+        facts,
+        slowdown.since_ms,
+        slowdown.since_ms,
+        length=format_duration(slowdown.run_ms),
+        usual=format_duration(slowdown.usual_ms) if slowdown.usual_ms >= 1000 else f"{slowdown.usual_ms} ms",
+    )
+
+
+def _timed_out_waits(facts: IncidentFacts, waits: QueueWaits) -> Iterator[Finding]:
+    names = f" The last wait was for `{waits.awaited_name}`"
+    if (missed := waits.missed(facts.now_ms)) is not None:
+        found = [missed]
+        state = f"and the last {waits.unused:,} new signals have woken no job"
+        names += f", and the last signal was `{waits.unused_name}`"
+    elif found := waits.surging(facts.now_ms):
+        state = "far more than usual"
+    else:
+        return
+    since_ms = min(timeouts.since_ms for timeouts in found)
+    count = sum(timeouts.count for timeouts in found)
+    yield _make_finding(
+        "timed-out-waits", facts, since_ms, since_ms, count=f"{count:,}", state=state, names=f"{names}."
+    )
+
+
+def _of_handler(handler: str | None) -> str:
+    return f" of `{shorten(handler)}`" if handler else ""
+
+
+def _make_finding(
+    kind: CauseType, facts: IncidentFacts, since_ms: int, onset_ms: int, advice: str | None = None, **more: object
+) -> Finding:
+    return make_finding(
+        kind,
+        facts.key,
+        since_ms,
+        level="look",
+        help_template=advice,
+        queue=identifiers.queue_name(facts.key),
+        since=format_time(since_ms, facts.now_ms),
+        version=facts.application.describe_version(onset_ms, facts.now_ms),
+        **more,
+    )

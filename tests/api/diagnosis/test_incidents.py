@@ -1,0 +1,33 @@
+"""`raftq why` names generated incidents in time, and stays quiet for generated healthy services."""
+
+from __future__ import annotations
+
+from itertools import count
+
+import pytest
+
+from tests.api.diagnosis.incidents.plan import HEALTHY, INCIDENTS, generate
+from tests.api.diagnosis.incidents.run import Run
+
+
+def _is_cheap_example(seed: int, event: str) -> bool:
+    plan, *others = generate(seed)
+    return plan.event == event and not others and not plan.blind_spot and plan.rate < 0.5
+
+
+@pytest.mark.parametrize("event", [*INCIDENTS, *(pytest.param(event, marks=pytest.mark.long) for event in HEALTHY)])
+async def test_only_an_incident_is_reported(event: str) -> None:
+    seed = next(seed for seed in count() if _is_cheap_example(seed, event))
+    [result] = await Run(seed).results()
+    assert (result.cause is not None) == (event in INCIDENTS), result
+
+
+@pytest.mark.long
+@pytest.mark.extended
+@pytest.mark.timeout(1800)
+async def test_95_percent_of_the_incidents_and_2_percent_of_the_healthy_services_are_reported() -> None:
+    results = [result for seed in range(1000, 1210) for result in await Run(seed).results()]
+    incidents = [cause is not None for plan, cause in results if plan.event in INCIDENTS and not plan.blind_spot]
+    healthy = [cause is not None for plan, cause in results if plan.event in HEALTHY]
+    assert sum(incidents) >= 0.95 * len(incidents)
+    assert sum(healthy) <= 0.02 * len(healthy)
