@@ -149,7 +149,7 @@ _TABLES_BY_PAGE: dict[str, dict[str, Callable[[], str]]] = {
         "redrive status fields": partial(fields, "the status", resp.Redrive, req.RedriveRequest.__struct_fields__),
         "move routes": partial(routes, "/move$"),
         "move fields": partial(fields, "the response", resp.MoveStep),
-        "signal routes": partial(routes, "/signals(/delete)?$"),
+        "signal routes": partial(routes, "/signals(/delete|/copies)?$"),
         "topic routes": partial(routes, "^/v1/topics"),
         "schedule routes": partial(routes, "^/v1/schedules"),
         "schedule fields": partial(

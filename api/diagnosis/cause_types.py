@@ -441,9 +441,9 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "stuck",
         "`{batch}` waits for {letters} in {queues}.",
         "",
-        "Fix the error of these jobs, then run `raftq queues redrive {dead_letter_queue}`, which redrives all dead "
-        "letters of that queue. Alternatively, delete the batch's dead letters. The batch then counts them as lost, "
-        "and no longer waits for them.",
+        "Fix the error of these jobs, which `raftq batches show {batch}` lists. Then run `raftq messages redrive "
+        "{dead_letter_queue} ID...`. Alternatively, delete the batch's dead letters. The batch then counts them as "
+        "lost, and no longer waits for them.",
         "A [batch](api.md#batches) is a set of jobs, called *parts*, that is tracked together. One part has become a "
         "dead letter, so the batch cannot complete. The level is `look` at first. It becomes `stuck` when the batch "
         "is closed (accepts no more parts) and all other parts have finished.",

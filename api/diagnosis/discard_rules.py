@@ -25,6 +25,7 @@ def find(view: View, now_ms: int, keys: Container[str] | None = None) -> Iterato
             advice += "enqueues them again."
         else:
             target = identifiers.queue_name(discard.dead_letter_queue)
-            did, advice = f"dead-lettered {messages}", f"`raftq queues redrive {target}` moves them back."
+            did = f"dead-lettered {messages}"
+            advice = f"`raftq queues redrive {target} --origin {name}` moves the queue's dead letters back."
         time = format_time(discard.at_ms, now_ms)
         yield make_finding("discarded-messages", key, discard.at_ms, queue=name, time=time, did=did, advice=advice)

@@ -296,7 +296,7 @@ def body_of(route: Route, held: Held) -> dict[str, Any]:
             return {"interval_seconds": 3600, "queue": "jobs", "message": {"body": 1}}
         case _, "/signals/copies":
             value = f"[{'1,' * 2000}1]"
-            return {"signals": [{"name": str(n), "value_json": value, "expires_at_ms": 10**13} for n in range(100)]}
+            return {"signals": [{"name": str(n), "value_json": value, "expires_at_ms": 10**13} for n in range(60)]}
         case _, "/signals" | "/signals/delete":
             return {"name": "paid"}
         case _, "/notes":

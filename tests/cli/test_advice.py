@@ -11,6 +11,7 @@ import pytest
 from raftq.node.exit_codes import Exit
 from raftq.replication.commands import Void
 from tests.cli.test_repairs import Site, cluster, serve, site  # noqa: F401 - fixtures
+from tests.cli.test_suggested_commands import FACTS, _finding_of_each_cause
 
 # ruff: noqa: F811
 
@@ -82,3 +83,21 @@ async def test_the_advice_of_a_deletion_and_of_its_undo(site) -> None:
     assert await follow(site, (await site.repair("undo of a deletion")).error) == []
     assert await follow(site, (await site.repair("undo of a deletion", "--again", "--to", "restored-jobs")).out) == []
     assert [item.name for item in await site.client.signals("jobs")] == ["paid"]
+
+
+async def test_the_advice_for_expired_messages(site) -> None:
+    await fill(site, retention_seconds=60)
+    site.replica.clock_ms += 2 * 86_400_000
+    site.cluster.expire()
+    causes = (await site.raftq("why", "jobs", "--json")).json["causes"]
+    [advice] = [cause["help"] for cause in causes if cause["type"] == "discarded-messages"]
+    assert await follow(site, advice) == []
+
+
+async def test_the_advice_of_every_cause(site) -> None:
+    await fill(site, max_leased_per_group=1)
+    [letter] = (await site.client.peek("dead", origin="jobs")).messages
+    facts = FACTS | {"dead_letter_queue": "dead", "target": "new", "batch": "import"}
+    for finding in _finding_of_each_cause(facts):
+        if COMMAND.search(finding.cause.help):  # a command may fail here, since only the advice of its cause is real
+            await follow(site, finding.cause.help, {"ID...": letter.id, "NUMBER": "5"})

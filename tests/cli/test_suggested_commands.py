@@ -54,7 +54,14 @@ async def _fill(url: str, namespace: str) -> dict[str, str]:
         _, second = await client.lease("jobs", max=2)
         await client.reject("jobs", [second.receipt])
         delayed = await client.queue("jobs").enqueue("later", delay_seconds=600)
-    return FACTS | {"message": delayed.id, "dead_letter_queue": "dead", "target": "other", "batch": "import"}
+        [letter] = (await client.peek("dead")).messages
+    return FACTS | {
+        "message": delayed.id,
+        "dead_letter": letter.id,
+        "dead_letter_queue": "dead",
+        "target": "other",
+        "batch": "import",
+    }
 
 
 async def _state(url: str, namespace: str) -> list[Any]:
@@ -106,17 +113,19 @@ async def test_the_commands_of_every_cause_change_only_the_users_namespace_and_c
         applied = other_cluster.replica.status().applied_index
         out = (await raftq("why", "--namespace", "shop", "--url", url)).out
         assert all(f"({kind})" in out for kind in TEMPLATES)
-        placeholders = {"ID...": facts["message"], "NUMBER": "5", "NEW": "new"}
-        unattended = {"end": ["--yes"], "redrive": ["--no-wait"]}
+        placeholders = {"ID...": facts["message"], "NUMBER": "5", "NEW": "new", "QUEUE": "jobs"}
+        unattended = {("leases", "end"): ["--yes"], ("queues", "redrive"): ["--no-wait"]}
         printed = dict.fromkeys(re.findall("`raftq ([^`]+)`", out))
         for command in sorted(printed, key=lambda line: line.startswith("move")):  # a move empties the queue
             words = [placeholders.get(word, word) for word in shlex.split(command)]
+            if words[:2] == ["messages", "redrive"]:
+                words[-1] = facts["dead_letter"]
             assert "\n" not in command
             if words[0] in ("cluster", "tokens"):  # they have no namespace, and this node has no peers or tokens
                 assert words[2:4] == ["--url", url]
             elif words[0] not in ("setup", "recover"):  # these take a folder
                 assert f"--namespace shop --url {url}" in command
-                ended = await raftq(*words, *unattended.get(words[1], []))
+                ended = await raftq(*words, *unattended.get((words[0], words[1]), []))
                 is_incomplete = words[:2] == ["queues", "set"] and words[-1] == "jobs"  # the user adds a setting
                 assert ended.code == 0 or is_incomplete, (command, ended.error)
         assert other_cluster.replica.status().applied_index == applied

@@ -44,6 +44,7 @@ BEYOND_SCHEMAS = (
     "dedup_until: ",  # it needs a dedup_id
     "wait_for: needs delay_seconds",
     "signal_json: ",  # it is JSON text, and needs wait_for
+    "value_json: ",  # it is JSON text
     "value: null stands for a timeout",
     "takes_result: ",  # only one message can have a result
     "is only for messages that are enqueued",  # and not published, or of a schedule

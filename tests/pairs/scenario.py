@@ -113,8 +113,14 @@ class Scenario(Program):
         self.send(list(range(LATE)))
         failure, event = FAILURE[self.rows["failure"]], EVENT[self.rows["event"]]
         meanwhile = MEANWHILE[self.rows["meanwhile"]]
+        has_early_signal = self.rows["option"] == "signal" and self.rows["event"] != "none"
+        if has_early_signal:
+            self.receiver.signal(self.queue, "early", SECRET)
         for step in failure.first, event.first, meanwhile.first, event.second, meanwhile.second, failure.second:
             step(self, self.queue if failure.first is nothing else self.dead)
+        if has_early_signal:
+            kept = [item.value for item in self.receiver.signals(self.queue, prefix="early")]
+            assert kept == [SECRET], "the event has lost a stored signal"
         if self.rows["option"] == "batch part":
             self.batch.close()
         self.work()

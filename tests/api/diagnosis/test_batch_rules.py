@@ -33,7 +33,7 @@ async def test_a_batch_that_waits_for_dead_letters_names_them_and_is_stuck_once_
     [found] = await causes(client)
     assert (found["type"], found["level"], found["waiting"]) == ("waiting-batch", "look", 2)
     assert found["text"] == "`import-7` waits for 2 dead letters in `jobs.dead`."
-    assert "`raftq queues redrive jobs.dead`" in found["help"]
+    assert "`raftq messages redrive jobs.dead ID...`" in found["help"]
     await client("POST", f"{JOBS}/ack", {"receipts": [last]})
     assert [one["level"] for one in await causes(client)] == ["stuck"]
     await client("POST", "/v1/queues/jobs.dead/purge", {})
