@@ -330,7 +330,7 @@ def _timed_pause_cause(facts: QueueFacts, pause: Pause, until_ms: int) -> Findin
 
 def _dead_letters_cause(facts: QueueFacts) -> Finding:
     queue = facts.queue
-    sample = f". Among the first {MESSAGES_MAX:,}" if facts.reasons and queue.ready > MESSAGES_MAX else ""
+    sample = f". Among the newest {MESSAGES_MAX:,}" if facts.reasons and queue.ready > MESSAGES_MAX else ""
     return make_finding(
         "dead-letters",
         queue.key,
@@ -345,10 +345,11 @@ def _dead_letters_cause(facts: QueueFacts) -> Finding:
 def _format_reasons(reasons: Sequence[ReasonCount]) -> str:
     if not reasons:
         return ""
-    parts = [
-        f'{reason.count:,}{" like" if reason.varies else ""} "{shorten(reason.reason)}"'
-        for reason in reasons[:_REASONS_MAX]
-    ]
+    shown = list(reasons[:_REASONS_MAX])
+    latest = max(reasons, key=lambda reason: reason.last_at_ms)
+    if latest not in shown:  # many old dead letters must not hide a new failure
+        shown[-1] = latest
+    parts = [f'{reason.count:,}{" like" if reason.varies else ""} "{shorten(reason.reason)}"' for reason in shown]
     rest = len(reasons) - _REASONS_MAX
     return f": {', '.join(parts)}" + (f" and {format_count(rest, 'other reason', 'other reasons')}" if rest > 0 else "")
 

@@ -46,7 +46,7 @@ def overview(page: Any, url: str) -> Any:
 def test_the_line_of_the_most_frequent_error_is_three_clicks_away(page: Any, url: str) -> None:
     overview(page, url).get_by_role("link", name="Show reasons").click()
     page.locator("td.reason a").first.click()
-    page.locator("td.id a").first.click()
+    page.locator("td.id a").last.click()
     page.locator(".panel").get_by_text(TRACEBACK).wait_for()
     assert page.locator(".panel dd").all_inner_texts()[:3] == ["dead", "bookings", "1"]
     figures, panel = (page.locator(name).bounding_box() for name in (".figures", ".panel"))

@@ -67,4 +67,7 @@ def test_a_message_of_which_nothing_is_known_says_why(page: Any, url: str, clien
     [leased] = client.lease("brief")
     client.ack("brief", [leased.receipt])
     page.goto(f"{url}/#/messages/{first.id}")
+    page.get_by_role("heading", name="Done by").wait_for()
+    client.forget_archive("brief")
+    page.reload()
     page.get_by_role("heading", name="Only a queue with result_seconds keeps").wait_for()

@@ -38,6 +38,13 @@ async def test_the_newest_dead_jobs_are_listed_whichever_queue_has_them(raftq: R
     assert "rejected: new" in (await raftq("messages", "peek", "zip.dead", "--newest")).out
 
 
+async def test_why_names_the_latest_reason_beside_more_frequent_ones(raftq: Raftq, client: AsyncClient) -> None:
+    for reason in "abcde":
+        await client.reject("jobs", await leased(client, 2), reason=reason)
+    await client.reject("jobs", await leased(client, 1), reason="today")
+    assert '"today"' in (await raftq("why", "dead")).out
+
+
 async def test_a_sample_does_not_claim_that_a_queue_has_no_dead_letters(raftq, client, monkeypatch) -> None:
     monkeypatch.setattr(dead_letter_origins, "STEPS_MAX", 2)
     await client.define_queue("zip", {"dead_letter_queue": "dead"})
