@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import cache
+
 import pytest
 
 from raftq.api.state.member_reports import MemberReport
@@ -15,8 +17,13 @@ from tests.cli.test_queue_copy import Scene, scene  # noqa: F401 - a fixture
 from tests.cli.test_restore_queue import BACKUP
 
 
+@cache
+def _old_cluster_id() -> str:
+    return restore.verify_backup(BACKUP).cluster_id
+
+
 def recovery(last_entry_ms: int, point_ms: int) -> Recovery:
-    old = restore.verify_backup(BACKUP).cluster_id
+    old = _old_cluster_id()
     return Recovery(
         cluster_id="c1", old_cluster_id=old, node="n1", at_ms=point_ms, point_ms=point_ms, last_entry_ms=last_entry_ms
     )

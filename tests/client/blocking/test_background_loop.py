@@ -204,3 +204,14 @@ def test_a_call_after_the_loop_has_stopped_leaves_no_unawaited_coroutine(loop: B
     with pytest.raises(RuntimeError, match="closed"):
         loop.call(late)
     assert inspect.getcoroutinestate(late) == inspect.CORO_CLOSED
+
+
+def test_a_stop_that_the_ending_loop_cancels_still_waits_for_the_thread(loop: BackgroundLoop) -> None:
+    """That happens at exit, if the garbage collector has just begun to stop the loop."""
+
+    async def cancelled() -> None:
+        raise asyncio.CancelledError
+
+    loop.call(answer())
+    loop.stop(cancelled)
+    assert loop not in background_loop._running
