@@ -4,7 +4,7 @@ Every node applies every command, so a new leader knows what the old leader knew
 snapshot starts without records.
 
 Invariants: a tracker only reads the tables, and no command depends on it. It runs while commands are applied, where an
-exception would stop every node. So each of its entry points is `guarded`.
+exception would stop every node. So its entry points are `guarded`, unless their caller catches exceptions.
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from raftq.queues.state import State
 from raftq.queues.views.failure_shares import linger_ms
-from raftq.queues.views.observer import QueueObserver, guarded
+from raftq.queues.views.observer import QueueObserver
 
 #: A period ends when it has this length and this many samples.
 _PERIOD_MS: Final = 15_000
@@ -85,6 +85,9 @@ class RunTimeTrends(QueueObserver[Trend]):
     def __init__(self, state: State) -> None:
         super().__init__(state, Trend)
 
-    @guarded
     def add(self, now_ms: int, key: str, run_ms: int) -> None:
-        self._record_of(key).add(now_ms, run_ms)
+        """This is not `guarded`, because `JobTimings` catches its exceptions."""
+        trend = self.by_key.get(key)
+        if trend is None or not trend.samples:  # once in a period is enough to keep the record from eviction
+            trend = self._record_of(key)
+        trend.add(now_ms, run_ms)
