@@ -170,8 +170,7 @@ def check_attempts(load: Workload, kind: Any) -> Any:
 
 @generates(c.SaveReplayState, weight=0.1)
 def save_replay_state(load: Workload, kind: Any) -> Any:
-    request = load.request()
-    return None if request is None else kind(request, load.pick(b"a", b"b"))
+    return kind(load.request() or c.RequestKey("replay-1", 60_000), load.pick(b"a", b"b"))
 
 
 @generates(c.PauseQueue, c.PauseQueueBy, weight=0.3)
