@@ -22,7 +22,7 @@ def test_the_workers_of_all_queues_are_on_one_page(page: Any, url: str, client: 
         client.enqueue(queue, [NewMessage(body=at) for at in range(5)])
         lease_as(page, url, "postman-7", queue, max=3)
     page.goto(url)
-    page.get_by_role("link", name="Workers").click()
+    page.get_by_role("link", name="Workers", exact=True).click()
     page.get_by_label("Filter by worker or queue").fill("postman-7")
     rows = page.get_by_role("row").filter(has_text="postman-7")
     rows.nth(1).wait_for()

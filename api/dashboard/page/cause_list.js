@@ -33,15 +33,15 @@ const typeOf = (cause) => `${cause.type} ${cause.queue}`;
 /** A quoted error, which is users' text, or a command or a name between backticks. A quoted word of a command may contain backticks. */
 const ERROR_OR_TERM = /(".*")|`(raftq (?:'[^']*'(?:"'"'[^']*')*|[^`'])*|[^`]+)`(?![\w`])/gs;
 
-/** Split a cause's text into `{text, isTerm}`. Only the backticks that the node has added are removed, and times become local. */
+/** Split a cause's text into `{text, kind}`. Only the backticks that the node has added are removed, and times become local. */
 const splitSentence = (text) => {
   const pieces = text.split(ERROR_OR_TERM); // prose, error, term, prose, and so on
   const isAmbiguous = pieces.some((piece, index) => index % 3 === 0 && piece.includes("`"));
   if (isAmbiguous) return [{ text }];
-  return pieces.map((piece, index) => ({ text: index % 3 ? piece : inLocalTime(piece), isTerm: index % 3 === 2 })).filter((part) => part.text);
+  return pieces.map((piece, index) => ({ text: index % 3 ? piece : inLocalTime(piece), kind: [null, "quotation", "term"][index % 3] })).filter((part) => part.text);
 };
 
-const formatSentence = (text) => splitSentence(text).map((part) => h("bdi", { class: part.isTerm ? "term" : null }, part.text));
+const formatSentence = (text) => splitSentence(text).map((part) => (part.kind ? h("bdi", { class: part.kind }, part.text) : part.text));
 
 /** Return whether the cause was about failed attempts, and its queue's counters still show some. */
 const stillFails = (cause) => /^(failing-|crash-)/.test(cause.type) && recentAttempts(live.queues.get(cause.queue)).failed > 0;
