@@ -99,7 +99,7 @@ def test_when_is_the_next_of_these_delayed_messages_due(person: Person) -> None:
 
 
 def test_which_worker_has_this_message_since_when(person: Person) -> None:
-    person.click(person.page.get_by_role("link", name="thumbnails", exact=True))
+    person.click(person.page.get_by_role("link", name="thumbnails", exact=True).first)
     person.click(person.page.get_by_role("button", name="leased 1"))
     row = person.page.get_by_role("row").filter(has_text='{"picture":1}')
     holder = row.get_by_text(re.compile(r"^resizer-2, \d\d min$"))
