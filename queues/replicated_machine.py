@@ -20,6 +20,7 @@ from raftq.queues.command_base import Effect, QueueCommand
 from raftq.queues.commands import VERSION_MAX, Command, Guarded
 from raftq.queues.expiry import Expire, ExpireTimers
 from raftq.queues.features import clock_entries
+from raftq.queues.features.archive_options import ForgetArchive
 from raftq.queues.features.part_canceller import PartCanceller
 from raftq.queues.features.quarantine import blame, refusals
 from raftq.queues.features.quarantine.failed_commands import FailedCommands
@@ -53,7 +54,7 @@ from raftq.replication.state_machine import (
 
 #: The commands besides acks that trackers see before they are applied.
 _OBSERVED: Final = frozenset(
-    kind for kind in commands.COMMANDS if issubclass(kind, ReleaseLater | Transact | SendSignal)
+    kind for kind in commands.COMMANDS if issubclass(kind, ReleaseLater | Transact | SendSignal | ForgetArchive)
 )
 
 
@@ -135,6 +136,9 @@ class QueueMachine(Machine, StateMachine[View]):
         self._streaks.before_command(meta, command)
         if isinstance(command, SendSignal):
             self._waits.before_signal(command.queue, command.name)
+        elif isinstance(command, ForgetArchive):  # the last step in erasing a person's data
+            for tracker in (self._streaks, self._shares, self._waits):
+                tracker.erase_texts(command.queue)
         if not isinstance(command, Transact):
             return []
         for operation in command.operations:

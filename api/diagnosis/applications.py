@@ -16,6 +16,9 @@ from raftq.api.request.peer_client import query_peers
 from raftq.api.state.consumer_records import HANDLERS_CALL, ConsumerTracker
 from raftq.api.state.worker_starts import WorkerStart, deployments
 
+#: These names only add detail, so a node that hangs must not delay the diagnosis for long.
+_TIMEOUT_SECONDS = 0.5
+
 
 class Application(NamedTuple):
     """What the workers of one queue run."""
@@ -38,7 +41,8 @@ async def query_applications(node: Node, consumers: ConsumerTracker, keys: Seque
     prefix = commonprefix(keys)
     request = msgspec.msgpack.encode(prefix)
     peer_starts, peer_handlers = await asyncio.gather(
-        query_peers(node, STARTS_CALL, request), query_peers(node, HANDLERS_CALL, request)
+        query_peers(node, STARTS_CALL, request, seconds=_TIMEOUT_SECONDS),
+        query_peers(node, HANDLERS_CALL, request, seconds=_TIMEOUT_SECONDS),
     )
     starts: list[Mapping[str, Sequence[WorkerStart]]] = [consumers.starts(prefix)]
     starts += [msgspec.msgpack.decode(data, type=dict[str, list[WorkerStart]]) for data in peer_starts.payloads]

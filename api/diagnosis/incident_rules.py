@@ -122,16 +122,16 @@ def _timed_out_waits(facts: IncidentFacts, waits: QueueWaits) -> Iterator[Findin
     if (missed := waits.missed(facts.now_ms)) is not None:
         found = [missed]
         state = f"and the last {waits.unused:,} new signals have woken no job"
-        names += f", and the last signal was `{waits.unused_name}`"
+        if waits.unused_name:
+            names += f", and the last signal was `{waits.unused_name}`"
     elif found := waits.surging(facts.now_ms):
         state = "far more than usual"
     else:
         return
     since_ms = min(timeouts.since_ms for timeouts in found)
     count = sum(timeouts.count for timeouts in found)
-    yield _make_finding(
-        "timed-out-waits", facts, since_ms, since_ms, count=f"{count:,}", state=state, names=f"{names}."
-    )
+    names = f"{names}." if waits.awaited_name else ""  # the names may have been erased
+    yield _make_finding("timed-out-waits", facts, since_ms, since_ms, count=f"{count:,}", state=state, names=names)
 
 
 def _of_handler(handler: str | None) -> str:

@@ -7,18 +7,20 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
 from heapq import merge
 from itertools import islice
 from typing import Final
 
 import msgspec
-from msgspec import Raw
+from msgspec import UNSET, Raw, UnsetType
 
 from raftq.api.diagnosis.cause_history import PastCause, condense, to_past_cause
 from raftq.api.diagnosis.cause_types import TEMPLATES, Cause, CauseType, Finding
 from raftq.api.diagnosis.metrics_summary import CauseLabels, to_labels
 from raftq.api.diagnosis.older_nodes import ALL_TYPES
+from raftq.api.diagnosis.recent_failures import RecentFailures, count_failures
 from raftq.api.http import identifiers
 from raftq.api.http.request_schemas import Schema
 from raftq.api.http.response_schemas import ResponseStruct
@@ -30,11 +32,13 @@ from raftq.api.request.audit import RequestActivity
 from raftq.api.request.context import RequestContext
 from raftq.api.request.proposals import check_version, propose, read_before_change
 from raftq.api.request.reads import local_view, require_queue
+from raftq.api.state.incremental_scans import RECORDS_PER_STEP
 from raftq.queues import commands, replies
 from raftq.queues.features.tokens import TokenRecord
+from raftq.queues.views.incidents import IncidentReads
 from raftq.queues.views.view import View
 from raftq.reference_cycles import drop_tracebacks
-from raftq.replication.replica import ChangeRefused, ReplicaError
+from raftq.replication.replica import ChangeRefused, NotLeader, ReplicaError
 
 #: How long a follower waits for the leader's diagnosis. The leader's first search through 100,000 queues takes minutes
 #: on a busy machine.
@@ -51,10 +55,13 @@ _SORT_CHUNK = 500
 _MUTED_KEY = "raftq.muted"
 
 
-class CauseList(ResponseStruct):
+class CauseList(ResponseStruct, kw_only=True):
     """Why work is stuck, the worst first."""
 
     causes: list[Cause]
+    #: If there are no causes: the queues in which attempts have failed nevertheless, the highest share first. Omitted
+    #: if there are none.
+    recent_failures: list[RecentFailures] | UnsetType = UNSET
 
 
 class MutedResponse(ResponseStruct):
@@ -63,7 +70,7 @@ class MutedResponse(ResponseStruct):
     muted: list[CauseType]
 
 
-class QueueCauses(CauseList):
+class QueueCauses(CauseList, kw_only=True):
     """Why the messages of a queue wait, and the types of causes that are muted for it."""
 
     muted: list[CauseType]
@@ -88,7 +95,12 @@ async def of_all(ctx: RequestContext) -> Response:
         if data is None
         else msgspec.msgpack.decode(data, type=list[Cause])
     )
-    return ctx.respond(CauseList(causes))
+    response = CauseList(causes=causes)
+    if not causes:
+        with suppress(NotLeader):  # a follower that cannot read its tables still passes on the leader's response
+            keys = IncidentReads(ctx.node.replica.stale()).queues_with_failures()
+            response.recent_failures = await _recent_failures(ctx, keys)
+    return ctx.respond(response)
 
 
 async def of_queue(ctx: RequestContext) -> Response:
@@ -104,7 +116,31 @@ async def of_queue(ctx: RequestContext) -> Response:
         else msgspec.msgpack.decode(data, type=list[Finding])
     )
     causes = _visible_causes(ctx.node, identifiers.namespace(), ctx.token, findings)
-    return ctx.respond(QueueCauses(causes, _muted_types(ctx.node.replica.stale(), ctx.queue)))
+    response = QueueCauses(causes=causes, muted=_muted_types(ctx.node.replica.stale(), ctx.queue))
+    if not causes:
+        response.recent_failures = await _recent_failures(ctx, [ctx.queue])
+    return ctx.respond(response)
+
+
+async def _recent_failures(ctx: RequestContext, keys: Sequence[str]) -> list[RecentFailures] | UnsetType:
+    """Return this node's counts for the queues that the client may see, unless their `failing-jobs` is muted."""
+    replica = ctx.node.replica
+    namespace = identifiers.namespace()
+
+    def count(chunk: Sequence[str]) -> list[RecentFailures]:
+        view = replica.stale()
+        found = []
+        for key in chunk:
+            failures = count_failures(view, key, replica.wall_ms())
+            if failures is None or "failing-jobs" in _muted_types(view, key):
+                continue
+            if ctx.token is None or grants.allows(ctx.node, ctx.token, None, namespace, failures.queue):
+                found.append(failures)
+        return found
+
+    own_keys = [key for key in keys if key.startswith(f"{namespace}/")]
+    counts = await ctx.shared.scanner.map_in_steps(own_keys, count, RECORDS_PER_STEP)
+    return sorted(counts, key=lambda item: (-item.failed / item.attempts, item.queue)) or UNSET
 
 
 async def _query_leader_for_client(ctx: RequestContext, name: str, arguments: object) -> bytes | None:

@@ -20,14 +20,17 @@ class PeerResponses(NamedTuple):
     silent: list[str]
 
 
-async def query_peers(node: Node, name: str, data: bytes, *, standby_seconds: float | None = None) -> PeerResponses:
+async def query_peers(
+    node: Node, name: str, data: bytes, *, seconds: float = TIMEOUT_SECONDS, standby_seconds: float | None = None
+) -> PeerResponses:
     """Standbys serve no clients, so they are left out unless `standby_seconds` gives a timeout for them."""
     status = node.replica.status()
     with_standbys = standby_seconds is not None
     peers = [peer for peer in status.peers if peer.id != status.node_id and (with_standbys or not peer.standby)]
     reachable = [peer for peer in peers if peer.reachable]
     requests = (
-        node.replica.call_peer(peer.id, name, data, _timeout_seconds(peer, standby_seconds)) for peer in reachable
+        node.replica.call_peer(peer.id, name, data, _timeout_seconds(peer, seconds, standby_seconds))
+        for peer in reachable
     )
     responses = PeerResponses([], [peer.id for peer in peers if not peer.reachable])
     for peer, result in zip(reachable, await asyncio.gather(*requests, return_exceptions=True), strict=True):
@@ -40,5 +43,5 @@ async def query_peers(node: Node, name: str, data: bytes, *, standby_seconds: fl
     return responses
 
 
-def _timeout_seconds(peer: PeerStatus, standby_seconds: float | None) -> float:
-    return standby_seconds if peer.standby and standby_seconds is not None else TIMEOUT_SECONDS
+def _timeout_seconds(peer: PeerStatus, seconds: float, standby_seconds: float | None) -> float:
+    return standby_seconds if peer.standby and standby_seconds is not None else seconds

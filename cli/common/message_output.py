@@ -21,6 +21,8 @@ def as_json(message: Message) -> dict[str, Any]:
     fields = msgspec.structs.asdict(message)
     for name in ("encoding", *(("wait_for", "waiting", "signal") if message.wait_for is None else ())):
         fields.pop(name, None)
+    if not message.released:
+        del fields["released"]
     return fields | {"encoding": "base64"} if isinstance(message.body, bytes) else fields
 
 

@@ -157,7 +157,7 @@ async def retry_now(client: AsyncClient, queue: str, reason: str) -> int:
             with after_partial_change() if done else nullcontext():
                 page = await client.peek(name, state="delayed", reason=reason, limit=_PAGE_MESSAGES, cursor=cursor)
                 # A copy can have a reason from its earlier queue, although its delay is no retry.
-                if ids := [message.id for message in page.messages if message.deliveries]:
+                if ids := [message.id for message in page.messages if message.deliveries and not message.released]:
                     done += sum(result.status == "done" for result in await client.make_ready(name, ids))
             if (cursor := page.cursor) is None:
                 break

@@ -123,7 +123,8 @@ async def _read(client: AsyncClient, state: JobStatus, limit: int, filters: dict
     cursors = deque[tuple[str | None, str | None]]([(None, None)])
     while cursors:
         cursor, queue = cursors.popleft()
-        may_be_newer = state == "dead" and (queue is None or last_jobs.get(queue) in found[:-1])
+        last_job = last_jobs.get(queue or "")  # None also if the filters have matched no job of the queue yet
+        may_be_newer = state == "dead" and (last_job is None or last_job in found[:-1])
         if len(found) >= limit and not may_be_newer:
             is_complete = False
             continue

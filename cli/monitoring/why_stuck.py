@@ -16,7 +16,7 @@ from raftq.cli.common.connection import call_cluster, print_if_json, print_resul
 from raftq.cli.common.name_arguments import queue_argument
 from raftq.cli.common.output import Styled, echo
 from raftq.cli.common.suggested_commands import complete_commands, suggest
-from raftq.cli.common.table_output import terminal_width
+from raftq.cli.common.table_output import format_utc, terminal_width
 from raftq.client.errors import NotFound
 from raftq.client.models import Cause, Causes
 from raftq.client.validation import queue_name
@@ -76,17 +76,35 @@ def why(queue: str | None, mute: Sequence[str], unmute: Sequence[str]) -> None:
     response, counts = call_cluster(find, attempt_seconds=_ATTEMPT_SECONDS)
     for cause in response.causes:
         cause.help = complete_commands(cause.help)
-    if not print_if_json({"causes": response.causes} | ({} if queue is None else {"muted": response.muted})):
+    fields: dict[str, Any] = {"causes": response.causes}
+    if queue is not None:
+        fields["muted"] = response.muted
+    if response.recent_failures:
+        fields["recent_failures"] = response.recent_failures
+    if not print_if_json(fields):
+        headline = "nothing is stuck"
+        if response.recent_failures:
+            headline += ", but attempts have failed"
         print_causes(response.causes)
         if not response.causes and queue is None:
-            echo("nothing is stuck")
+            echo(headline)
         elif not response.causes:
             numbers = ", ".join(f"{counts[state]:,} {state}" for state in ("ready", "leased", "delayed"))
-            echo(f"{queue}: nothing is stuck. Its messages: {numbers}")
+            echo(f"{queue}: {headline}. Its messages: {numbers}")
+        if response.recent_failures:
+            _print_failures(response.recent_failures)
         if response.muted:
             echo(f"muted: {', '.join(response.muted)}. To list one again: {suggest('why', queue, unmute='TYPE')}")
     if any(cause.level == "stuck" for cause in response.causes):
         click.get_current_context().exit(Exit.STUCK)
+
+
+def _print_failures(queues: Sequence[dict[str, Any]]) -> None:
+    for item in queues[:SIMILAR_MAX]:
+        echo(f"  {item['queue']}: {item['failed']:,} of {item['attempts']:,} since {format_utc(item['since_ms'])}")
+    if (more := len(queues) - SIMILAR_MAX) > 0:
+        echo(f"  and {more:,} more: add --json")
+    echo(f"To see the errors of waiting retries: {suggest('reasons', queues[0]['queue'])}")
 
 
 def _mute(queue: str | None, mute: Sequence[str], unmute: Sequence[str]) -> None:

@@ -28,6 +28,7 @@ from raftq.queues.hooks import AttemptOutcome, Feature, MoveCallback
 from raftq.queues.keys import table
 from raftq.queues.message_format import DeadLetter
 from raftq.queues.reads import Reads
+from raftq.queues.reads.peeked_message import PeekedMessage
 from raftq.queues.records import MessagePosition, MessageRange, QueueRecord, WorkerLeaseRecord
 from raftq.queues.state import State
 from raftq.queues.typing_compat import override
@@ -346,3 +347,13 @@ class HistoryReads(Reads):
         to = keys.queue_of(MOVED + value), *keys.position_of(MOVED + value)
         key = self.key_of(to[0])
         return None if key is None else (key, to)
+
+    def is_released_after_failure(self, queue_number: int, message: PeekedMessage) -> bool:
+        """Return whether a message with a nack reason owes its delay to a later release, and so awaits no retry."""
+        if message.state != "delayed" or message.nack_reason is None or message.deliveries <= message.failures:
+            return False
+        history = self._state.component(MessageHistory).find((queue_number, message.priority, message.number))
+        if history is None or not history.entries:
+            return False
+        last = history.entries[-1]
+        return isinstance(last, Attempt) and last.outcome == "released"

@@ -92,15 +92,20 @@ class Tally(msgspec.Struct, gc=False):
     def is_incident(self, now_ms: int) -> bool:
         if now_ms - self.last_ms >= linger_ms(self.longest_gap_ms):
             return False
-        if self.was_incident:
-            return True
+        return self.was_incident or (self._has_too_many_failures() and now_ms - self.since_ms >= _AGE_MS)
+
+    def _has_too_many_failures(self) -> bool:
         excess = self.excess
         if self.expiry_waves < _EXPIRY_WAVES or self.failed < _EXPIRY_FAILURES:
             excess -= self.expired
-        return excess >= _EXCESS_FAILURES and self.has_other_messages and now_ms - self.since_ms >= _AGE_MS
+        return excess >= _EXCESS_FAILURES and self.has_other_messages
 
     def is_over(self, now_ms: int) -> bool:
-        return now_ms - self.last_ms >= (linger_ms(self.longest_gap_ms) if self.was_incident else _IDLE_MS)
+        idle_ms = now_ms - self.last_ms
+        if idle_ms < linger_ms(self.longest_gap_ms):
+            return False
+        # A short burst becomes an incident only after its last failure, so `was_incident` does not show that.
+        return self.was_incident or self._has_too_many_failures() or idle_ms >= _IDLE_MS
 
     def add_failures(self, now_ms: int, message: MessagePosition, count: int, outcome: str, reason: str) -> None:
         self.failed += count
@@ -138,6 +143,7 @@ class Tally(msgspec.Struct, gc=False):
 
 class QueueShares(msgspec.Struct):
     total: Tally | None = None
+    #: The handler that has failed most recently is last.
     handlers: dict[str, Tally] = {}
     #: Messages whose lease has expired after earlier failures -> their handler. The latest is last.
     suspects: dict[MessagePosition, str | None] = {}
@@ -169,6 +175,13 @@ class FailureShares(QueueObserver[QueueShares]):
     def _forget(self, key: str) -> None:
         if (record := self.by_key.pop(key, None)) is not None:
             self._unwatch(record)
+
+    @guarded
+    def erase_texts(self, key: str) -> None:
+        if (record := self.by_key.get(key)) is not None:
+            for tally in filter(None, [record.total, *record.handlers.values()]):
+                tally.reason = tally.group = ""
+                tally.group_lead = 0
 
     def _unwatch(self, record: QueueShares) -> None:
         for key in record.watched_keys:
@@ -211,7 +224,7 @@ class FailureShares(QueueObserver[QueueShares]):
                 continue
             if handler not in record.handlers and len(record.handlers) >= HANDLERS_MAX:
                 _evict_handler(record.handlers, now_ms)
-            tally = record.handlers[handler] = _open(record.handlers.get(handler), now_ms, position)
+            tally = record.handlers[handler] = _open(record.handlers.pop(handler, None), now_ms, position)
             tally.add_failures(now_ms, position, 1, outcome, reason)
             tally.vote(message.group)
             tally.is_sample |= record.stride > 1
@@ -269,4 +282,6 @@ def _open(tally: Tally | None, now_ms: int, message: MessagePosition) -> Tally:
 
 
 def _evict_handler(handlers: dict[str, Tally], now_ms: int) -> None:
-    del handlers[min(handlers, key=lambda name: (handlers[name].is_incident(now_ms), handlers[name].last_ms))]
+    """This runs for every failure if the attribute `task` is an id, so it stops at the first candidate."""
+    harmless = (name for name, tally in handlers.items() if not tally.is_incident(now_ms))
+    del handlers[next(harmless, next(iter(handlers)))]

@@ -156,6 +156,11 @@ class FailureStreaks(Feature):
         except OBSERVER_BUGS as error:
             self._on_bug(error)
 
+    def erase_texts(self, key: str) -> None:
+        if (queue := self.by_key.get(key)) is not None:
+            for streak in filter(None, [queue.streak, *queue.workers.values()]):
+                streak.reason = ""
+
     def _before_ack(self, meta: Meta, queue: QueueStreaks, ack: Ack) -> None:
         """End the runs of failed jobs of the queue and of the acking worker.
 

@@ -36,6 +36,9 @@ class IncidentReads(Reads):
         slow = [key for key, trend in trends.items() if trend.slowdown is not None]
         return list(dict.fromkeys([*shares, *slow, *self._state.component(WaitOutcomes).by_key]))
 
+    def queues_with_failures(self) -> list[str]:
+        return list(self._state.component(FailureShares).by_key)
+
     def shares(self, key: str) -> QueueShares | None:
         return self._state.component(FailureShares).by_key.get(key)
 

@@ -127,6 +127,11 @@ class WaitOutcomes(QueueObserver[QueueWaits]):
         super().__init__(state, QueueWaits)
 
     @guarded
+    def erase_texts(self, key: str) -> None:
+        if (record := self.by_key.get(key)) is not None:
+            record.awaited_name = record.unused_name = ""
+
+    @guarded
     def before_signal(self, key: str, name: str) -> None:
         record = self._record_of(key)
         if _checksum(name) not in record.ended_names:

@@ -81,6 +81,35 @@ async def test_only_the_retries_of_the_reason_become_ready(raftq: Raftq, client:
     assert (await client.stats("sms"))["delayed"] == 3
 
 
+async def test_a_delay_that_a_later_attempt_chose_is_no_retry(raftq: Raftq, client: AsyncClient) -> None:
+    await client.nack("jobs", await leased(client, 2), delay_seconds=0, reason="no template")
+    snoozed, failing = await client.lease("jobs", max=2)
+    await client.release("jobs", [snoozed.receipt], delay_seconds=3600)
+    await client.release("jobs", [failing.receipt])
+    [failing] = await client.lease("jobs")
+    await client.nack("jobs", [failing.receipt], delay_seconds=3600, reason="no template")
+    assert [reason.retries for reason in (await client.reasons("jobs")).reasons] == [1]
+    await raftq("messages", "ready", "jobs", "--reason=no template")
+    assert [message.id for message in await client.lease("jobs", max=2)] == [failing.id]
+    assert (await raftq("messages", "show", "jobs", snoozed.id)).code == 0
+
+
+async def test_a_filter_finds_the_newest_dead_job_behind_other_dead_letters(raftq: Raftq, client: AsyncClient) -> None:
+    await client.define_queue("zip", {"dead_letter_queue": "zip.dead"})
+    for queue, reason in ("jobs", "old"), ("zip", "new"):
+        await client.enqueue(queue, [NewMessage(body=0, attributes={"kind": "Mail"})])
+        await client.reject(queue, [(await client.lease(queue))[0].receipt], reason=reason)
+    await client.reject("zip", await leased(client, 120, "zip"))
+    listed = (await raftq("jobs", "dead", "--handler=Mail", "--limit=1", "--json")).json
+    assert [job["error"] for job in listed["jobs"]] == ["new"]
+
+
+async def test_a_list_of_dead_jobs_that_an_older_node_began_omits_none(client: AsyncClient) -> None:
+    await client.reject("jobs", await leased(client, 4))
+    page = await client.list_jobs("dead", cursor="dead:0-3")
+    assert [job.preview for job in page.jobs] == ["2", "3"]
+
+
 async def test_each_earlier_id_of_a_redriven_job_leads_to_its_own_end(raftq: Raftq, client: AsyncClient) -> None:
     await client.reject("jobs", await leased(client, 3), reason="no template")
     letters = (await client.peek("dead")).messages

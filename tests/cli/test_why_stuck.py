@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import re
+from typing import Any, cast
 
 import click
 import pytest
 
+from raftq import AsyncClient
 from raftq.api.diagnosis.cause_types import TEMPLATES, CauseType
 from raftq.cli import commands
 from raftq.cli.monitoring import why_stuck
 from raftq.node.exit_codes import Exit
+from tests.api.observed_machine import restart
 from tests.cli.conftest import Raftq
 
 
@@ -19,6 +22,22 @@ async def test_all_is_well_takes_one_line(raftq: Raftq) -> None:
     await raftq("enqueue", "jobs", "a", "b")
     await raftq("lease", "jobs")
     assert await raftq("why", "jobs") == (0, "jobs: nothing is stuck. Its messages: 1 ready, 1 leased, 0 delayed\n", "")
+
+
+async def test_the_headline_admits_failures_that_are_no_cause_yet(raftq: Raftq) -> None:
+    restart(cast("Any", raftq.node))
+    await raftq("enqueue", "jobs", "a", "b")
+    async with AsyncClient(raftq.node.url) as client:
+        good, bad = await client.lease("jobs", max=2)
+        await client.ack("jobs", [good.receipt])
+        await client.reject("jobs", [bad.receipt])
+    for arguments in (["why"], ["why", "jobs"]):
+        ended = await raftq(*arguments)
+        headline, counts, _ = ended.out.splitlines()
+        assert ended.code == 0
+        assert "nothing is stuck, but attempts have failed" in headline
+        assert counts.startswith("  jobs: 1 of 2 since ")
+    assert (await raftq("why", "--json")).json["recent_failures"][0]["failed"] == 1
 
 
 async def test_stuck_work_has_an_exit_code_of_its_own(raftq: Raftq) -> None:

@@ -29,7 +29,7 @@ from raftq.client.operations import archive, replays
 from raftq.client.worker.handler_function import Options
 
 #: Fields that only a message in its queue has.
-PEEKED = {"state", "due_ms", "worker", "leased_at_ms"}
+PEEKED = {"state", "due_ms", "worker", "leased_at_ms", "released"}
 #: Type of the client, struct of the API, and the fields that only one of them has.
 PAIRS: list[tuple[Any, Any, set[str]]] = [
     (models.MoveStep, shown.MoveStep, set()),
@@ -42,7 +42,11 @@ PAIRS: list[tuple[Any, Any, set[str]]] = [
     (models.Message, shown.PeekedMessage, {"deadline_ms"}),
     # It inherits the fields of a peek. `Leased` says for all its messages which limits the queue has.
     (models.LeasedMessage, shown.LeasedMessage, PEEKED | {"rate_limited", "max_leased"}),
-    (archive.ArchivedMessage, archived.ArchivedMessage, {"state", "due_ms", "expires_at_ms", "nack_reason"}),
+    (
+        archive.ArchivedMessage,
+        archived.ArchivedMessage,
+        {"state", "due_ms", "expires_at_ms", "nack_reason", "released"},
+    ),
     *[
         (getattr(archive, name), getattr(archived, name), set())
         for name in (

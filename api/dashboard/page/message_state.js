@@ -2,8 +2,8 @@
 
 import { duration } from "./format.js";
 
-/** Return whether the message is delayed after an attempt, and not by its producer. */
-export const isRetry = (message) => message.state === "delayed" && message.deliveries > 0;
+/** Return whether the message is delayed after an attempt, and neither by its producer nor by a release that followed its last failure. */
+export const isRetry = (message) => message.state === "delayed" && message.deliveries > 0 && !message.released;
 
 /** Return whether the message is a dead letter that nobody works on. The API calls it ready, because a lease of its dead-letter queue gets it. */
 export const isDead = (message) => Boolean(message.dead_letter) && message.state === "ready";

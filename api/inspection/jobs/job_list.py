@@ -42,7 +42,7 @@ _QUEUE_JOBS_MAX, _QUEUE_RECORDS_MAX = RECORDS_PER_STEP, 4 * RECORDS_PER_STEP
 #: As how many records a query of the archive counts. With a handler, it may search many megabytes.
 _ARCHIVE_RECORDS, _ARCHIVE_SEARCH_RECORDS = 2 * RECORDS_PER_STEP, 10 * RECORDS_PER_STEP
 #: `NAME` continues after a queue, and `NAME:POSITION` within a queue.
-_CURSOR: Final = re.compile(r"([A-Za-z0-9._-]{1,140})(?::([0-9]{1,18}-[0-9]{1,18}))?")
+_CURSOR: Final = re.compile(r"([A-Za-z0-9._-]{1,140})(?::(n?[0-9]{1,18}-[0-9]{1,18}))?")
 
 
 class QueueRest(ResponseStruct):

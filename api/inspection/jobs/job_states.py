@@ -29,6 +29,14 @@ def _is_waiting(message: PeekedMessage) -> bool:
     return message_format.extension_of(message.data).awaited_name is not None
 
 
+def _read_dead(view: View, key: str, limit: int, cursor: str | None) -> tuple[list[PeekedMessage], str | None]:
+    """Read from the newest message. The prefix `n` tells these cursors from the cursors of 0.8.0, which ascend."""
+    if cursor is not None and not cursor.startswith("n"):
+        return view.peek(key, "ready", limit, cursor)
+    messages, older = view.peek_newest(key, limit, cursor and cursor.removeprefix("n"))
+    return messages, older and f"n{older}"
+
+
 #: A message is in the first state that contains it.
 STATES: Final[Mapping[StateName, JobState]] = {
     "running": JobState(
@@ -58,7 +66,7 @@ STATES: Final[Mapping[StateName, JobState]] = {
     ),
     "dead": JobState(
         lambda counters: counters["ready"],
-        lambda view, key, limit, cursor: view.peek_newest(key, limit, cursor),
+        _read_dead,
         lambda message: message.state == "ready" and is_dead_letter(message),
     ),
     "finished": JobState(

@@ -202,7 +202,8 @@ async def count_reasons(
         result.more = bool(page and cursor)
         for message in page:
             if origin is None or comes_from(view(), message, origin):
-                _count_message(counts, message, is_oldest=result.newest)
+                is_retry = _is_retry(view(), queue, message)
+                _count_message(counts, message, is_oldest=result.newest, is_retry=is_retry)
 
     # Read one page at a time. A page has fewer than RECORDS_PER_STEP messages if they are large.
     for _ in range(0, messages_max, RECORDS_PER_STEP):
@@ -224,7 +225,13 @@ def _has_dead_letters(view: View, queue: str) -> bool:
     return any(message_format.extension_of(message.data).dead for message in ends)
 
 
-def _count_message(counts: dict[str, ReasonCount], message: PeekedMessage, *, is_oldest: bool) -> None:
+def _is_retry(view: View, queue: str, message: PeekedMessage) -> bool:
+    if message.state != "delayed" or not message.deliveries:
+        return False
+    return not view.is_released_after_failure(view.number_of(queue), message)
+
+
+def _count_message(counts: dict[str, ReasonCount], message: PeekedMessage, *, is_oldest: bool, is_retry: bool) -> None:
     """Count a message that is older than all counted messages if `is_oldest`, and otherwise newer."""
     text = failure_reason(message)
     if text is None:
@@ -235,7 +242,7 @@ def _count_message(counts: dict[str, ReasonCount], message: PeekedMessage, *, is
             return
         reason = counts[key] = ReasonCount(text, 0, message.enqueued_at_ms, message.enqueued_at_ms)
     reason.count += 1
-    reason.retries += message.state == "delayed" and message.deliveries > 0
+    reason.retries += is_retry
     reason.varies |= text != reason.reason
     if is_oldest:
         reason.reason = text

@@ -77,6 +77,8 @@ def peeked_message(
     fields = message._asdict()
     if (expires_at_ms := view.expires_at_ms(queue_number, message)) is not None:
         fields["expires_at_ms"] = expires_at_ms
+    if view.is_released_after_failure(queue_number, message):
+        fields["released"] = True
     message_id = identifiers.message_id(queue_number, message.priority, fields.pop("number"))
     return PeekedMessage(
         message_id, **message_content.content_fields(fields.pop("data"), response_type, body), **fields

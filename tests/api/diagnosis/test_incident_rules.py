@@ -9,11 +9,15 @@ import msgspec
 import pytest
 from structlog.testing import capture_logs
 
+from raftq.api.history.version_marks import PEER_CALL as STARTS_CALL
+from raftq.api.state.consumer_records import HANDLERS_CALL
 from raftq.queues import commands
 from raftq.queues.features import signals
 from raftq.queues.views import failure_shares, observer
 from raftq.queues.views.failure_shares import FailureShares
+from raftq.replication.replica import NotLeader
 from tests.api.conftest import Client, Serve
+from tests.api.diagnosis.test_node_rules import peer
 from tests.api.observed_machine import restart
 from tests.api.token_helpers import bearer
 
@@ -224,3 +228,77 @@ async def test_a_bug_in_a_tracker_is_logged_once_and_fails_no_command(client: Cl
             await work(client, ["Mail"], ["Mail"])
     assert not tracker(client).by_key
     assert [type(line["exc_info"]) for line in logs if line["log_level"] == "error"] == [KeyError]
+
+
+async def test_one_failure_does_not_revive_a_burst_that_ended_hours_ago(client: Client) -> None:
+    await work(client, [], ["Mail"] * 10)
+    client.replica.later(10)
+    assert "failing-jobs" in await causes(client)
+    client.replica.later(5 * 3600)
+    await work(client, ["Mail"] * 5, ["Mail"])
+    assert await causes(client) == {}
+
+
+async def test_many_handlers_that_fail_once_do_not_evict_an_incident(client: Client) -> None:
+    for _ in range(3):
+        await work(client, ["Receipt"], ["Mail"] * 5)
+    await work(client, ["Receipt"], [f"Kind{number}" for number in range(50)])
+    assert "of `Mail`" in (await causes(client))["failing-jobs"]["text"]
+
+
+@pytest.mark.parametrize("good", [[], ["Receipt"]])
+async def test_causes_quote_no_erased_text(client: Client, good: list[str]) -> None:
+    for _ in range(3):
+        await work(client, good, ["Mail"] * 5)
+    for number in range(5):
+        await wait(client, f"paid-acme-{number}")
+        signal(client, f"payed-acme-{number}")
+        client.replica.later(5)
+    messages = (await client("GET", f"{JOBS}/messages?state=any&limit=100")).json["messages"]
+    await post(client, f"{JOBS}/messages/delete", {"ids": [message["id"] for message in messages]})
+    before = await causes(client)
+    client.replica.apply(commands.ForgetArchive("default/jobs"))
+    after = await causes(client)
+    assert after.keys() == before.keys()
+    for text in ("acme", "no template"):
+        assert text in str(before)
+        assert text not in str(after)
+
+
+async def test_a_node_that_hangs_delays_an_incident_only_briefly(client: Client) -> None:
+    for _ in range(3):
+        await work(client, ["Receipt"], ["Mail"] * 5)
+    client.replica.members = [peer("n2")]
+    with patch.object(client.replica, "call_peer", side_effect=NotLeader(None)) as call_peer:
+        assert "failing-jobs" in await causes(client)
+    calls = [call.args for call in call_peer.call_args_list]
+    assert max(seconds for _, name, _, seconds in calls if name in (HANDLERS_CALL, STARTS_CALL)) < 1
+
+
+async def recent_failures(client: Client, **options: Any) -> list[tuple[str, int, int]]:
+    response = (await client("GET", "/v1/causes", **options)).json
+    assert response["causes"] == []
+    return [(item["queue"], item["failed"], item["attempts"]) for item in response.get("recent_failures", [])]
+
+
+@pytest.mark.parametrize("settings", [{}, {"partitions": 2}])
+async def test_failures_below_a_cause_are_counted_while_they_are_recent(client: Client, settings: Any) -> None:
+    await client("PUT", JOBS, settings)
+    await work(client, [], ["Mail"])
+    await work(client, ["Mail"] * 30, [])
+    await work(client, [], ["Mail"], path="/v1/queues/rare")
+    assert await recent_failures(client) == [("rare", 1, 1), ("jobs", 1, 31)]
+    client.replica.later(120)
+    assert await recent_failures(client) == [("rare", 1, 1)]
+    client.replica.later(240)
+    assert await recent_failures(client) == []
+
+
+async def test_failures_below_a_cause_respect_namespaces_tokens_and_muting(client: Client) -> None:
+    for queue in "abc":
+        await work(client, [], ["Mail"], path=f"/v1/queues/{queue}")
+    await client("PUT", "/v1/queues/c/muted", {"types": ["failing-jobs"]})
+    assert await recent_failures(client) == [("a", 1, 1), ("b", 1, 1)]
+    assert await recent_failures(client, headers={"Raftq-Namespace": "other"}) == []
+    client.node.tokens_required = True
+    assert await recent_failures(client, headers=bearer(client, "produce:b")) == [("b", 1, 1)]
