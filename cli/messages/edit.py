@@ -62,7 +62,7 @@ def edit(
     changes = {name: value for name, value in options.items() if value is not None}
     new_attributes = parse_attributes(attributes, attribute_json)
     if body is None:
-        _check_unread_input(has_changes=bool(new_attributes) or any(value is not False for value in changes.values()))
+        _check_unread_input(has_changes=bool(new_attributes) or "group" in changes or "priority" in changes)
     message, job = call_cluster(read)
     if body is not None and body_json is None and isinstance(message.body, bytes):
         changes["body"] = parse_bytes(body)
@@ -80,16 +80,20 @@ def edit(
 
 
 def _check_unread_input(*, has_changes: bool) -> None:
-    """Raises UsageError for `< file` without `-`. The input of a shell loop is a pipe, or a partly read file."""
+    """Raises UsageError for `< file` without `-`, if the edit would change nothing.
+
+    Otherwise the input may belong to the calling script. The input of a shell loop is a pipe, or a partly read file.
+    """
     try:
         descriptor = sys.stdin.fileno()
         status = os.fstat(descriptor)
     except (AttributeError, OSError, ValueError):  # there is no standard input
         return
     advice = "to read the new body from standard input, write - after the ID"
-    if stat.S_ISREG(status.st_mode) and status.st_size and os.lseek(descriptor, 0, os.SEEK_CUR) == 0:
+    is_unread_file = stat.S_ISREG(status.st_mode) and status.st_size and os.lseek(descriptor, 0, os.SEEK_CUR) == 0
+    if is_unread_file and not has_changes:
         raise click.UsageError(f"the file would be ignored: {advice}")
-    if stat.S_ISFIFO(status.st_mode) and not has_changes:
+    if is_unread_file or (stat.S_ISFIFO(status.st_mode) and not has_changes):
         echo(f"raftq: the copy has the old body: {advice}", err=True)
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 import msgspec
@@ -18,6 +18,12 @@ KIND = "kind"
 MARK = "raftq_kind_for"
 
 _log = Log("raftq.client")
+#: (kind, class name of a body that its handler takes), for the handlers of this process that have `kind=`.
+_declared: set[tuple[str, str]] = set()
+
+
+def declare_kind(kind: str, class_names: Iterable[str]) -> None:
+    _declared.update((kind, name) for name in class_names)
 
 
 def kind_of_value(body: Any) -> str | None:
@@ -30,7 +36,7 @@ def kind_of_value(body: Any) -> str | None:
 def check_edited_kind(new_kind: str, attributes: Mapping[str, Any]) -> None:
     """Raises TypeError if these attributes would route a body of the class `new_kind` to another class's handler."""
     kind = str(attributes.get(KIND, new_kind))
-    if kind == new_kind:
+    if kind == new_kind or (kind, new_kind) in _declared:
         return
     if MARK in attributes and kind.isidentifier() and kind.lstrip("_")[:1].isupper():
         raise TypeError(

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import click
 import pytest
 
-from raftq import AsyncClient
+from raftq import AsyncClient, Worker
 from raftq.cli.messages import edit
 from raftq.client.worker.kind_routing import with_kind
 from tests.cli.conftest import Raftq
@@ -42,6 +42,25 @@ def test_a_redirected_file_needs_a_dash_unless_a_shell_loop_reads_it(tmp_path, m
             edit.edit.main(["jobs", "1-0-1"], standalone_mode=False)
         file.readline()
         edit._check_unread_input(has_changes=False)
+
+
+def test_an_edit_of_other_fields_only_warns_of_the_input_of_its_script(tmp_path, monkeypatch, capsys) -> None:
+    (tmp_path / "input").write_text("for a later command")
+    with (tmp_path / "input").open() as file:
+        monkeypatch.setattr(sys, "stdin", file)
+        edit._check_unread_input(has_changes=True)
+    assert "the copy has the old body" in capsys.readouterr().err
+
+
+async def test_the_class_of_a_handler_with_its_own_kind_is_accepted(raftq: Raftq) -> None:
+    @Worker().handler("jobs", kind="CardCharged")
+    def charge(body: Charge) -> None: ...
+
+    async with AsyncClient(raftq.node.url) as client:
+        sent = await client.queue("jobs").enqueue(Charge(-5), attributes=with_kind({}, "CardCharged", "jobs"))
+        with pytest.raises(TypeError, match="would get this Refund"):
+            await client.edit_message("jobs", sent.id, body=Refund(5))
+        await client.edit_message("jobs", sent.id, body=Charge(5))
 
 
 async def test_a_body_of_another_kind_is_refused(raftq: Raftq, caplog) -> None:
