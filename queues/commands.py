@@ -47,7 +47,7 @@ from raftq.queues.features.metadata import DefineQueueWithMetadata
 from raftq.queues.features.pauses import PauseQueue, PauseQueueBy, ReleaseAndPause
 from raftq.queues.features.purges import DeleteMessage, PurgeQueue, PurgeQueueAndIds
 from raftq.queues.features.quarantine.quarantines import LiftQuarantine
-from raftq.queues.features.queue_moves import MoveMessages
+from raftq.queues.features.queue_moves import MoveMessages, MoveSkippingSignals
 from raftq.queues.features.queue_options import DefineQueueWithInitialOptions, DefineQueueWithOptions
 from raftq.queues.features.redrives import CancelRedrive, Redrive
 from raftq.queues.features.replay_states import SaveReplayState
@@ -62,7 +62,7 @@ from raftq.queues.features.schedules.schedules import (
     ScheduleKey,
     Tick,
 )
-from raftq.queues.features.signal_copies import CopySignals
+from raftq.queues.features.signal_copies import CopySignals, RestoredWait
 from raftq.queues.features.signals import DeleteSignal, SendSignal, Waits
 from raftq.queues.features.tokens import CreateToken, Grant, RevokeToken, Scope, required_version
 from raftq.queues.features.topics.durable_subscriptions import SubscribeDurable

@@ -52,7 +52,8 @@ class InternalRequests:
         return msgspec.convert(response["messages"], list[CopyResult])
 
     async def copy_signals(self, queue: str, page: list[dict[str, Any]], *, partial: bool) -> Mapping[str, int]:
-        response = await self._call(signals.copy, "produce", [queue], {"signals": page, "partial": partial})
+        body = {"signals": page, "partial": partial, "source": self._ctx.parameters[0]}
+        response = await self._call(signals.copy, "produce", [queue], body)
         self._ctx.changed = True
         return dict(response)
 

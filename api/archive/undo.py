@@ -331,6 +331,8 @@ class _Step:
             run.report.leave_out("signal", detail="any that it had: the archive keeps them only from version 0.9.0 on")
         elif self._purge.state in _NOT_KEPT:
             run.report.leave_out("signal", detail=f"all, because {_NOT_KEPT[self._purge.state]}")
+        elif self._event.omits_signals:
+            run.report.leave_out("signal", detail="all, because the archive's budget for purges had no room for them")
         elif queue.has_gap or queue.missing:
             run.report.leave_out("signal", detail="any that are in a gap of the archive")
 

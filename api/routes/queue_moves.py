@@ -10,6 +10,7 @@ from raftq.api.request.audit import activity_for_messages
 from raftq.api.request.context import RequestContext
 from raftq.api.request.proposals import propose, read_before_change, request_key
 from raftq.api.request.reads import up_to_date_view
+from raftq.api.routes.signals import explain_refusal
 from raftq.queues import commands, replies, versions
 from raftq.queues.features.quarantine.quarantines import holding_queue
 
@@ -25,6 +26,8 @@ async def step(ctx: RequestContext) -> Response:
     request = request_key(payload.request_id, payload.request_seconds)
     command = commands.MoveMessages(queue, identifiers.queue_key(payload.to, "to"), request)
     view = await up_to_date_view(ctx)
+    if payload.partial and view.version >= commands.MoveSkippingSignals.since:
+        command = commands.MoveSkippingSignals(queue, command.target, request)
     # The usual refusal of a quarantined queue is temporary, and would make the client wait.
     if view.queue_quarantine(command.target) is not None:
         raise problems.invalid("to", f"{payload.to} is quarantined: name another queue, or lift its quarantine first")
@@ -36,7 +39,11 @@ async def step(ctx: RequestContext) -> Response:
             auth.require(ctx, "admin", identifiers.queue_name(view.names(queue)[-1]))
             auth.require(ctx, "produce", identifiers.queue_name(view.names(command.target)[-1]))
     lost_keys = read_before_change(ctx, lambda view: view.next_lost_replace_keys(queue, command.target)) or []
-    reply, _ = await propose(ctx, command, replies.MessagesMoved, queue)
+    try:
+        reply, _ = await propose(ctx, command, replies.MessagesMoved, queue)
+    except problems.Problem as problem:
+        explain_refusal(problem, [])
+        raise
     ctx.activity = activity_for_messages(reply.moved)
     lost_signals = 0
     if isinstance(reply, replies.MovedWithSignals):

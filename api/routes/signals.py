@@ -22,7 +22,7 @@ from raftq.queues import commands, replies
 from raftq.queues.commands import Scope
 from raftq.queues.features.signal_copies import STEP_SIGNALS_MAX
 from raftq.queues.features.signals import SignalCopy
-from raftq.requests import PERIOD_SECONDS_MAX, SIGNAL_BYTES_MAX, SIGNAL_KEEP_SECONDS, Id, Period
+from raftq.requests import PERIOD_SECONDS_MAX, SIGNAL_BYTES_MAX, SIGNAL_KEEP_SECONDS, Id, Name, Period
 
 
 class SignalRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
@@ -98,6 +98,8 @@ class SignalCopyRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     shared_until_ms: copies.Time = 0
     #: Leave out the signals that are refused, instead of failing with status 409.
     partial: bool = False
+    #: The queue that stored the signals. Waiting messages that were moved or restored from it get them too.
+    source: Name | None = None
 
 
 class SignalCopyResponse(ResponseStruct):
@@ -159,17 +161,18 @@ async def copy(ctx: RequestContext) -> Response:
         value = copies.json_value(item.value_json.encode(), field, SIGNAL_BYTES_MAX)
         _check_value(value, field)
         signals.append(SignalCopy(name, value, min(item.expires_at_ms, latest_ms), item.sent_at_ms, item.delivered))
-    command = commands.CopySignals(ctx.queue, signals, payload.shared_until_ms, payload.partial)
+    source = "" if payload.source is None else identifiers.queue_key(payload.source, "source")
+    command = commands.CopySignals(ctx.queue, signals, payload.shared_until_ms, payload.partial, source)
     try:
         reply, _ = await propose(ctx, command, replies.SignalsCopied, ctx.queue)
     except problems.Problem as problem:
-        _explain_refusal(problem, signals)
+        explain_refusal(problem, signals)
         raise
     ctx.activity = RequestActivity(None if reply.copied else "", {"signals": reply.copied})
     return ctx.respond(SignalCopyResponse(reply.taken, reply.copied, reply.different, reply.refused))
 
 
-def _explain_refusal(problem: problems.Problem, signals: list[SignalCopy]) -> None:
+def explain_refusal(problem: problems.Problem, signals: list[SignalCopy]) -> None:
     """Add the value of a refused signal, which no command lists in a backup or an archive, and the other way on."""
     if problem.fields.get("reason") not in ("signal_awaited", "signals_full"):
         return

@@ -46,6 +46,7 @@ class QueueCopier:
         self._client, self._source, self._target, self._source_id = client, source, target, source_id
         self.report = CopyReport()
         self._is_partial = is_partial
+        self._source_name = identifiers.queue_name(source.info.key)
         #: The target's messages from before this wall time are also messages of the source.
         self._shared_until_ms = 0
         self._definition = DefinitionCopier(client, Refused, source, target, self.report)
@@ -116,7 +117,11 @@ class QueueCopier:
     async def _copy_signals(self) -> None:
         signals = self._source.signals
         send = partial(
-            self._client.copy_signals, self._target, shared_until_ms=self._shared_until_ms, partial=self._is_partial
+            self._client.copy_signals,
+            self._target,
+            shared_until_ms=self._shared_until_ms,
+            partial=self._is_partial,
+            source=self._source_name,
         )
         position = 0
         try:
@@ -174,7 +179,7 @@ class QueueCopier:
         if self._sends_copies or needs_copies:
             try:
                 results = await self._client.enqueue_copies(
-                    queue, copies, request_id=request_id, request_seconds=_REQUEST_SECONDS
+                    queue, copies, source=self._source_name, request_id=request_id, request_seconds=_REQUEST_SECONDS
                 )
                 return msgspec.convert(results, list[CopyResult])
             except Refused as error:

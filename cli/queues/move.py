@@ -38,6 +38,7 @@ _LEFT_OUT = (
 class _Report(msgspec.Struct):
     queue: str
     to: str
+    partial: bool = False
     created: bool = False
     #: Number of messages that this run has moved out of the queue, and out of its holding queue.
     moved: int = 0
@@ -60,8 +61,9 @@ class _Report(msgspec.Struct):
     required=True,
     help="Queue that receives the messages. If it does not exist, it is created with the settings of QUEUE.",
 )
+@click.option("--partial", is_flag=True, help="Leave out the stored signals that are refused, instead of stopping.")
 @queue_options
-def move(queue: str, to: str) -> None:
+def move(queue: str, to: str, partial: bool) -> None:
     """Move all messages of a queue, such as a quarantined queue, to another queue.
 
     The messages keep their content, order, priority, delay, expiry, `then` and batch, and get new ids. Messages that
@@ -70,7 +72,7 @@ def move(queue: str, to: str) -> None:
     QUEUE must be quarantined, or have no leased messages. The token needs the scope admin on both queues, and produce
     on the target. If the command is interrupted, run it again, on any computer, and it continues.
     """
-    report = _Report(queue, to)
+    report = _Report(queue, to, partial)
     hints = ErrorHints(unavailable=f"check that the cluster runs, and {_AGAIN}", unknown=_AGAIN)
     with reporting_interruption(f"the move of {queue} is incomplete. To continue it, {_AGAIN}"):
         call_cluster(lambda client: _move(client, report), hints=hints)
@@ -84,7 +86,7 @@ def move(queue: str, to: str) -> None:
 
 
 async def _move(client: AsyncClient, report: _Report) -> None:
-    step = await client.move_messages(report.queue, to=report.to)
+    step = await client.move_messages(report.queue, to=report.to, partial=report.partial)
     report.created = step.created
     with after_partial_change():
         report.moved, step = await _finish(client, report, report.queue, step)
@@ -92,7 +94,7 @@ async def _move(client: AsyncClient, report: _Report) -> None:
         # The messages of the holding queue are the newer ones, so they come last.
         if (held := step.holding_queue) is not None:
             try:
-                first = await client.move_messages(held, to=report.to)
+                first = await client.move_messages(held, to=report.to, partial=report.partial)
                 report.moved_from_holding_queue, _ = await _finish(client, report, held, first)
             except Forbidden:
                 report.next_steps.append(
@@ -122,7 +124,7 @@ async def _finish(client: AsyncClient, report: _Report, queue: str, step: MoveSt
             show(moved, moved + step.left)
             if step.done:
                 return moved, step
-            step = await client.move_messages(queue, to=report.to)
+            step = await client.move_messages(queue, to=report.to, partial=report.partial)
 
 
 async def _next_steps(client: AsyncClient, queue: str, to: str) -> list[str]:
@@ -195,7 +197,8 @@ def _lines(report: _Report) -> Iterator[str]:
         yield f"moved {report.moved_from_holding_queue:,} more, which had arrived during the quarantine"
     yield from copied_signals_lines(report.signals)
     if report.lost_signals:
-        yield f"Left out: signals that are unreadable, or have another value in {report.to}: {report.lost_signals:,}"
+        reasons = "refused or unreadable" if report.partial else "unreadable"
+        yield f"Left out: signals that are {reasons}, or have another value in {report.to}: {report.lost_signals:,}"
     if report.leaves_signals:
         yield (
             f"Any stored signals stay in {report.queue}, and moved jobs do not get them. To copy them, upgrade every "

@@ -168,11 +168,17 @@ class QueueOperations(BaseOperations):
         }
         return await self._post(queue_path(queue, "/redrive"), body | request_fields(**request), Redrive)
 
-    async def move_messages(self, queue: str, *, to: str, **request: Unpack[RequestOptions]) -> MoveStep:
+    async def move_messages(
+        self, queue: str, *, to: str, partial: bool = False, **request: Unpack[RequestOptions]
+    ) -> MoveStep:
         """Move the next messages of a quarantined queue, or of one without leased messages, to the queue `to`. Call
-        it until `done` is true: no message is moved twice.
+        it until `done` is true: no message is moved twice. With `partial`, the stored signals that the target refuses
+        are left out, instead of raising Refused.
         """
-        return await self._post(queue_path(queue, "/move"), {"to": to} | request_fields(**request), MoveStep)
+        body: dict[str, Any] = {"to": to}
+        if partial:  # older nodes refuse the field
+            body["partial"] = True
+        return await self._post(queue_path(queue, "/move"), body | request_fields(**request), MoveStep)
 
     async def redrive_state(self, queue: str) -> Redrive:
         """Return the state of the queue's last redrive.

@@ -11,7 +11,7 @@ import msgspec
 
 from raftq.client.connection.api_request import ApiRequest
 from raftq.client.connection.request_ids import RequestOptions, request_fields
-from raftq.client.errors import NotApplied, OutcomeUnknown, Refused
+from raftq.client.errors import NotApplied, OutcomeUnknown, Refused, unknown_field
 from raftq.client.models import Model
 from raftq.client.operations.archive import ArchivedPurge, ArchiveOperations, archive_path, to_ms
 from raftq.client.validation import queue_name
@@ -169,7 +169,12 @@ class ReplayOperations(ArchiveOperations):
         return await self._take_steps(path, body | fixed, plan, on_progress)
 
     async def enqueue_copies(
-        self, queue: str, messages: Sequence[Mapping[str, Any]], **request: Unpack[RequestOptions]
+        self,
+        queue: str,
+        messages: Sequence[Mapping[str, Any]],
+        *,
+        source: str | None = None,
+        **request: Unpack[RequestOptions],
     ) -> list[dict[str, Any]]:
         """Enqueue messages from a backup, as `raftq restore --queue` does. It needs the scopes `admin` and `produce`.
 
@@ -177,9 +182,16 @@ class ReplayOperations(ArchiveOperations):
 
         Args:
             messages: The stored messages, with the fields of `POST /v1/queues/{queue}/copies`.
+            source: The queue that stored them. If a message waits, a later copy of that queue's signals may wake it.
         """
         path = f"/v1/queues/{queue_name(queue)}/copies"
         body = {"messages": list(messages), **request_fields(**request)}
+        if source is not None and any(message.get("wait_for") for message in messages):
+            try:
+                return list((await self._post(path, body | {"source": source}, dict[str, Any]))["messages"])
+            except Refused as error:
+                if unknown_field(error) != "source":  # a node of 0.8.0 does not know the field
+                    raise
         return list((await self._post(path, body, dict[str, Any]))["messages"])
 
     async def _step(self, path: str, body: dict[str, Any], kind: type[P]) -> P:

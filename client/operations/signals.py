@@ -64,7 +64,13 @@ class SignalOperations(BaseOperations):
         return bool(response["existed"])
 
     async def copy_signals(
-        self, queue: str, signals: Sequence[Mapping[str, Any]], *, shared_until_ms: int = 0, partial: bool = False
+        self,
+        queue: str,
+        signals: Sequence[Mapping[str, Any]],
+        *,
+        shared_until_ms: int = 0,
+        partial: bool = False,
+        source: str | None = None,
     ) -> dict[str, int]:
         """Store signals from a backup, as `raftq restore --queue` does.
 
@@ -75,11 +81,12 @@ class SignalOperations(BaseOperations):
             signals: Up to 100 stored signals, with the fields of that route.
             shared_until_ms: Waiting messages that were enqueued before this time get the signals.
             partial: Leave out the signals that are refused, instead of raising.
+            source: The queue that stored the signals. Messages that were moved or restored from it get them too.
 
         Raises:
             Refused: A later message waits for one of the signals, or the namespace cannot store them.
         """
-        body = {"signals": list(signals), "shared_until_ms": shared_until_ms, "partial": partial}
+        body = {"signals": list(signals), "shared_until_ms": shared_until_ms, "partial": partial, "source": source}
         request = ApiRequest("POST", queue_path(queue, "/signals/copies"), idempotent=True)
         with needing_release("Copies of signals", "0.9.0"):
             return await self._exchange(request, dict[str, Any], body)

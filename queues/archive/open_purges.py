@@ -16,7 +16,7 @@ from raftq.queues.archive.records import Cleared
 #: A deletion of 100,000 queues has at most this many queue numbers whose leftovers are still being removed.
 PURGES_MAX: Final = 200_000
 
-#: The queue key and the first event of a purge.
+#: The queue key and the first event of a purge. To save memory, it has its definition only if it omits signals.
 Purge = tuple[str, Cleared]
 
 
@@ -59,5 +59,5 @@ class OpenPurges:
                 self.by_number.pop(event.queue_number, None)
                 continue
             keys = [event.queue_number, *([-event.queue.ids_number] if event.kind == "queue-deleted" else [])]
-            purge = queue, replace(event, queue=None, definition=None)
+            purge = queue, replace(event, queue=None, definition=event.definition if event.omits_signals else None)
             self.begin([key for key in keys if abs(key) in numbers], purge)

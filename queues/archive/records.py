@@ -81,6 +81,8 @@ class QueueDefinition(msgspec.Struct):
     cluster: bytes
     #: Whether the queue stored signals. None in the records of releases up to 0.8.0.
     has_signals: bool | None = None
+    #: True if the stored signals are not recorded, because they might push the messages out of the budget.
+    omits_signals: bool = False
 
 
 class Cleared(Record, array_like=True, gc=False):
@@ -97,6 +99,10 @@ class Cleared(Record, array_like=True, gc=False):
     queue: QueueRecord | None = None
     #: Only the first event of a purge has the definition.
     definition: QueueDefinition | None = None
+
+    @property
+    def omits_signals(self) -> bool:
+        return self.definition is not None and self.definition.omits_signals
 
 
 class Leftover(Record, array_like=True, gc=False):

@@ -80,6 +80,12 @@ class MoveMessages(QueueCommand, tag=121):
         return self.target
 
 
+class MoveSkippingSignals(MoveMessages, tag=193):
+    """A move that leaves out the stored signals that the target refuses. A quarantined queue cannot delete them."""
+
+    since = versions.SIGNAL_COPIES
+
+
 class MessagesMoved(Reply, tag=121):
     #: Number of messages that this step has moved.
     moved: int
@@ -98,7 +104,7 @@ class MovedWithSignals(MessagesMoved, tag=193):
     """The reply to a step that has copied stored signals, or has left some out."""
 
     signals: int = 0
-    #: Number of signals that the target stores with another value, or that are unreadable.
+    #: Number of signals that the target stores with another value or has refused, or that are unreadable.
     lost_signals: int = 0
 
 
@@ -143,6 +149,7 @@ def forget(state: State, queues: list[QueueRecord]) -> None:
             state.txn.delete(keys.queue_prefix(MOVE, queue.number))
 
 
+@handles(MoveSkippingSignals, weight=1_000, accepts_partitioned=True)
 @handles(MoveMessages, weight=1_000, accepts_partitioned=True)
 def move(state: State, meta: Meta, command: MoveMessages) -> tuple[MessagesMoved | Refused, list[Effect]]:
     name = state.partitioned.get(command.queue)
@@ -153,7 +160,8 @@ def move(state: State, meta: Meta, command: MoveMessages) -> tuple[MessagesMoved
     if (refusal := _validate(state, command, queues)) is not None:
         return refusal, []
     signals = MovedSignals(state, queues, command.target) if state.cluster.version >= versions.SIGNAL_COPIES else None
-    if signals is not None and (refusal := signals.check()) is not None:
+    skips_refused = isinstance(command, MoveSkippingSignals)
+    if signals is not None and (refusal := signals.check(skips_refused=skips_refused)) is not None:
         return refusal, []
     reply = MessagesMoved(0, 0, done=True, created_target=not exists(state, command.target))
     if reply.created_target and (refusal := _create_target(state, meta, command, queues[0])) is not None:

@@ -6,15 +6,16 @@ Invariant: a copy wakes only messages that came from its source. A name may mean
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import islice
 
 import msgspec
 
 from raftq.queues import keys, versions
-from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, handles, unknown_queue
+from raftq.queues.command_base import TOO_EARLY, Effect, QueueCommand, Refused, Reply, handles, unknown_queue
 from raftq.queues.features import signals
 from raftq.queues.features.message_history import HISTORY, Move, decode_history
+from raftq.queues.features.message_options import MessageOption
 from raftq.queues.features.signals import COPY_CURSOR, SIGNAL, UNCOPIED, SignalCopy, Signals, TrackedSignal
 from raftq.queues.records import MessagePosition, QueueKey, QueueRecord
 from raftq.queues.state import State
@@ -39,6 +40,8 @@ class CopySignals(QueueCommand, tag=192):
     shared_until_ms: int = 0
     #: Whether to leave out a signal that cannot be copied, instead of refusing the command.
     skips_refused: bool = False
+    #: The queue that stored the signals, or "". The messages that were moved or restored from it get the signals.
+    source: str = ""
 
     @override
     def needs_disk_space(self) -> bool:
@@ -54,15 +57,33 @@ class SignalsCopied(Reply, tag=192):
     refused: int = 0
 
 
+class RestoredWait(MessageOption, tag=21):
+    """The waiting message is restored from the queue `source`, so a later copy of that queue's signals may wake it."""
+
+    since = versions.SIGNAL_COPIES
+    source: QueueKey
+
+    @override
+    def validate(self, state: State) -> Refused | None:
+        return Refused("conflict", TOO_EARLY) if state.cluster.version < self.since else None
+
+    @override
+    def on_store(self, state: State, meta: Meta, positions: Sequence[MessagePosition]) -> None:
+        for position in positions:
+            state.component(Signals).add_waiter(position, self.source)
+
+
 class _Step:
     """Checks signals with `add`, which changes nothing, and then stores them. The target need not exist before that."""
 
-    def __init__(self, state: State, target: str, is_from_source: Callable[[MessagePosition], bool]) -> None:
+    def __init__(self, state: State, target: str, source: str, shared_until_ms: int = 0) -> None:
         self._state = state
         self._signals = state.component(Signals)
         self._target = state.whole_queue_key(target)
         self._namespace = target.partition("/")[0]
-        self._is_from_source = is_from_source
+        #: The source, and its holding queue during a quarantine.
+        self._origins = [state.whole_queue_key(source), state.receiver_key(source)] if source else []
+        self._shared_until_ms = shared_until_ms
         self.find_target()
         self.reply = SignalsCopied()
         self._accepted: dict[str, TrackedSignal] = {}
@@ -80,6 +101,19 @@ class _Step:
             self.reply.taken >= STEP_SIGNALS_MAX or self._bytes >= STEP_BYTES_MAX or self._waiters > signals.WOKEN_MAX
         )
 
+    def _is_from_source(self, name: str, position: MessagePosition) -> bool:
+        state = self._state
+        origins = []
+        if restored_from := state.txn.get(signals.waiter_key(name, position)):
+            origins.append(restored_from.decode())
+        if history := state.txn.get(keys.position_key(HISTORY, *position)):
+            origins += [entry.origin.queue for entry in decode_history(history).entries if isinstance(entry, Move)]
+        if any(state.whole_queue_key(origin) in self._origins for origin in origins):
+            return True
+        block = state.blocks.find_live(*position)
+        assert block is not None, position
+        return state.blocks.block_of(position[0], block).enqueued_at_ms < self._shared_until_ms
+
     def add(self, copy: SignalCopy) -> Refused | None:
         self.reply.taken += 1
         self._bytes += len(copy.value)
@@ -94,7 +128,7 @@ class _Step:
         found = (position for queue in self.queues for position in self._signals.unreached_waiters(queue, copy.name))
         waiters = list(islice(found, CHECKED_WAITERS_MAX + 1))
         self._waiters += len(waiters)
-        if len(waiters) > CHECKED_WAITERS_MAX or not all(map(self._is_from_source, waiters)):
+        if len(waiters) > CHECKED_WAITERS_MAX or not all(self._is_from_source(copy.name, item) for item in waiters):
             return Refused("signal_awaited", copy.name, self._target)
         is_delivered = copy.is_delivered or bool(waiters)
         if not is_delivered:
@@ -120,12 +154,7 @@ class _Step:
 
 @handles(CopySignals, weight=1_000, accepts_partitioned=True)
 def copy_signals(state: State, _meta: Meta, command: CopySignals) -> tuple[SignalsCopied | Refused, list[Effect]]:
-    def is_shared(position: MessagePosition) -> bool:
-        block = state.blocks.find_live(*position)
-        assert block is not None, position
-        return state.blocks.block_of(position[0], block).enqueued_at_ms < command.shared_until_ms
-
-    step = _Step(state, command.queue, is_shared)
+    step = _Step(state, command.queue, command.source, command.shared_until_ms)
     if not step.queues:
         return unknown_queue(command.queue), []
     for copy in command.signals:
@@ -152,19 +181,11 @@ class MovedSignals:
         self._state = state
         self._source = queues[0]
         self._prefix = state.component(Signals).stored_key(self._source, "")
-        #: The source, and its holding queue during a quarantine.
-        self._origins = state.whole_queue_key(self._source.key), state.receiver_key(self._source.key)
-        self._step = _Step(state, target, self._was_moved)
+        self._step = _Step(state, target, self._source.key)
         self._names: list[bytes] = []
         self.reply = self._step.reply
         #: False if signals are left for another step. No message may move before them.
         self.is_complete = True
-
-    def _was_moved(self, position: MessagePosition) -> bool:
-        value = self._state.txn.get(keys.position_key(HISTORY, *position))
-        entries = [] if value is None else decode_history(value).entries
-        origins = (entry.origin.queue for entry in entries if isinstance(entry, Move))
-        return any(self._state.whole_queue_key(origin) in self._origins for origin in origins)
 
     def _key(self, table: bytes) -> bytes:
         return table + self._prefix[1:] + keys.queue_prefix(SIGNAL, self._step.queues[0].ids_number)[1:]
@@ -178,7 +199,7 @@ class MovedSignals:
         for key in txn.keys(self._prefix + (cursor or b"") + b"\0", self._prefix + b"\xff"):
             yield key[len(self._prefix) :]
 
-    def check(self) -> Refused | None:
+    def check(self, *, skips_refused: bool) -> Refused | None:
         for name in self._uncopied_names():
             if self._step.is_full:
                 self.is_complete = False
@@ -191,7 +212,9 @@ class MovedSignals:
                 self.reply.refused += 1
                 continue
             if (refusal := self._step.add(copy)) is not None:
-                return refusal
+                if not skips_refused:
+                    return refusal
+                self.reply.refused += 1
         return None
 
     def store(self) -> None:

@@ -46,7 +46,8 @@ from raftq.requests import ID_BYTES_MAX
 
 #: Table: (original number of the queue or of its first partition, name) -> SignalRecord, with a timer for its expiry.
 SIGNAL = table(b"\xe0", cleanup_order=224, survives_purge=True)
-#: Table: (queue, length of the name, name, priority, sequence number) -> empty, for each message that waits.
+#: Table: (queue, length of the name, name, priority, sequence number) -> empty, for each message that waits. For a
+#: restored message, the value is the key of the queue that it was restored from.
 WAITER = table(b"\xe1", cleanup_order=225)
 #: Table: (queue, length of the name, name, end) -> SignalRecord of a signal that has more messages to wake, with a
 #: timer that is due. The end is the queue's next sequence number when the signal arrived.
@@ -73,6 +74,7 @@ WAKE_COST: Final = 25
 
 _POSITION_BYTES: Final = keys.POSITION_KEY_BYTES - keys.QUEUE_PREFIX_BYTES
 _END_BYTES: Final = 8
+_MEASURED_SIGNALS: Final = 1_000
 
 
 class SignalRecord(msgspec.Struct, array_like=True, gc=False):
@@ -332,7 +334,7 @@ class Signals(Feature):
 
     # Waiting messages
 
-    def add_waiter(self, position: MessagePosition) -> None:
+    def add_waiter(self, position: MessagePosition, source: QueueKey = "") -> None:
         """Let a new message wait, or wake it with a stored signal. Do nothing for a message that cannot wait."""
         queue = self._state.queues.by_number(position[0])
         value = self._txn.get(keys.position_key(keys.DELAYED, *position))
@@ -344,7 +346,7 @@ class Signals(Feature):
             self._wake(queue, position, signal.value)
             self.mark_delivered(queue, name)
             return
-        self._txn.put(waiter_key(name, position), b"")
+        self._txn.put(waiter_key(name, position), source.encode())
         if queue.number not in self._queues:
             self._queues.add(queue.number)
             self._state.hooks.by_queue.pop(queue.number, None)
@@ -537,6 +539,18 @@ class SignalReads(Reads):
             return False
         prefix = self._state.component(Signals).stored_key(queues[0], "")
         return any(self._state.txn.keys(prefix, prefix + b"\xff"))
+
+    def signal_bytes_max(self, key: str, overhead_bytes: int) -> int:
+        """Return an upper bound on the size of a queue's signals. For many signals, it is the namespace's total."""
+        if not (queues := self._queue_records(key)):
+            return 0
+        signals = self._state.component(Signals)
+        prefix = signals.stored_key(queues[0], "")
+        found = list(islice(self._state.txn.scan(prefix, prefix + b"\xff"), _MEASURED_SIGNALS))
+        if len(found) < _MEASURED_SIGNALS:
+            return sum(len(name) + len(value) + overhead_bytes for name, value in found)
+        count, size = signals.totals(key.partition("/")[0])
+        return size + count * overhead_bytes
 
     def signals(self, key: str, prefix: str, after: str, limit: int) -> list[SignalCopy]:
         """Return up to `limit` stored signals after the name `after`. Some may have just expired."""

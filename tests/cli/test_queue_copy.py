@@ -177,7 +177,16 @@ async def test_messages_have_every_field_again(scene: Scene) -> None:
     await scene.lose()
     assert await scene.restore() == {}
     assert list(map(without_place, scene.copy().messages)) == list(map(without_place, before))
-    options = {"InBatch", "Expires", "HoldsId", "SendCondition", "FailureMessageAhead", "CopiedProgress", "Waits"}
+    options = {
+        "InBatch",
+        "Expires",
+        "HoldsId",
+        "SendCondition",
+        "FailureMessageAhead",
+        "CopiedProgress",
+        "Waits",
+        "RestoredWait",
+    }
     assert {kind.__name__ for kind in MessageOption.__subclasses__()} == options, "give a message the new option"
 
 

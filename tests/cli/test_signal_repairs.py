@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
+import msgspec
 import pytest
 
 from raftq import AsyncClient
+from raftq.api.http.request_schemas import Schema
+from raftq.api.routes.messages import copies
 from raftq.node.exit_codes import Exit
 from raftq.queues import versions
 from raftq.queues.features import queue_moves, signal_copies, signals
@@ -99,6 +102,58 @@ async def test_a_second_move_brings_signals_to_the_jobs_of_the_first(site) -> No
     assert [item.delivered for item in await site.client.signals("jobs")] == [True]
 
 
+@pytest.mark.parametrize(("tool", "option"), [("undo of a purge", "--to"), ("restore", "--as")])
+async def test_a_move_brings_signals_to_the_jobs_that_were_restored_from_its_source(site, tool, option) -> None:
+    await site.client.define_queue("jobs", {"partitions": 2})
+    await wait_for(site, "a", "jobs.1")
+    await site.cause_need_for(tool)
+    await site.repair(tool, option, "new")
+    await site.client.signal("unrelated", "a")
+    assert (await site.raftq("move", "unrelated", "--to", "new")).code == Exit.REFUSED
+    await send_signals(site, "a")
+    await site.repair("move")
+    assert await outcomes(site, "new.1") == ["value of a"]
+
+
+@pytest.mark.parametrize(("tool", "option"), [("undo of a deletion", "--to"), ("restore", "--as")])
+async def test_a_repair_brings_signals_to_the_jobs_of_an_earlier_undo(site, tool, option) -> None:
+    await wait_for(site, "a")
+    await site.cause_need_for("undo of a purge")
+    await site.repair("undo of a purge", "--to", "new")
+    await send_signals(site, "a")
+    await site.cause_need_for(tool)
+    await site.repair(tool, option, "new")
+    assert await outcomes(site, "new") == ["value of a"]
+
+
+async def test_a_full_store_does_not_block_the_way_out_of_a_quarantine(site, monkeypatch) -> None:
+    monkeypatch.setattr(signals, "STORED_MAX", 4)
+    await site.send()
+    await send_signals(site, "abc")
+    await site.client.signal("other", "x")
+    site.cluster.apply(Void(1, "queue default/jobs", "KeyError", "leases.py:1"))
+    assert "add --partial" in (await site.repair("move")).error
+    assert "refused or unreadable, or have another value in new: 3" in (await site.repair("move", "--partial")).out
+    assert await outcomes(site, "new") == [None]
+    await site.client.delete_signal("other", "x")
+    await site.repair("move", "--partial")
+    assert await stored(site, "new") == "a"
+
+
+@pytest.mark.parametrize(("large", "measured", "kept"), [("jobs", 9, ""), ("jobs", 1, ""), ("other", 9, "a")])
+async def test_signals_beyond_the_budget_for_purges_give_way_to_messages(
+    site, monkeypatch, large, measured, kept
+) -> None:
+    monkeypatch.setattr(signals, "_MEASURED_SIGNALS", measured)
+    site.cluster.members[0].archive.purge_bytes_max = 2000
+    await site.send()
+    await send_signals(site, "a")
+    await site.client.signal(large, "b", "x" * 3000)
+    await site.cause_need_for("undo of a deletion")
+    assert ("had no room for them" in (await site.repair("undo of a deletion")).out) == (not kept)
+    assert (await stored(site, "jobs"), await outcomes(site, "jobs")) == (kept, [None])
+
+
 async def test_a_move_copies_the_signals_that_arrive_between_its_steps(site) -> None:
     for name in "az":
         await wait_for(site, name)
@@ -171,3 +226,18 @@ async def test_a_cluster_with_older_nodes_reports_the_signals_and_copies_them_af
     assert await client.signals("new") == []
     scene.apply(SetVersion(versions.SIGNAL_COPIES))
     assert "copied 1 stored signal\n" in (await raftq("move", "jobs", "--to", "new")).out
+
+
+class CopyRequestWithoutSource(msgspec.Struct, forbid_unknown_fields=True):
+    messages: list[copies.CopiedMessage]
+    request_id: str | None = None
+    request_seconds: float | None = None
+    source = None  # not a field
+
+
+async def test_a_node_that_knows_no_source_of_copies_restores_waiting_jobs(site, monkeypatch) -> None:
+    monkeypatch.setattr(copies, "COPY", Schema(CopyRequestWithoutSource))
+    await wait_for(site, "a")
+    await site.cause_need_for("restore")
+    await site.repair("restore")
+    assert await site.client.signal("jobs", "a") == "delivered"

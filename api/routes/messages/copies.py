@@ -85,6 +85,8 @@ class CopyRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     """Copies to enqueue atomically. A message that exceeds the size limits of an enqueue must be the only one."""
 
     messages: Annotated[list[CopiedMessage], Meta(min_length=1)]
+    #: The queue that stored the messages. If a message waits, a later copy of that queue's signals may wake it.
+    source: Name | None = None
     request_id: Id | None = None
     request_seconds: Period | None = None
 
@@ -153,13 +155,23 @@ async def enqueue_copies(ctx: RequestContext, source: FromArchive | None) -> Res
     kept = [messages[index] for index in indexes]
     parts = split_into_parts(kept, [packed[index] for index in indexes], None)
     command = message_options.enqueue_command(ctx, ctx.queue, kept, parts, request, auto_create=False)
-    if added := [
-        commands.AppliedOption(progress[index], [at]) for at, index in enumerate(indexes) if index in progress
-    ]:
+    added = [commands.AppliedOption(progress[index], [at]) for at, index in enumerate(indexes) if index in progress]
+    if source is not None:
+        added += _restored_waits(view, kept, source.queue)
+    elif payload.source is not None:
+        added += _restored_waits(view, kept, identifiers.queue_key(payload.source, "source"))
+    if added:
         others = command.options if isinstance(command, commands.EnqueueWithOptions) else []
         command = commands.EnqueueWithOptions(ctx.queue, parts, request, auto_create=False, options=others + added)
     reply, _ = await propose(ctx, command, replies.Enqueued, ctx.queue)
     return _respond(ctx, messages, reply, indexes if reply.count == len(indexes) else None)
+
+
+def _restored_waits(view: View, messages: Sequence[CopiedMessage], source: str) -> list[commands.AppliedOption]:
+    waiting = [index for index, item in enumerate(messages) if item.wait_for is not None and not item.signal_json]
+    if not waiting or view.version < commands.RestoredWait.since:
+        return []
+    return [commands.AppliedOption(msgspec.Raw(records.encode(commands.RestoredWait(source))), waiting)]
 
 
 async def _checked_progress(ctx: RequestContext, messages: Sequence[CopiedMessage]) -> dict[int, msgspec.Raw]:

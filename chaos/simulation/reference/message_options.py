@@ -13,6 +13,7 @@ from raftq.queues.features import unique_jobs
 from raftq.queues.features.copied_progress import CopiedProgress
 from raftq.queues.features.message_options import consecutive_runs
 from raftq.queues.features.message_ttl import EXPIRATION, ExpirationRecord, Expires, decode
+from raftq.queues.features.signal_copies import RestoredWait
 from raftq.queues.features.unique_jobs import HELD_ID, HELD_PREFIX, PREFIXES
 from raftq.queues.invariants import raise_invariant_broken
 from raftq.queues.replies import Refused
@@ -55,6 +56,9 @@ class MessageOptions:
         if isinstance(option, CopiedProgress):
             for message in messages.values():
                 message.progress = option.progress
+        elif isinstance(option, RestoredWait):
+            for message in messages.values():
+                message.restored_from = option.source
         elif isinstance(option, Expires):
             for (queue, priority, number), _, count in consecutive_runs(sorted(messages)):
                 consecutive = [messages[queue, priority, number + offset] for offset in range(count)]

@@ -201,6 +201,8 @@ class Message:
     delay_ended_ms: int | None = None
     #: The queue to which the message was moved, while its quarantined queue still stores it.
     moved_to: str | None = None
+    #: For a message that waits for a signal: the queue that it was restored from.
+    restored_from: str | None = None
 
     @property
     def age_start_ms(self) -> int:

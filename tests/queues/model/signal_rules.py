@@ -34,7 +34,10 @@ class SignalRules(RuleBasedStateMachine):
             waiting = sum(bool(one.awaited_name) for found in self.model.queues.values() for one in found.messages)
             if step == "wait" and waiting < signals.WOKEN_MAX:
                 part = c.EnqueuePart(turn % 2, ms, message_format.pack([data]))
-                self.do(c.EnqueueWithOptions(queue, [part], options=[c.AppliedOption(raw(c.Waits()))]))
+                options = [c.AppliedOption(raw(c.Waits()))]
+                if turn % 2 and self.model.version >= c.RestoredWait.since:
+                    options.append(c.AppliedOption(raw(c.RestoredWait(queue))))
+                self.do(c.EnqueueWithOptions(queue, [part], options=options))
             elif step == "signal":
                 self.do(c.SendSignal(queue, name, b"%d" % turn, ms, request))
             elif step == "delete":
@@ -47,10 +50,11 @@ class SignalRules(RuleBasedStateMachine):
             elif step == "copy":
                 self.do(SetVersion(c.CopySignals.since))
                 copy = signals.SignalCopy(name, b"0", self.clocks.wall_ms + ms, 1, is_delivered=bool(turn % 2))
-                self.do(c.CopySignals(queue, [copy], 10**13 * (turn % 2), skips_refused=turn > 2))
+                self.do(c.CopySignals(queue, [copy], 10**13 * (turn % 2), skips_refused=turn > 2, source=queue))
             elif step == "move" and (others := [key for key in self.model.queues if key != queue]):
                 self.do(SetVersion(c.CopySignals.since))
-                self.do(c.MoveMessages(queue, others[0]))
+                kind = c.MoveSkippingSignals if turn % 2 else c.MoveMessages
+                self.do(kind(queue, others[0]))
             elif step == "time":
                 self.time_passes(500, 600, 1_000)
             else:

@@ -106,6 +106,7 @@ STEP_LIMITS: dict[str, tuple[int, ...]] = {
 
 #: Constants that split no work.
 FIXED: set[str] = {
+    "archive.recorder._SIGNAL_OVERHEAD_BYTES",
     # Above these, the archive has a gap
     "archive.open_purges.PURGES_MAX",
     "archive.recorder._ENTRY_BYTES_MAX",

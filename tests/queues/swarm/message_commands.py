@@ -131,6 +131,8 @@ def send_signal(load: Workload, kind: Any) -> Any:
         then = c.InBatch(None, [c.FollowUp(queue, part, [waits])])
         return c.EnqueueWithOptions(queue, [first], options=[c.AppliedOption(msgspec.Raw(c.encode(then)))])
     options = [*load.pick([], [], [msgspec.Raw(c.encode(Expires(100)))]), waits]
+    if load.view.version >= c.RestoredWait.since and load.pick(True, False):
+        options.append(msgspec.Raw(c.encode(c.RestoredWait(load.queue()))))
     return c.EnqueueWithOptions(queue, [part] * load.pick(1, 2, 4), options=[*map(c.AppliedOption, options)])
 
 
@@ -146,7 +148,7 @@ def copy_signals(load: Workload, kind: Any) -> Any:
         )
         for _ in range(load.pick(1, 3))
     ]
-    return kind(load.queue(), copies, load.pick(0, 10**13), load.pick(True, False))
+    return kind(load.queue(), copies, load.pick(0, 10**13), load.pick(True, False), load.pick("", load.queue()))
 
 
 @generates(c.DeleteSignal)

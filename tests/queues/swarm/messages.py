@@ -95,6 +95,7 @@ OPTIONS: dict[type[MessageOption], Callable[[Workload, int], MessageOption | Non
     commands.CopiedProgress: lambda load, depth: None if depth else load.maybe("copies", commands.CopiedProgress(b"1")),
     HoldsId: lambda load, depth: None if depth else load.maybe("held ids", HoldsId()),
     SendCondition: lambda load, depth: load.maybe("when", *map(SendCondition, get_args(When))) if depth else None,
+    commands.RestoredWait: lambda _load, _depth: None,  # only together with `Waits`
     commands.Waits: lambda _load, _depth: None,  # it needs a message of its own kind, see `send_signal`
     FailureMessageAhead: lambda _load, _depth: None,  # the state machine adds it
 }

@@ -97,6 +97,7 @@ def redrive(load: Workload, kind: Any) -> Any:
     return kind(any_queue(load), load.pick(None, load.queue()), load.pick(*FILTERS), *limits, load.request())
 
 
+@generates(c.MoveSkippingSignals)
 @generates(c.MoveMessages, weight=2)
 def move(load: Workload, kind: Any) -> Any:
     """Most moves are out of a quarantined queue, and continue with the same target."""

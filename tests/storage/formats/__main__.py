@@ -236,8 +236,16 @@ class Story:
             SendSignal("default/signalled", "paid", b"false", 60 * MINUTE_MS, RequestKey("s-1", 60 * MINUTE_MS))
         )
         await self._do(DeleteSignal("default/waiting", "paid"))
-        await self._do(commands.CopySignals("default/signalled", [SignalCopy("early", b"1", 10**13, 1, True)], 1, True))
+        early = SignalCopy("early", b"1", 10**13, 1, True)
+        await self._do(commands.CopySignals("default/signalled", [early], 1, True, "default/waiting"))
         await self._do(commands.MoveMessages("default/signalled", "default/signalled-moved"))
+        restored = [AppliedOption(_raw(Waits())), AppliedOption(_raw(commands.RestoredWait("default/waiting")))]
+        await self._do(EnqueueWithOptions("default/restored-wait", parts, options=restored))
+        await self._do(
+            commands.MoveSkippingSignals(
+                "default/signalled", "default/restored-wait", RequestKey("m-2", 60 * MINUTE_MS)
+            )
+        )
         sent_parts = [EnqueuePart(0, None, message_format.pack([message_format.pack_message(b"1")]))]
         for attempt in 1, 1, 2:
             request = RequestKey(sdk_request_id("sqs 1", "content", attempt), 5 * MINUTE_MS)

@@ -11,6 +11,7 @@ from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import purge_q
 from raftq.chaos.simulation.reference.queue_model.refusals import INVALID, TOO_EARLY, UNKNOWN_QUEUE
 from raftq.chaos.simulation.reference.queue_model.signals import (
     Signals,
+    came_from,
     check_copies,
     signal_awaited,
     store_signals,
@@ -20,7 +21,6 @@ from raftq.chaos.simulation.reference.queue_state import Message, Queue
 from raftq.queues import commands, message_format, versions
 from raftq.queues.commands import EnqueuePart, MoveMessages
 from raftq.queues.features import queue_moves, redrives
-from raftq.queues.features.message_history import Move
 from raftq.queues.replies import MessagesMoved, MovedWithSignals, Refused, Reply, SignalsCopied
 from raftq.replication.state_machine import Meta
 
@@ -34,10 +34,10 @@ def move_messages(model: ModelState, meta: Meta, command: MoveMessages) -> Reply
     is_partitioned, reply = command.queue in model.partitioned, MessagesMoved(0, 0, True, not targets)
     source = _first_partition(queues[0])
     signals, counts = _check_signals(model, meta, source, targets)
-    if counts.refused:
+    if counts.refused and not isinstance(command, commands.MoveSkippingSignals):
         return signal_awaited(model, command.target)
-    if counts.copied or counts.different:
-        reply = MovedWithSignals(0, 0, True, not targets, signals=counts.copied, lost_signals=counts.different)
+    if (lost := counts.different + counts.refused) or counts.copied:
+        reply = MovedWithSignals(0, 0, True, not targets, signals=counts.copied, lost_signals=lost)
     if not targets:
         partitions = len(queues) if is_partitioned else None
         define = commands.DefineQueueWithOptions(
@@ -70,16 +70,10 @@ def _first_partition(queue: Queue) -> Queue:
 def _check_signals(model: ModelState, meta: Meta, source: Queue, targets: list[Queue]) -> tuple[Signals, SignalsCopied]:
     if model.version < versions.SIGNAL_COPIES:
         return {}, SignalsCopied()
-    owners = model.owner_of_queue(source.key), model.owner_of_queue(model.receiver(source.key))
-
-    def was_moved(message: Message) -> bool:
-        origins = [entry.origin.queue for entry in message.history if isinstance(entry, Move)]
-        return any(model.owner_of_queue(origin) in owners for origin in origins)
-
     target = _first_partition(targets[0]) if targets else None
     passed = () if target is None else source.moved_signals.get(target.first_queue_number, ())
     signals = {name: signal for name, signal in sorted(source.signals.items()) if name not in passed}
-    return check_copies(meta, signals, target, was_moved)
+    return check_copies(meta, signals, target, lambda message: came_from(model, message, source.key))
 
 
 def _queues(model: ModelState, key: str) -> list[Queue]:

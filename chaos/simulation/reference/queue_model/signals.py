@@ -12,6 +12,7 @@ from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_state import Message, Queue
 from raftq.queues import message_format
 from raftq.queues.commands import CopySignals, DeleteSignal, SendSignal
+from raftq.queues.features.message_history import Move
 from raftq.queues.replies import Refused, SignalDeleted, SignalsCopied, SignalSent
 from raftq.replication.state_machine import Meta
 
@@ -55,6 +56,12 @@ def signal_awaited(model: ModelState, target: str) -> Refused:
     return Refused("signal_awaited", queue=model.owner_of_queue(target).removeprefix("queue "))
 
 
+def came_from(model: ModelState, message: Message, source: str) -> bool:
+    owners = model.owner_of_queue(source), model.owner_of_queue(model.receiver(source))
+    origins = [message.restored_from, *[entry.origin.queue for entry in message.history if isinstance(entry, Move)]]
+    return any(model.owner_of_queue(origin) in owners for origin in origins if origin)
+
+
 def check_copies(
     meta: Meta, signals: Signals, target: Queue | None, is_from_source: Callable[[Message], bool]
 ) -> tuple[Signals, SignalsCopied]:
@@ -74,8 +81,11 @@ def check_copies(
 
 
 def copy_signals(model: ModelState, meta: Meta, command: CopySignals, queue: Queue) -> SignalsCopied | Refused:
+    def is_from_source(message: Message) -> bool:
+        return message.enqueued_at_ms < command.shared_until_ms or came_from(model, message, command.source)
+
     signals = {copy.name: (copy.due_ms, copy.value) for copy in command.signals}
-    accepted, reply = check_copies(meta, signals, queue, lambda item: item.enqueued_at_ms < command.shared_until_ms)
+    accepted, reply = check_copies(meta, signals, queue, is_from_source)
     if reply.refused and not command.skips_refused:
         return signal_awaited(model, command.queue)
     store_signals(model, queue, accepted)
