@@ -101,6 +101,7 @@ def test_a_fault_without_its_commands_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.cluster
+@pytest.mark.extended
 async def test_a_running_cluster_is_killed_and_paused_by_commands(tmp_path: Path) -> None:
     data = tmp_path / "data"
     up = await asyncio.to_thread(Up, data, f"--port={free_port_range(3, PEER_PORT_OFFSET)}")

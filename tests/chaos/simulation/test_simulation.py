@@ -36,6 +36,7 @@ def in_a_process(*arguments: str, hash_seed: str = "0") -> str:
     return ended.stdout
 
 
+@pytest.mark.extended
 def test_two_processes_replay_a_seed_exactly() -> None:
     traces = [in_a_process("--seed", "4", "--trace", hash_seed=hash_seed) for hash_seed in ("1", "2")]
     lines = [trace.splitlines() for trace in traces]
@@ -45,6 +46,7 @@ def test_two_processes_replay_a_seed_exactly() -> None:
     assert len(lines[0]) > 1000
 
 
+@pytest.mark.extended
 def test_a_run_meets_faults_and_ends_well_and_leaves_nothing_behind() -> None:
     result = simulation.run(11, SHORT)
     assert result.failure is None
@@ -90,6 +92,7 @@ def test_a_cluster_of_one_node_survives_every_procedure() -> None:
     assert {"grow", "shrink", "new disk", "new name", "new address"} <= {*results[0].faults, *results[1].faults}
 
 
+@pytest.mark.extended
 def test_the_weather_of_a_seed_can_also_be_chosen() -> None:
     seed = next(seed for seed in range(100) if choose_profile(Scheduler(seed).rng_for("weather")) == "stalls")
     asked = msgspec.structs.replace(SHORT, weather="stalls")
@@ -134,6 +137,7 @@ def test_an_error_of_the_simulator_is_reported_with_the_seed(monkeypatch: pytest
     assert "a mistake of the simulator" in result.failure.details
 
 
+@pytest.mark.extended
 def test_only_the_kept_faults_strike() -> None:
     result = simulation.run(1, msgspec.structs.replace(SHORT, keep=[]))
     assert result.failure is None
@@ -175,6 +179,7 @@ def test_a_command_replays_what_was_asked_for() -> None:
     assert Options(keep=[]).command(9) == "raftq simulate --seed 9 --keep none"
 
 
+@pytest.mark.extended
 def test_many_seeds_are_counted_with_the_branches_that_they_met() -> None:
     out = in_a_process("--seeds", "2", "--jobs", "2", "--coverage")
     assert "2 seeds in" in out
