@@ -234,8 +234,9 @@ def unknown_message(advice: str = "") -> Problem:
     `advice` tells the client how to request the outcome of a completed message.
     """
     detail = (
-        "No message has this id: it was settled or deleted, or never existed. A purge, or a new queue of that name, "
-        f"makes older ids invalid. Only a queue with result_seconds keeps how its messages ended{advice}."
+        "No message has this id: it was settled or deleted, never existed, or has a new id after an edit, a move or a "
+        "redrive. A purge, or a new queue of that name, makes older ids invalid. Only a queue with result_seconds "
+        f"keeps how its messages ended{advice}."
     )
     return Problem("unknown-message", detail)
 

@@ -108,3 +108,10 @@ async def test_a_move_suggests_no_redrive_that_puts_all_groups_into_one_partitio
     assert "moved 1 message from" in ended.out
     assert "--to fresh.0" not in ended.out
     assert "raftq queues redrive jobs --origin source, and then repeat this move" in ended.out
+
+
+async def test_the_old_id_of_a_moved_message_is_not_reported_as_finished(raftq: Raftq) -> None:
+    old_id = (await raftq("enqueue", "mails", "a")).out.split()[0]
+    await raftq("move", "mails", "--to", "new")
+    ended = await raftq("messages", "edit", "mails", old_id, "b", "--yes")
+    assert "has a new id after an edit, a move" in ended.error
