@@ -17,6 +17,8 @@ from raftq.queues.features.queue_export import MessageCopy
 
 #: HTTP statuses with which the cluster refuses the content of a message.
 _BAD_CONTENT: Final = (HTTPStatus.REQUEST_ENTITY_TOO_LARGE, HTTPStatus.UNPROCESSABLE_ENTITY)
+#: The fields that a cluster with older nodes refuses. A message is then sent without them, as the report says.
+_NEWER_FIELDS: Final = ("progress_json", "timeout_at_ms")
 
 #: Sends (queue, fields of the messages, request id) in one request. It clears the fields that it could not send.
 Enqueue = Callable[[str, list[dict[str, Any]], str], Awaitable[list[CopyResult]]]
@@ -67,9 +69,7 @@ class PageSender:
         except self._refusal as error:
             if error.status not in _BAD_CONTENT:
                 raise
-            # A cluster with older nodes cannot store the progress. The report then lists it as lost.
-            is_unsupported = error.status == HTTPStatus.UNPROCESSABLE_ENTITY and "progress_json" in error.detail
-            if is_unsupported and any([item.fields.pop("progress_json", None) for item in items]):  # noqa: C419 - pop all
+            if error.status == HTTPStatus.UNPROCESSABLE_ENTITY and _drop_newer_field(items, error.detail):
                 return await self._try(items, request_id, ids)
             return str(error.detail)
         for item, result in zip(items, results, strict=False):
@@ -83,3 +83,11 @@ class PageSender:
                 if item.source is not None:
                     self._report.add_losses(item.source, item.fields)
         return None
+
+
+def _drop_newer_field(items: Sequence[Outgoing], refusal: str) -> bool:
+    """Remove the field that the refusal names from the messages. Return whether any message had the field."""
+    found = [(item, name) for item in items for name in _NEWER_FIELDS if name in refusal and name in item.fields]
+    for item, name in found:
+        del item.fields[name]
+    return bool(found)

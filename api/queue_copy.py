@@ -56,6 +56,7 @@ LEFT_OUT: Final = {
     "lease": "leases (their messages are ready)",
     "attempts": "deliveries, failures, nack reasons and stories of messages that were tried",
     "retry_delay": "retry delays of messages that block their group (they are ready, to keep its order)",
+    "timeout": "waits whose timeout has passed (a job times out, unless its signal is known to have come in time)",
     "progress": "progress and checkpoints of messages (these jobs repeat the work that they had finished)",
     "origin": "origins of dead letters (to redrive them, name a target)",
     "chain": "chains of dead letters (an ack of the copy would count as a success of the failed step)",
@@ -303,10 +304,13 @@ def message_fields(copy: MessageCopy, now_ms: float, *, keeps_dedup_id: bool) ->
     then = [] if is_dead_letter(copy) else copy.then
     progress = {"progress_json": copy.progress.decode()} if copy.progress else {}  # older nodes refuse the field
     data = copy.message.data
+    timeout = {}
     if message_format.extension_of(data).awaited_name is not None and (due_ms or 0) <= now_ms:
         data = message_format.with_signal(data, message_format.TIMED_OUT)  # or else a late signal would wake the copy
+        timeout = {"timeout_at_ms": due_ms or 0}
     return content_fields(data) | {
         **progress,
+        **timeout,
         "priority": copy.message.priority,
         "delay_seconds": min(max((due_ms - now_ms) / 1000, 0.0), DELAY_SECONDS_MAX) if due_ms else 0.0,
         "dedup_id": copy.dedup_id if keeps_id else None,
@@ -395,6 +399,7 @@ def _losses(copy: MessageCopy, sent: Mapping[str, Any]) -> dict[str, int]:
         "lease": message.state == "leased",
         "attempts": bool(message.deliveries or was_tried or message.state == "leased"),
         "retry_delay": copy.blocks_group,
+        "timeout": extension.awaited_name is not None and "signal_json" in sent,
         "progress": bool(copy.progress) and "progress_json" not in sent,
         "origin": extension.dead is not None and not keeps_origin,
         "chain": bool(copy.then and not sent["then"]),

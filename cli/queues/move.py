@@ -135,6 +135,7 @@ async def _next_steps(client: AsyncClient, queue: str, to: str) -> list[str]:
         return steps
     steps.append(f"Start workers on {to}, and send the producers of {queue} there, also in `then`.")
     steps.append(f"If programs send signals to {queue}, switch them to {to} first, and then repeat this move.")
+    steps.append(f"Until then, a signal to {queue} wakes no moved job, and the job can time out.")
     if dead := source["dead_letter_queue"]:
         steps.append(_redrive_step(dead, queue, to, target["partitions"] or 0))
     names = {queue, *[f"{queue}.{index}" for index in range(source["partitions"] or 0)]}

@@ -79,6 +79,8 @@ class CopiedMessage(MessageRequest, forbid_unknown_fields=True, gc=False, kw_onl
     progress_json: Annotated[str, Meta(max_length=PROGRESS_BYTES_MAX)] = ""
     #: With `wait_for`: how the wait has ended, as the JSON text of the signal's value, or `null` for a timeout.
     signal_json: Annotated[str, Meta(max_length=SIGNAL_BYTES_MAX)] = ""
+    #: With a timeout that passed while the message was in no queue: its time. A stored signal from before then wins.
+    timeout_at_ms: Time = 0
 
 
 class CopyRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
@@ -144,6 +146,8 @@ async def enqueue_copies(ctx: RequestContext, source: FromArchive | None) -> Res
         if index % _STEP_MESSAGES == 0:
             await asyncio.sleep(0)
         field = f"messages[{index}]."
+        if _has_timely_signal(ctx, message):
+            message.signal_json = ""  # the copy waits, so the stored signal wakes it at once
         packed.append(_pack(ctx, message, field, is_genuine=source is not None, is_alone=len(messages) == 1))
     # Look again, so that the messages of a concurrent attempt do not count as replacements.
     if (earlier := await _earlier_reply(ctx, request)) is not None:
@@ -204,6 +208,15 @@ async def _earlier_reply(ctx: RequestContext, request: commands.RequestKey | Non
         if problem.kind != "invalid":
             raise
         return None  # the reply has expired, so the state machine has run the probe, which has no messages
+
+
+def _has_timely_signal(ctx: RequestContext, message: CopiedMessage) -> bool:
+    """Return whether the queue stores a signal that the message would have got, had it stayed in the queue."""
+    if not message.timeout_at_ms or message.wait_for is None or message.signal_json != "null":
+        return False
+    name = identifiers.checked_id("wait_for", message.wait_for)
+    found = ctx.node.replica.stale().signals(ctx.queue, name, "", 1)
+    return any(signal.name == name and 0 < signal.sent_ms < message.timeout_at_ms for signal in found)
 
 
 def _is_replaced(view: View, queue: str, source: FromArchive | None, message: CopiedMessage) -> bool:

@@ -1,0 +1,62 @@
+"""An undo or a restore after a job's timeout gives the job the outcome that it would have had in its queue."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftq.api.http import problems
+from raftq.api.routes.messages import copies
+from raftq.queues import versions
+from tests.cli.test_repairs import TOOLS, cluster, serve, site  # noqa: F401 - fixtures
+
+# ruff: noqa: F811
+
+
+@pytest.mark.parametrize("tool", [tool for tool in TOOLS if tool != "move"])
+async def test_a_repair_after_the_timeout_gives_a_job_only_a_signal_that_came_in_time(site, tool) -> None:
+    for name in "order-1", "order-10", "order-2":
+        await site.send(wait_for=name, delay_seconds=60)
+    await site.cause_need_for(tool)
+    site.replica.clock_ms += 59_000
+    await site.client.signal("jobs", "order-10", "in time")
+    site.replica.clock_ms += 2000
+    await site.client.signal("jobs", "order-2", "late")
+    ended = await site.repair(tool)
+    outcomes = {message.wait_for: message.signal for message in await site.client.lease("jobs", max=10)}
+    assert outcomes == {"order-1": None, "order-10": "in time", "order-2": None}
+    assert [signal.delivered for signal in await site.client.signals("jobs")] == [True, False]
+    assert "waits whose timeout has passed" in ended.out
+
+
+async def test_a_timely_signal_follows_an_overdue_job_into_a_partition_of_another_queue(site) -> None:
+    await site.client.define_queue("jobs", {"partitions": 2})
+    await site.send("jobs.1", wait_for="a", delay_seconds=60)
+    await site.cause_need_for("undo of a purge")
+    await site.client.signal("jobs", "a", "paid")
+    site.replica.clock_ms += 61_000
+    await site.repair("undo of a purge", "--to", "new")
+    assert [message.signal for message in await site.client.lease("new.1")] == ["paid"]
+
+
+@pytest.mark.machine_version(versions.DELIVERED_SIGNALS - 1)
+async def test_a_signal_without_a_time_does_not_count_as_timely(site) -> None:
+    await site.send(wait_for="a", delay_seconds=60)
+    await site.cause_need_for("restore")
+    site.replica.clock_ms += 61_000
+    await site.client.signal("jobs", "a", "late")
+    await site.repair("restore")
+    assert [message.signal for message in await site.client.lease("jobs")] == [None]
+
+
+async def test_a_node_that_knows_no_time_of_a_timeout_restores_an_overdue_job(site, monkeypatch) -> None:
+    def refuse_field(_ctx: object, message: copies.CopiedMessage) -> bool:
+        if message.timeout_at_ms:
+            raise problems.invalid("messages[0].timeout_at_ms", "unknown field")
+        return False
+
+    monkeypatch.setattr(copies, "_has_timely_signal", refuse_field)
+    await site.send(wait_for="a", delay_seconds=60)
+    await site.cause_need_for("restore")
+    site.replica.clock_ms += 61_000
+    await site.repair("restore")
+    assert [message.signal for message in await site.client.lease("jobs")] == [None]
