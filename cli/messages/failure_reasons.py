@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import nullcontext
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
@@ -23,6 +23,7 @@ from raftq.terminals import escape_unprintable
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
+    from raftq.client.models import Message
 
 #: Maximum number of messages in one page of a search, and in one delete or redrive request.
 _PAGE_MESSAGES = 500
@@ -101,6 +102,38 @@ def print_texts(texts: Counter[str]) -> None:
         echo(f"{texts.total() - sum(count for _, count in listed):>7,}  with {others:,} other texts", err=True)
 
 
+class DeletionPreview:
+    """What a search has matched. A message keeps its failure reason after a release or a redrive, so a reason can also
+    match healthy jobs.
+    """
+
+    def __init__(self) -> None:
+        self._texts = Counter[str]()
+        self._live_jobs = Counter[str]()
+
+    def add(self, message: Message) -> None:
+        self._texts[message_output.last_error(message) or ""] += 1
+        if message.nack_reason and not message.dead_letter:
+            self._live_jobs[_describe_live_job(message)] += 1
+
+    def show(self) -> None:
+        print_texts(self._texts)
+        if self._live_jobs:
+            echo("The matches include jobs that have not failed for good:", err=True)
+        for text, count in self._live_jobs.most_common():
+            echo(f"{count:>7,}  {text}", err=True)
+
+
+def _describe_live_job(message: Message) -> str:
+    if message.state == "leased":
+        return "running, and deleted only if the lease ends first"
+    if not message.deliveries:
+        return "not run since a redrive or a copy"
+    if message.released or (message.state == "ready" and message.deliveries > message.failures):
+        return "released by a worker"
+    return "waiting for a retry"
+
+
 class ChangeResult(NamedTuple):
     #: Number of messages that were deleted or redriven (`done`), and of those that were not (`unchanged`).
     done: int
@@ -116,10 +149,14 @@ def describe_unchanged(statuses: Iterable[str]) -> str:
 
 
 async def find_ids(
-    client: AsyncClient, queue: str, limit: int | None = None, texts: Counter[str] | None = None, **search: Any
+    client: AsyncClient,
+    queue: str,
+    limit: int | None = None,
+    on_match: Callable[[Message], None] | None = None,
+    **search: Any,
 ) -> list[list[str]]:
     """Return the ids of up to `limit` messages, in pages that each fit into one request. `search` has the conditions,
-    as arguments of `peek`. The failure reasons of the messages are counted in `texts`.
+    as arguments of `peek`. `on_match` is called with each message.
 
     All ids are collected before any message is changed. Otherwise a redriven message that fails again would be found
     again.
@@ -129,8 +166,9 @@ async def find_ids(
     while remaining != 0:
         count = _PAGE_MESSAGES if remaining is None else min(remaining, _PAGE_MESSAGES)
         page = await client.peek(queue, state="any", limit=count, cursor=cursor, **search)
-        if texts is not None:
-            texts.update(message_output.last_error(message) or "" for message in page.messages)
+        if on_match is not None:
+            for message in page.messages:
+                on_match(message)
         if page.messages:
             id_pages.append([message.id for message in page.messages])
         elif page.cursor == cursor:

@@ -68,6 +68,39 @@ def test_the_retries_of_one_reason_run_now_and_other_delays_stay(page: Any, url:
     assert [message.deliveries for message in client.peek("mails", state="delayed").messages] == [0, 0]
 
 
+def test_deleting_a_reason_announces_its_retries_and_keeps_every_other_job(page: Any, url: str, client: Client) -> None:
+    def lease_again() -> list[str]:
+        return [message.receipt for message in client.lease("mails", lease_seconds=3600, wait_seconds=30)]
+
+    def ids() -> list[str]:
+        return [message.id for message in client.peek("mails", state="any").messages]
+
+    def fail_and_lease_again() -> list[str]:
+        client.nack("mails", leased(client, 1), reason="no template")
+        return lease_again()
+
+    client.nack("mails", leased(client, 3), delay_seconds=3600, reason="no template")
+    recovering, *failed = ids()
+    client.release("mails", fail_and_lease_again(), delay_seconds=3600)
+    client.reject("mails", fail_and_lease_again())
+    fail_and_lease_again()
+    client.release("mails", fail_and_lease_again())
+    client.redrive_messages("dead", [client.peek("dead").messages[0].id])
+    page.goto(f"{url}/#prints/queues/mails/reasons")
+    page.locator(".reasons").get_by_role("button", name="Delete").click()
+    page.get_by_role("heading", name="Delete 3 messages?").wait_for()
+    see(page, "Deletes: 3 jobs that wait for a retry.")
+    see(page, "Keeps: 1 running job, 2 jobs that a worker has released, 1 job that has not run since it was redriven")
+    client.make_ready("mails", [recovering])
+    client.release("mails", [message.receipt for message in client.lease("mails", max=3)], delay_seconds=3600)
+    client.nack("mails", leased(client, 1), delay_seconds=3600, reason="no template")
+    before = ids()
+    page.get_by_label("Type mails to confirm").fill("mails")
+    page.get_by_role("dialog").get_by_role("button", name="Delete").click()
+    see(page, "2 of 3 messages were deleted. Some have run again")
+    assert set(before) - set(ids()) == set(failed)
+
+
 def test_dead_letters_are_listed_newest_first_and_redriven_oldest_first(page: Any, url: str, client: Client) -> None:
     client.reject("mails", leased(client, 60), reason="an old error")
     client.reject("mails", leased(client, 1), reason="the new error")
@@ -124,3 +157,18 @@ def test_backticks_in_an_error_or_a_command_stay(page: Any, url: str) -> None:
     page.goto(f"{url}/#prints/queues/mails")
     see(page, 'mails fails with "no column `id`".')
     see(page, f"Run raftq signal --namespace prints --url {url} mails 'a`b`' --list.")
+
+
+def test_the_activity_page_keeps_the_backticks_of_an_error(page: Any, url: str) -> None:
+    action = {"at_ms": 1, "by": "-", "did": "failing-jobs", "kind": "queue", "namespace": "prints", "name": "mails"}
+    action["changes"] = {"text": '`mails` fails with "no column `id`".'}
+    page.route("**/v1/activity?*", lambda route: route.fulfill(json={"actions": [action], "silent_nodes": []}))
+    page.goto(f"{url}/#prints/activity")
+    see(page, 'mails fails with "no column `id`".')
+
+
+def test_a_running_job_is_not_listed_with_zero_attempts(page: Any, url: str, client: Client) -> None:
+    client.nack("mails", leased(client, 2), reason="no template")
+    client.lease("mails", lease_seconds=3600, wait_seconds=30)
+    page.goto(f"{url}/#prints/queues/mails?state=any")
+    assert page.locator(".messages td.attempts").first.inner_text() == "\N{EN DASH}"

@@ -73,6 +73,15 @@ async def test_a_deletion_first_shows_the_different_texts_and_can_be_narrowed(ra
     assert await ready(raftq, "dead") == ["a", "b", "d"]
 
 
+async def test_a_deletion_by_reason_first_counts_the_jobs_that_have_not_failed_for_good(raftq: Raftq) -> None:
+    assert "for good" not in (await raftq("messages", "delete", "dead", "--reason=no mailbox 7")).error
+    await raftq("queues", "redrive", "dead", "--reason=no mailbox 7")
+    await raftq("lease", "jobs")
+    refused = await raftq("messages", "delete", "jobs", "--reason=no mailbox 7")
+    assert "2  not run since a redrive" in refused.error
+    assert "1  running" in refused.error
+
+
 def test_many_similar_texts_hide_no_other_text(capsys: pytest.CaptureFixture[str]) -> None:
     failure_reasons.print_texts(Counter([*(f"upstream 410, order {n}" for n in range(99)), "upstream 503, order 1"]))
     lines = capsys.readouterr().err.splitlines()

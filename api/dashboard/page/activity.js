@@ -1,8 +1,9 @@
 // The Activity view: operator actions (deletes, purges, pauses, changes), leader changes, restarts, and causes of stuck work, newest first.
 
+import { plainSentence } from "./cause_list.js";
 import { causeTitle } from "./cause_types.js";
 import { h, render } from "./dom.js";
-import { clock, count, inLocalTime, pluralize, time } from "./format.js";
+import { clock, count, pluralize, time } from "./format.js";
 import { get } from "./http.js";
 import { undoButton } from "./replays.js";
 import { storeFilter, urlIn, urlOf, withFilter } from "./routing.js";
@@ -38,7 +39,7 @@ export const actionTitle = (action) => (isCause(action) ? causeTitle({ type: act
 /** Describe a past cause of stuck work: until when it lasted, and its text. */
 const describeCause = ({ text, ended_at_ms: ended, times, others }) => {
   const until = ended ? `until ${clock(ended).slice(0, 5)}` : "ongoing";
-  return `${until}${times ? `, ${count(times)} times` : ""}${others ? `, with ${count(others)} others` : ""}: ${inLocalTime(text.replaceAll("`", ""))}`;
+  return `${until}${times ? `, ${count(times)} times` : ""}${others ? `, with ${count(others)} others` : ""}: ${plainSentence(text)}`;
 };
 
 /** Return the text of the Details column: an action's new settings, or the description of a cause. */

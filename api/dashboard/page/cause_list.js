@@ -41,6 +41,9 @@ const splitSentence = (text) => {
   return pieces.map((piece, index) => ({ text: index % 3 ? piece : inLocalTime(piece), kind: [null, "quotation", "term"][index % 3] })).filter((part) => part.text);
 };
 
+/** Return a cause's text without markup. */
+export const plainSentence = (text) => splitSentence(text).map((part) => part.text).join("");
+
 const formatSentence = (text) => splitSentence(text).map((part) => (part.kind ? h("bdi", { class: part.kind }, part.text) : part.text));
 
 /** Return whether the cause was about failed attempts, and its queue's counters still show some. */

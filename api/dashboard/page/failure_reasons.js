@@ -21,7 +21,7 @@ export const reasons = (queue, { origin = "" }) => {
   const tabUrl = urlOf("queues", queue, "reasons");
   const stable = stableRows(() => tab.element, (item) => item.reason);
   const act = (action, reason) => async () => {
-    const targets = { messages: [], cursor: "", by: { state: STATES[action], text: "", reason, origin }, autoSubmit: action !== "delete" };
+    const targets = { messages: [], cursor: "", by: { state: STATES[action], text: "", reason, origin }, autoSubmit: action !== "delete", onlyFailed: action === "delete" };
     if (await runBulkAction(queue, action, targets)) tab.load();
   };
   const button = (action, text, reason) => h("button", { class: action === "delete" ? "danger" : null, click: act(action, reason) }, text);

@@ -47,14 +47,47 @@ const errorList = (messages) => {
   );
 };
 
+/** The kinds of messages that can have a failure reason. A message keeps its reason after a release or a redrive, although its job may be healthy. */
+const KINDS = {
+  dead: { isFailed: true, one: "dead letter", many: "dead letters" },
+  retry: { isFailed: true, one: "job that waits for a retry", many: "jobs that wait for a retry" },
+  running: { isFailed: false, one: "running job", many: "running jobs" },
+  released: { isFailed: false, one: "job that a worker has released", many: "jobs that a worker has released" },
+  copy: { isFailed: false, one: "job that has not run since it was redriven or copied", many: "jobs that have not run since they were redriven or copied" },
+};
+
+const kindOf = (message) => {
+  if (message.state === "leased") return KINDS.running;
+  if (message.dead_letter) return KINDS.dead;
+  if (!message.deliveries) return KINDS.copy;
+  if (message.released) return KINDS.released;
+  // A ready message does not show whether its release or its failure came last.
+  if (message.state === "ready" && message.deliveries > message.failures) return KINDS.released;
+  return KINDS.retry;
+};
+
+const isFailed = (message) => kindOf(message).isFailed;
+
+/** Say which of the messages a deletion of the failed ones takes, and which it keeps. */
+const deletionSummary = (messages) => {
+  const line = (label, members) => {
+    const counts = Object.values(KINDS).map((kind) => [kind, members.filter((message) => kindOf(message) === kind).length]);
+    const parts = counts.filter(([, number]) => number > 0).map(([kind, number]) => pluralize(number, kind.one, kind.many));
+    return parts.length > 0 && h("p", {}, h("strong", {}, label), ` ${parts.join(", ")}.`);
+  };
+  return [line("Deletes:", messages.filter(isFailed)), line("Keeps:", messages.filter((message) => !isFailed(message)))];
+};
+
 /**
  * After confirmation, apply the action to the `messages`. If `cursor` is not null, also include the matches of the search `by` from that cursor
- * on ("" is the beginning). With `autoSubmit`, the dialog only shows the progress. Returns whether any request was sent.
+ * on ("" is the beginning). With `autoSubmit`, the dialog only shows the progress. With `onlyFailed`, a deletion takes only the
+ * matches that are dead letters or wait for a retry, both when the dialog opens and when it is confirmed. Returns whether it has tried any message.
  */
-export const runBulkAction = async (queue, action, { messages: listed, cursor, by: search, selected, autoSubmit }) => {
+export const runBulkAction = async (queue, action, { messages: listed, cursor, by: search, selected, autoSubmit, onlyFailed }) => {
   const { title, done, fields, danger, route = action, only = () => true } = ACTIONS[action];
+  const isTarget = onlyFailed ? isFailed : only;
   const idsOf = (messages) => {
-    const ids = messages.filter(only).map((item) => item.id);
+    const ids = messages.filter(isTarget).map((item) => item.id);
     // A redrive must keep the order of a group, whatever the order of the list.
     return search.newest ? ids.sort((a, b) => a.split("-")[2] - b.split("-")[2]) : ids;
   };
@@ -69,13 +102,24 @@ export const runBulkAction = async (queue, action, { messages: listed, cursor, b
     const rest = await findMessages(queue, search, { cursor, limit: Infinity, onProgress });
     const all = [...listed, ...rest.messages];
     targets = idsOf(all);
-    render(errors, danger && errorList(all));
+    render(errors, [onlyFailed && deletionSummary(all), danger && errorList(all.filter(isTarget))]);
     return headline();
+  };
+  /** Return the ids that may still be changed. Retries keep running while the dialog is open. */
+  const currentTargets = async (progress) => {
+    if (!onlyFailed) return new Set(targets);
+    progress.onProgress("Checking the messages again");
+    const found = await findMessages(queue, search, { limit: Infinity, onProgress: () => !progress.stopped });
+    return new Set(idsOf(found.messages));
+  };
+  const describe = () => {
+    if (selected) return `The selected messages of ${queue}.`;
+    return describeSearch(queue, search, onlyFailed ? "dead letters and waiting retries" : "messages");
   };
   const results = [];
   const response = await requestDialog({
     title: cursor === null ? headline() : `${title} all messages found?`,
-    text: selected ? `The selected messages of ${queue}.` : describeSearch(queue, search),
+    text: describe(),
     button: title,
     fields: [errors, fields?.()],
     name: danger ? queue : null,
@@ -88,9 +132,12 @@ export const runBulkAction = async (queue, action, { messages: listed, cursor, b
     prepare: cursor === null ? null : findRest,
     autoSubmit,
     send: async (requests, progress) => {
+      const current = await currentTargets(progress);
       for (const item of requests.slice(results.length / IDS_PER_REQUEST)) {
         if (progress.stopped) break;
-        results.push(...(await request(item.method, item.path, item.body)).results);
+        const ids = item.body.ids.filter((id) => current.has(id));
+        if (ids.length) results.push(...(await request(item.method, item.path, { ...item.body, ids })).results);
+        results.push(...item.body.ids.filter((id) => !current.has(id)).map((id) => ({ id, status: "skipped" })));
         progress.onProgress(`${count(results.length)} of ${count(targets.length)} messages`);
       }
       return results;
@@ -100,7 +147,8 @@ export const runBulkAction = async (queue, action, { messages: listed, cursor, b
   if (!results.length) return false;
   const changed = results.filter((item) => item.status === "done").length;
   const all = pluralize(targets.length, "message was", "messages were");
-  notice(`${changed === targets.length ? "" : `${count(changed)} of `}${all} ${done}.`);
+  const explanation = results.some((item) => item.status === "skipped") ? " Some have run again or left the queue meanwhile." : "";
+  notice(`${changed === targets.length ? "" : `${count(changed)} of `}${all} ${done}.${explanation}`);
   return true;
 };
 

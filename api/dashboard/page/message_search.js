@@ -29,11 +29,11 @@ export const CONDITIONS = {
 };
 
 /** Describe a search in words, such as “All ready messages of mail with “4711””. */
-export const describeSearch = (queue, { state, text, reason, group, batch, worker, origin }) => {
+export const describeSearch = (queue, { state, text, reason, group, batch, worker, origin }, noun = "messages") => {
   if (isMessageId(text)) return `The message ${text} of ${queue}.`;
   const kind = state === "any" ? "" : `${state} `;
   const conditions = [origin && CONDITIONS.origin(origin), group && CONDITIONS.group(group), batch && CONDITIONS.batch(batch), worker && CONDITIONS.worker(worker), text && `with “${text}”`, reason && `that ${CONDITIONS.reason(reason)}`];
-  return `${[`All ${kind}messages of ${queue}`, ...conditions.filter(Boolean)].join(" ")}.`;
+  return `${[`All ${kind}${noun} of ${queue}`, ...conditions.filter(Boolean)].join(" ")}.`;
 };
 
 /** A leader of an older version refuses `newest`, and can list only the oldest messages first. */

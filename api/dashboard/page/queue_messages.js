@@ -14,6 +14,9 @@ import { attemptsOf, isDead, isRetry, lastError, originOf, stateText } from "./m
 import { may } from "./permissions.js";
 import { storeFilter, urlOf, withFilter } from "./routing.js";
 
+/** A list of all states does not know the attempts of a leased message, and reports 0. */
+const attemptsText = (message) => (message.state === "leased" && !attemptsOf(message) ? "–" : count(attemptsOf(message)));
+
 const PAGE_SIZE = 50;
 const STATES = ["ready", "leased", "delayed", "any"];
 /** Columns that are shown only if some message has a value for them: label -> function that returns the value. */
@@ -155,7 +158,7 @@ export const messages = (queue, initial) => {
       From: h("td", { class: "origin" }, originOf(message) && originLink(originOf(message))),
       State: stateCell(message),
       "Last error": h("td", { class: "error", title: lastError(message) || null }, lastError(message).replace(/^rejected: /, "")),
-      Attempts: h("td", { class: `number attempts${attemptsOf(message) ? "" : " zero"}` }, count(attemptsOf(message))),
+      Attempts: h("td", { class: `number attempts${attemptsOf(message) ? "" : " zero"}` }, attemptsText(message)),
       Age: h("td", { class: "number age" }, age(message.enqueued_at_ms)),
       Actions: h("td", { class: "edit" }, offersEdit(message) && editButton(message)),
     };
