@@ -43,7 +43,7 @@ _LIMITS = Limits(batch_bytes=100_000, request_bytes=100_000, body_bytes=50_000)
 _ROUTES = Router(ROUTES)
 _SCHEMAS = [route.request_schema for route in ROUTES if isinstance(route.request_schema, Schema)]
 #: A cluster in which no message expires.
-_VIEW: Any = SimpleNamespace(expires_at_ms=lambda _queue_number, _message: None)
+_VIEW: Any = SimpleNamespace(expires_at_ms=lambda *_: None, is_released_after_failure=lambda *_: False)
 
 
 def frame(data: bytes) -> None:
