@@ -44,7 +44,7 @@ def made(request: pytest.FixtureRequest, settings: Settings) -> Path:
 
 @pytest.mark.long
 def test_a_node_works_on_data_of_an_older_format(start: Start, settings: Settings, made: Path) -> None:
-    known = msgspec.json.decode((made / views.EXPECTED).read_bytes())["views"]
+    known = views.read_expected(made)["views"]
     node = start(settings.flags)
     node.wait_ready()
     queue = f"{settings.url}/v1/queues/jobs"

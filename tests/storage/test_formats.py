@@ -43,7 +43,7 @@ class Old:
 
     def __init__(self, made: Path, folder: Path) -> None:
         self.backup, self.folder = made / views.BACKUP, folder
-        self.expected: dict[str, Any] = msgspec.json.decode((made / views.EXPECTED).read_bytes())
+        self.expected: dict[str, Any] = views.read_expected(made)
         views.copy(made, folder)
         self.environment = Environment(folder)
 

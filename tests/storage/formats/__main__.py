@@ -882,7 +882,7 @@ def main() -> None:
         raw.close()
         shutil.copytree(data / "log.1", target / "log.1")
         found = described(data)
-    (target / views.EXPECTED).write_bytes(msgspec.json.format(msgspec.json.encode(found), indent=1) + b"\n")
+    views.write_expected(target, found)
     print(f"{target}:", {file.name: file.stat().st_size for file in sorted(target.rglob("*.*"))})
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import os
 import shutil
 from collections.abc import Mapping
@@ -15,8 +16,8 @@ from raftq.queues.features.message_history import HistoryRecord
 from raftq.queues.views.view import PeekedMessage, QueueInfo, View
 
 STATES = ("ready", "delayed", "leased")
-DATA, BACKUP, EXPECTED = "data.mdb", "backup.raftq", "expected.json"
-#: Fields that were renamed after they were recorded: the name in the code -> the name in expected.json.
+DATA, BACKUP, EXPECTED = "data.mdb", "backup.raftq", "expected.json.gz"
+#: Fields that were renamed after they were recorded: the name in the code -> the recorded name.
 _RECORDED_NAMES = {
     "EnqueuePart.request_indexes": "positions",
     "FinishedHistoryRecord.final_position": "elsewhere",
@@ -27,6 +28,15 @@ _RECORDED_NAMES = {
     "Move.origin": "left",
     "ScheduleRecord.definition": "given",
 }
+
+
+def read_expected(made: Path) -> Any:
+    return msgspec.json.decode(gzip.decompress((made / EXPECTED).read_bytes()))
+
+
+def write_expected(made: Path, found: Any) -> None:
+    text = msgspec.json.format(msgspec.json.encode(found), indent=1) + b"\n"
+    (made / EXPECTED).write_bytes(gzip.compress(text, mtime=0))
 
 
 def copy(made: Path, folder: Path) -> None:
