@@ -1,6 +1,6 @@
 """Programs written against released versions continue to work: their examples, against today's code.
 
-`celery_app.py` is from commit cd1f3f7, the others are from 5886490. `5a19e73e/` and `5049dd95/` have the shops of
+`celery_app.py` is from 0.2.0, the others are from 0.1.0. `0.3.0/` and `0.4.0/` have the shops of
 those commits. These files never change. If one of them fails, compatibility is broken.
 """
 
@@ -104,12 +104,12 @@ def test_django_application(start: Start) -> None:
     wait_until(lambda: ask("GET", order).json() == {"confirmed": True}, 60, "the order to be confirmed")
 
 
-@pytest.mark.parametrize("commit", ["5a19e73e", "5049dd95"])
-def test_django_tasks(commit: str, start: Start, tmp_path: Path) -> None:
+@pytest.mark.parametrize("release", ["0.3.0", "0.4.0"])
+def test_django_tasks(release: str, start: Start, tmp_path: Path) -> None:
     """The shop, with tasks that commit with the database, results and progress. The later one also has batches."""
     partner, port = free_port(), free_port()
     shop = {
-        "PYTHONPATH": os.pathsep.join([str(HERE / commit), str(HERE.parents[1] / "src")]),
+        "PYTHONPATH": os.pathsep.join([str(HERE / release), str(HERE.parents[1] / "src")]),
         "SHOP": str(tmp_path / "files"),
         "PARTNER_URL": f"http://127.0.0.1:{partner}",
     }
@@ -124,7 +124,7 @@ def test_django_tasks(commit: str, start: Start, tmp_path: Path) -> None:
     products = requests.post(f"{url}/imports", files=rows, timeout=60).json()["url"]
     wait_until(lambda: ask("GET", url + order).json() == {"paid": True}, 300, "the order to be paid")
     wait_until(lambda: ask("GET", url + products).json()["result"] == 1, 300, "the product to be stored")
-    if commit == "5049dd95":
+    if release == "0.4.0":
         catalogue = requests.post(f"{url}/catalogues", files=rows, timeout=60).json()["url"]
         summary = "1 products, failed parts: 0"
         wait_until(lambda: ask("GET", url + catalogue).json()["summary"] == summary, 300, "the catalogue's summary")

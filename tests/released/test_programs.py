@@ -1,4 +1,4 @@
-"""The programs in the documents of the releases from commit cd1f3f7 to 61d5ba06 still print what they printed.
+"""The programs in the documents of the releases from 0.2.0 to 0.6.0 still print what they printed.
 
 The files in `programs/` are named after page and heading. They never change.
 """

@@ -1,6 +1,6 @@
 """The nodes of a released version were killed, and continue with today's code.
 
-`tests/storage/formats/<commit>/` has their folders, which `tests/storage/formats/real_cluster.py` describes.
+`tests/storage/formats/<version>/` has their folders, which `tests/storage/formats/real_cluster.py` describes.
 """
 
 from __future__ import annotations

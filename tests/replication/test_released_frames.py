@@ -1,6 +1,6 @@
 """Nodes of the released versions and of today understand each other.
 
-`frames/` has frames of commit 5886490, one per file. Its folders have those that later released commits added.
+`frames/` has frames of 0.1.0, one per file. Its folders have those that later releases added.
 `wire_*.py` decode frames as nodes of these commits do. These files never change. A later version may add fields to a
 frame, but not remove any.
 """
@@ -38,29 +38,29 @@ from raftq.replication.raft.journal import CONFIGURATION, REGULAR
 from raftq.replication.replica import Halt
 from raftq.replication.verification_results import Verification
 from tests.replication.frames import (
-    wire_5a19e73e,
-    wire_47d5a581,
-    wire_61d5ba06,
-    wire_92a8715e,
-    wire_5049dd95,
-    wire_5886490,
-    wire_cd1f3f7,
-    wire_f6dcb25c,
+    wire_0_1_0,
+    wire_0_2_0,
+    wire_0_3_0,
+    wire_0_4_0,
+    wire_0_5_0,
+    wire_0_6_0,
+    wire_0_7_0,
+    wire_0_8_0,
 )
 from tests.storage.formats import views
 
 FRAMES = Path(__file__).parent / "frames"
 #: The folder of each released version below `frames/`, and how its nodes decode frames.
-FOLDERS = ["", "cd1f3f7", "5a19e73e", "5049dd95", "47d5a581", "61d5ba06", "f6dcb25c", "92a8715e"]
+FOLDERS = ["", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"]
 WIRES = [
-    wire_5886490,
-    wire_cd1f3f7,
-    wire_5a19e73e,
-    wire_5049dd95,
-    wire_47d5a581,
-    wire_61d5ba06,
-    wire_f6dcb25c,
-    wire_92a8715e,
+    wire_0_1_0,
+    wire_0_2_0,
+    wire_0_3_0,
+    wire_0_4_0,
+    wire_0_5_0,
+    wire_0_6_0,
+    wire_0_7_0,
+    wire_0_8_0,
 ]
 OPENINGS = ["hello", "hello-answer", "hello-bulk", "refusal", *(f"{folder}/hello-work" for folder in FOLDERS[1:])]
 OPENINGS += [file.relative_to(FRAMES).as_posix() for file in sorted(FRAMES.glob("*/*-reseed*"))]
@@ -104,8 +104,8 @@ def test_messages_have_the_released_format(kind: str) -> None:
 
 def test_log_entries_have_the_released_format() -> None:
     (_, regular), (_, configuration) = said("append")["entries"]
-    [(_, gathered)] = said("cd1f3f7/append")["entries"]
-    (_, void), *_ = said("47d5a581/append-void")["entries"]
+    [(_, gathered)] = said("0.2.0/append")["entries"]
+    (_, void), *_ = said("0.5.0/append-void")["entries"]
     for entry, count in ((regular, 1), (gathered, 6), (void, 1)):
         clocks, encoded = entries.decode(entry, 1)
         assert len(encoded) == count
@@ -120,63 +120,63 @@ def test_commands_of_followers_have_the_released_format(name: str) -> None:
 
 
 def test_outcomes_for_followers_have_the_released_format() -> None:
-    names = ("cd1f3f7/outcomes-replies", *(name for name in MESSAGES if name.endswith("/outcomes")))
+    names = ("0.2.0/outcomes-replies", *(name for name in MESSAGES if name.endswith("/outcomes")))
     for *_, reply, messages in (outcome for name in names for outcome in said(name)["replies"]):
         assert msgspec.msgpack.encode(msgspec.msgpack.decode(reply, type=replies.ANY)) == reply
         assert msgspec.msgpack.encode(msgspec.msgpack.decode(messages, type=list[Delivery] | None)) == messages
-    [(_, kind, text)] = said("cd1f3f7/outcomes-refused")["refused"]
-    refusals = [tuple(said(name)["error"]) for name in ("cd1f3f7/result-add", "47d5a581/error-void")]
+    [(_, kind, text)] = said("0.2.0/outcomes-refused")["refused"]
+    refusals = [tuple(said(name)["error"]) for name in ("0.2.0/result-add", "0.5.0/error-void")]
     for error in ((kind, text), *refusals):
         assert error_codec.encode_error(error_codec.decode_error(*error)) == error
 
 
 ANSWERS = {
-    "cd1f3f7/result-node": NodeInfo,
-    "cd1f3f7/result-consumers": list[Consumer],
-    "5a19e73e/result-activity": list[Action],
-    "5a19e73e/result-all-consumers": dict[str, list[Consumer]],
-    "5a19e73e/result-asked": NodeActivity,
-    "5a19e73e/result-cause-places": list[CauseLabels],
-    "5a19e73e/result-causes": list[Finding],
-    "5a19e73e/result-node": NodeInfo,
-    "5a19e73e/result-pauses": dict[str, Action],
-    "5049dd95/result-producers": list[tuple[Producer, int]],
-    "5049dd95/result-restarts": list[Restart],
-    "5049dd95/result-worst-causes": list[Cause],
-    "47d5a581/call-archive-query": Query,
-    "47d5a581/result-archive-coverage": dict[int, list[Span]],
-    "47d5a581/result-archive-query": Result,
-    "47d5a581/result-cause-places-0_5": list[CauseLabels],
-    "47d5a581/result-causes-0_5": list[Finding],
-    "47d5a581/result-current-causes-0_5": list[PastCause],
-    "47d5a581/result-secrets": NodeSecrets,
-    "47d5a581/result-worst-causes-0_5": list[Cause],
-    "47d5a581/halt": Halt,
-    "47d5a581/verified": Verification,
-    "61d5ba06/call-archive-query": Query,
-    "61d5ba06/result-archive-query": Result,
-    "61d5ba06/result-cause-places-0_6": list[CauseLabels],
-    "61d5ba06/result-causes-0_6": list[Finding],
-    "61d5ba06/result-current-causes-0_6": list[PastCause],
-    "61d5ba06/result-member-report": MemberReport,
-    "61d5ba06/halt": Halt,
-    "61d5ba06/verified": Verification,
-    "f6dcb25c/call-archive-query": Query,
-    "f6dcb25c/result-archive-query": Result,
-    "f6dcb25c/result-cause-places-0_7": list[CauseLabels],
-    "f6dcb25c/result-causes-0_7": list[Finding],
-    "f6dcb25c/result-current-causes-0_7": list[PastCause],
-    "f6dcb25c/result-member-report": MemberReport,
-    "f6dcb25c/halt": Halt,
-    "f6dcb25c/verified": Verification,
-    "92a8715e/call-archive-query": Query,
-    "92a8715e/result-archive-query": Result,
-    "92a8715e/result-cause-places-0_8": list[CauseLabels],
-    "92a8715e/result-causes-0_8": list[Finding],
-    "92a8715e/result-current-causes-0_8": list[PastCause],
-    "92a8715e/result-member-report": MemberReport,
-    "92a8715e/halt": Halt,
-    "92a8715e/verified": Verification,
+    "0.2.0/result-node": NodeInfo,
+    "0.2.0/result-consumers": list[Consumer],
+    "0.3.0/result-activity": list[Action],
+    "0.3.0/result-all-consumers": dict[str, list[Consumer]],
+    "0.3.0/result-asked": NodeActivity,
+    "0.3.0/result-cause-places": list[CauseLabels],
+    "0.3.0/result-causes": list[Finding],
+    "0.3.0/result-node": NodeInfo,
+    "0.3.0/result-pauses": dict[str, Action],
+    "0.4.0/result-producers": list[tuple[Producer, int]],
+    "0.4.0/result-restarts": list[Restart],
+    "0.4.0/result-worst-causes": list[Cause],
+    "0.5.0/call-archive-query": Query,
+    "0.5.0/result-archive-coverage": dict[int, list[Span]],
+    "0.5.0/result-archive-query": Result,
+    "0.5.0/result-cause-places-0_5": list[CauseLabels],
+    "0.5.0/result-causes-0_5": list[Finding],
+    "0.5.0/result-current-causes-0_5": list[PastCause],
+    "0.5.0/result-secrets": NodeSecrets,
+    "0.5.0/result-worst-causes-0_5": list[Cause],
+    "0.5.0/halt": Halt,
+    "0.5.0/verified": Verification,
+    "0.6.0/call-archive-query": Query,
+    "0.6.0/result-archive-query": Result,
+    "0.6.0/result-cause-places-0_6": list[CauseLabels],
+    "0.6.0/result-causes-0_6": list[Finding],
+    "0.6.0/result-current-causes-0_6": list[PastCause],
+    "0.6.0/result-member-report": MemberReport,
+    "0.6.0/halt": Halt,
+    "0.6.0/verified": Verification,
+    "0.7.0/call-archive-query": Query,
+    "0.7.0/result-archive-query": Result,
+    "0.7.0/result-cause-places-0_7": list[CauseLabels],
+    "0.7.0/result-causes-0_7": list[Finding],
+    "0.7.0/result-current-causes-0_7": list[PastCause],
+    "0.7.0/result-member-report": MemberReport,
+    "0.7.0/halt": Halt,
+    "0.7.0/verified": Verification,
+    "0.8.0/call-archive-query": Query,
+    "0.8.0/result-archive-query": Result,
+    "0.8.0/result-cause-places-0_8": list[CauseLabels],
+    "0.8.0/result-causes-0_8": list[Finding],
+    "0.8.0/result-current-causes-0_8": list[PastCause],
+    "0.8.0/result-member-report": MemberReport,
+    "0.8.0/halt": Halt,
+    "0.8.0/verified": Verification,
 }
 #: Frames whose encoded value is not in the field `data`.
 FIELDS = {"halt": "halt", "verified": "result"}

@@ -154,7 +154,7 @@ async def test_a_node_tells_its_disk_space_through_any_node(serve: Serve) -> Non
 
 
 async def test_a_node_tells_a_released_one_only_what_that_one_knows(client: Client) -> None:
-    asked, told = said("cd1f3f7/call-node"), said("cd1f3f7/result-node")
+    asked, told = said("0.2.0/call-node"), said("0.2.0/result-node")
     answer = msgspec.msgpack.decode(await client.node.api.on_peer_request(asked["name"], asked["data"]))
     assert answer.keys() == msgspec.msgpack.decode(told["data"]).keys()
 
