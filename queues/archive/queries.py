@@ -12,7 +12,7 @@ from raftq.queues import message_format, records
 from raftq.queues.archive import withheld
 from raftq.queues.archive.records import FINISHED, PURGED, Messages
 from raftq.queues.blocks import Block
-from raftq.queues.features.message_history import Attempt, HistoryRecord, Move, decode_history
+from raftq.queues.features.message_history import DeliveryAttempt, HistoryRecord, Move, decode_history
 from raftq.queues.records import MessagePosition
 from raftq.queues.views.text_search import search_for
 
@@ -114,13 +114,13 @@ def has_moved_from(record: Messages, number: int, position: MessagePosition) -> 
     return any((origin.queue_number, origin.priority, origin.number) == position for origin in origins)
 
 
-def attempts_of(record: Messages, number: int) -> list[Attempt]:
+def attempts_of(record: Messages, number: int) -> list[DeliveryAttempt]:
     """Return the unsuccessful attempts of a message in the queue that it left, the oldest first."""
-    found: list[Attempt] = []
+    found: list[DeliveryAttempt] = []
     for entry in history_of(record, number).entries:
         if isinstance(entry, Move):
             found.clear()
-        elif isinstance(entry, Attempt):
+        elif isinstance(entry, DeliveryAttempt):
             found.append(entry)
     return found
 

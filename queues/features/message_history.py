@@ -51,7 +51,7 @@ MOVES_MAX: Final = 10
 ERROR_MAX: Final = 300
 
 
-class Attempt(msgspec.Struct, array_like=True, gc=False, frozen=True, tag=1):
+class DeliveryAttempt(msgspec.Struct, array_like=True, gc=False, frozen=True, tag=1):
     """A history entry for one lease of the message that has ended."""
 
     #: An `AttemptOutcome`, or "acked".
@@ -78,7 +78,7 @@ class Cancel(msgspec.Struct, array_like=True, gc=False, frozen=True, tag=3):
     by: str
 
 
-Entry = Attempt | Move | Cancel
+Entry = DeliveryAttempt | Move | Cancel
 
 
 class HistoryRecord(msgspec.Struct, array_like=True, gc=False):
@@ -173,7 +173,9 @@ class MessageHistory(Feature):
                     updated[value] = records.encode(record)
                 self._put((queue.number, message_range.priority, number), updated[value])
 
-    def _attempt(self, meta: Meta, queue: QueueRecord, lease_id: int, outcome: str, reason: str = "") -> Attempt:
+    def _attempt(
+        self, meta: Meta, queue: QueueRecord, lease_id: int, outcome: str, reason: str = ""
+    ) -> DeliveryAttempt:
         key = meta.index, meta.position, queue.number, lease_id
         if self._worker[0] != key:
             value = self._txn.get(keys.lease(queue.number, lease_id))
@@ -181,7 +183,7 @@ class MessageHistory(Feature):
             self._worker = key, None, None
             if isinstance(lease, WorkerLeaseRecord):
                 self._worker = key, lease.worker, lease.since_ms
-        return Attempt(outcome, meta.wall_ms, self._worker[1], self._worker[2], reason[:ERROR_MAX])
+        return DeliveryAttempt(outcome, meta.wall_ms, self._worker[1], self._worker[2], reason[:ERROR_MAX])
 
     def _records_of_range(self, queue: int, message_range: MessageRange) -> dict[int, bytes]:
         """Return the encoded history records of the range's messages, by sequence number."""
@@ -198,7 +200,7 @@ class MessageHistory(Feature):
         """Append an entry, and drop an old entry if the history exceeds `ATTEMPTS_MAX` or `MOVES_MAX`."""
         entries = record.entries = [*record.entries, entry]
         same = [offset for offset, other in enumerate(entries) if type(other) is type(entry)]
-        if isinstance(entry, Attempt) and len(same) > ATTEMPTS_MAX:
+        if isinstance(entry, DeliveryAttempt) and len(same) > ATTEMPTS_MAX:
             del entries[same[0]]
             record.dropped_attempts += 1
         elif isinstance(entry, Move) and len(same) > MOVES_MAX:
@@ -356,4 +358,4 @@ class HistoryReads(Reads):
         if history is None or not history.entries:
             return False
         last = history.entries[-1]
-        return isinstance(last, Attempt) and last.outcome == "released"
+        return isinstance(last, DeliveryAttempt) and last.outcome == "released"

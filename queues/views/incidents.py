@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import takewhile
 from typing import NamedTuple
 
-from raftq.queues.features.message_history import Attempt, MessageHistory
+from raftq.queues.features.message_history import DeliveryAttempt, MessageHistory
 from raftq.queues.reads import Reads
 from raftq.queues.records import MessagePosition
 from raftq.queues.views.failure_shares import CRASHES_MIN, FailureShares, QueueShares
@@ -19,7 +19,7 @@ class CrashLoop(NamedTuple):
     position: MessagePosition
     handler: str | None
     #: The latest attempt is first.
-    attempts: list[Attempt]
+    attempts: list[DeliveryAttempt]
 
 
 class IncidentReads(Reads):
@@ -65,10 +65,10 @@ class IncidentReads(Reads):
                 del shares.suspects[position]
         return loops
 
-    def _expired_attempts(self, position: MessagePosition) -> list[Attempt]:
+    def _expired_attempts(self, position: MessagePosition) -> list[DeliveryAttempt]:
         history = self._state.component(MessageHistory).find(position)
         if history is None or self.key_of(position[0]) is None:
             return []
-        entries = takewhile(lambda entry: isinstance(entry, Attempt), reversed(history.entries))
-        failures = [entry for entry in entries if isinstance(entry, Attempt) and entry.outcome != "released"]
+        entries = takewhile(lambda entry: isinstance(entry, DeliveryAttempt), reversed(history.entries))
+        failures = [entry for entry in entries if isinstance(entry, DeliveryAttempt) and entry.outcome != "released"]
         return list(takewhile(lambda attempt: attempt.outcome == "expired", failures))

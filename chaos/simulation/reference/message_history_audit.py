@@ -11,7 +11,7 @@ from raftq.queues.features.message_history import (
     FINISHED_HISTORY,
     HISTORY,
     MOVED,
-    Attempt,
+    DeliveryAttempt,
     Entry,
     HistoryRecord,
     Move,
@@ -23,12 +23,12 @@ from raftq.queues.invariants import raise_invariant_broken
 from raftq.replication.state_machine import Tables
 
 
-def make_attempt(outcome: str, now_ms: int, worker: Any, error: str = "") -> Attempt:
+def make_attempt(outcome: str, now_ms: int, worker: Any, error: str = "") -> DeliveryAttempt:
     """Build the history record of one delivery attempt.
 
     `worker` is a `queue_state.Worker`, or None if the lease named no worker.
     """
-    return Attempt(outcome, now_ms, worker and worker.name, worker and worker.since_ms, error)
+    return DeliveryAttempt(outcome, now_ms, worker and worker.name, worker and worker.since_ms, error)
 
 
 def visible_history(entries: list[Entry]) -> HistoryRecord:
@@ -36,7 +36,7 @@ def visible_history(entries: list[Entry]) -> HistoryRecord:
 
     Keep the latest delivery attempts, the first and the latest moves between queues, and all other events.
     """
-    attempts = [event for event in entries if isinstance(event, Attempt)]
+    attempts = [event for event in entries if isinstance(event, DeliveryAttempt)]
     moves = [event for event in entries if isinstance(event, Move)]
     earlier = max(len(attempts) - message_history.ATTEMPTS_MAX, 0)
     dropped = [*attempts[:earlier], *moves[1 : max(len(moves) - message_history.MOVES_MAX + 1, 1)]]

@@ -49,7 +49,7 @@ class Retries(NamedTuple):
         return min(DEFAULT_BACKOFF_SECONDS * factor, DEFAULT_BACKOFF_SECONDS_MAX) * (1 - JITTER * jitter)
 
 
-class Attempt(Protocol):
+class FailedAttempt(Protocol):
     """The counts of a message at the start of its job, as in `Delivery`."""
 
     deliveries: int
@@ -71,7 +71,7 @@ _ACK = Decision("ack")
 
 def decide(
     error: BaseException | None,
-    attempt: Attempt,
+    attempt: FailedAttempt,
     retries: Retries,
     settings: Mapping[str, Any] | None = None,
     *,
@@ -102,6 +102,6 @@ def decide(
     return Decision("retry", retries.delay_seconds(attempt.failures, jitter))
 
 
-def release_seconds(attempt: Attempt) -> float:
+def release_seconds(attempt: FailedAttempt) -> float:
     """Return the delay for a message whose job has failed during an outage."""
     return min(2.0 ** min(attempt.deliveries - 1, 64), RELEASE_SECONDS_MAX, attempt._release_seconds_max)
