@@ -37,6 +37,7 @@ from raftq.api.http.responses import Response
 from raftq.api.interfaces import ClientConnection, Node
 from raftq.api.monitoring import diagnosis_routes, peer_handlers
 from raftq.api.monitoring.monitoring_state import MonitoringState
+from raftq.api.reference_cycles import drop_tracebacks
 from raftq.api.request import attempts, audit, auth, leader_redirect, reads
 from raftq.api.request.context import RequestContext
 from raftq.api.request.listener import Listener
@@ -44,7 +45,6 @@ from raftq.api.request.routing import RequestPlan, Router, plan_request
 from raftq.api.route_table import ROUTES
 from raftq.api.sqs import route as sqs
 from raftq.queues.replies import Effect
-from raftq.reference_cycles import drop_tracebacks
 from raftq.replication.replica import ForwardLimitReached, Halted, NotLeader, ReplicaError
 from raftq.storage.errors import EnvironmentDamaged
 

@@ -16,7 +16,6 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from raftq import defects
 from raftq.bench import (
     archive,
     broker_comparison,
@@ -48,6 +47,7 @@ from raftq.bench import (
 from raftq.bench.connection import BenchmarkError
 from raftq.bench.fleet import idle_and_failures, sizing
 from raftq.bench.report import BenchmarkResult, Report, print_progress, save
+from raftq.common import defects
 
 #: If other programs use more CPU than this, in cores, print a warning that the results are unreliable.
 BUSY_CORES_MAX: Final = 0.1

@@ -29,7 +29,7 @@ from raftq.bench import bodies, cluster, system_stats
 from raftq.bench.connection import BenchmarkError
 from raftq.bench.report import BenchmarkResult, Row, Table, describe_rounds, print_progress, with_range
 from raftq.bench.thresholds import at_least
-from raftq.free_ports import free_port_range
+from raftq.common.free_ports import free_port_range
 
 SYSTEMS: Final = ("raftq", "rabbitmq", "nats")
 #: The name of a fourth system: raftq from another checkout.

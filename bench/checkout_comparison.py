@@ -19,7 +19,7 @@ from raftq.bench import broker_comparison
 from raftq.bench.broker_comparison import Results, ratios, run_load
 from raftq.bench.report import BenchmarkResult, Row, Table, print_progress
 from raftq.bench.system_stats import median
-from raftq.percentiles import percentile
+from raftq.common.percentiles import percentile
 
 THIS: Final = "this checkout"
 _ROUNDS_PER_START: Final = 6

@@ -26,8 +26,8 @@ from raftq.bench import load_generator, system_stats
 from raftq.bench.connection import Access, BenchmarkError, Connection, Request, request_all
 from raftq.bench.load_result import LoadResult
 from raftq.bench.request_scripts import Script
-from raftq.free_ports import free_port_range
-from raftq.tls_trust import create_context
+from raftq.common.free_ports import free_port_range
+from raftq.common.tls_trust import create_context
 
 T = TypeVar("T")
 

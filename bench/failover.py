@@ -20,7 +20,7 @@ from raftq.bench.connection import BenchmarkError, Connection
 from raftq.bench.failover_pauses import FAULTS, OBSERVED_SECONDS_MAX, PROGRAMS, STEP_SECONDS, measure
 from raftq.bench.report import BenchmarkResult, Table, print_progress
 from raftq.bench.thresholds import at_most, format_number
-from raftq.percentiles import percentile
+from raftq.common.percentiles import percentile
 
 QUEUE = "failover"
 RETRY_SECONDS = 0.005

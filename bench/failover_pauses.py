@@ -33,7 +33,7 @@ from raftq.client.errors import RaftqError
 from raftq.client.models import NewMessage
 from raftq.client.sync import Client
 from raftq.client.worker.worker import Worker
-from raftq.free_ports import free_port
+from raftq.common.free_ports import free_port
 from raftq.outbox.relay_thread import CLIENT_TIMEOUTS, Relay
 from raftq.outbox.schema import TABLE
 from raftq.outbox.table_discovery import open_outbox

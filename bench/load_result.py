@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 
 from raftq.bench.connection import BenchmarkError
-from raftq.percentiles import percentile
+from raftq.common.percentiles import percentile
 
 #: Timing of one operation: when it was due, sent and completed, and its number of messages. The times are from the
 #: monotonic clock, which all processes of a machine share.

@@ -18,8 +18,8 @@ from raftq.bench.report import BenchmarkResult, Table, describe_rounds, print_pr
 from raftq.bench.system_stats import median, medians
 from raftq.bench.thresholds import at_least, at_most
 from raftq.client.sync import Client
+from raftq.common.percentiles import percentile
 from raftq.outbox.schema import TABLE, insert_statement
-from raftq.percentiles import percentile
 
 CONNECTIONS = 16
 #: Artificial delays added to each commit, to simulate a standby in another zone.

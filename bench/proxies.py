@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from raftq.bench.connection import BenchmarkError
-from raftq.node_process import RAFTQ
+from raftq.common.node_process import RAFTQ
 
 _MANUAL: Final = Path(__file__).resolve().parents[1] / "docs" / "security.md"
 _BLOCK_STARTS: Final = {"nginx": "```nginx\n", "haproxy": "```text\n(?=listen raftq)"}

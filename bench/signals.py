@@ -10,7 +10,7 @@ from raftq.bench.connection import Request
 from raftq.bench.latency_probe import QuietClient
 from raftq.bench.report import BenchmarkResult, Row, Table, mib, print_progress
 from raftq.bench.thresholds import at_most
-from raftq.percentiles import percentile
+from raftq.common.percentiles import percentile
 
 NODES = 3
 QUEUE = "approvals"

@@ -20,8 +20,8 @@ from raftq.bench.connection import encode_request
 from raftq.bench.report import BenchmarkResult, Table, describe_rounds, print_progress, with_range
 from raftq.bench.system_stats import medians
 from raftq.bench.thresholds import at_most
-from raftq.free_ports import free_port
-from raftq.percentiles import percentile
+from raftq.common.free_ports import free_port
+from raftq.common.percentiles import percentile
 
 _WORKERS: Final = 8
 _CONNECTIONS: Final = (1, 8, 32)

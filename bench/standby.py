@@ -20,7 +20,7 @@ from typing import Annotated, Any, Final
 from raftq.bench import cluster, load_generator, request_scripts
 from raftq.bench.report import BenchmarkResult, Table, describe_rounds, mib, print_progress, with_range
 from raftq.bench.thresholds import Threshold, at_least, at_most
-from raftq.free_ports import free_port
+from raftq.common.free_ports import free_port
 
 NONE, PAUSED, FULL, SLOW = "none", "paused", "disk full", "link of 1 MB/s"
 CONDITIONS: Final = (NONE, PAUSED, FULL, SLOW)

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from importlib.metadata import version
 from pathlib import Path
 
-from raftq.percentiles import percentile
+from raftq.common.percentiles import percentile
 
 #: Metric that counts commits to the Raft log, with one fdatasync each. It excludes checkpoints of the tables, of which
 #: there are at most five a second.

@@ -21,7 +21,7 @@ from raftq.bench.report import BenchmarkResult, Table, describe_rounds, mib, pri
 from raftq.bench.request_scripts import Script
 from raftq.bench.system_stats import MIB
 from raftq.bench.thresholds import at_least, at_most
-from raftq.free_ports import free_port
+from raftq.common.free_ports import free_port
 
 CONNECTIONS = (1, 32, 256)
 BULK = 100

@@ -20,7 +20,7 @@ from raftq.bench.cluster import Cluster
 from raftq.bench.report import BenchmarkResult, Table, describe_rounds, print_progress, with_range
 from raftq.bench.system_stats import medians
 from raftq.bench.thresholds import at_least
-from raftq.free_ports import free_port
+from raftq.common.free_ports import free_port
 
 #: Worker configuration -> options of the handler, and whether the handler is async.
 RAFTQ: Final[Mapping[str, tuple[str, bool]]] = {

@@ -21,7 +21,6 @@ from typing import Any, Final
 import msgspec
 
 import raftq
-from raftq import defects
 from raftq.chaos.alarms import find_alarms
 from raftq.chaos.checkers import get_workload, standby
 from raftq.chaos.checkers.workload import Op, OpResult, Script
@@ -40,6 +39,7 @@ from raftq.chaos.programs import Programs
 from raftq.chaos.standby_drill import StandbyDrill
 from raftq.client.connection.request_retries import Patience
 from raftq.client.errors import NotApplied, OutcomeUnknown
+from raftq.common import defects
 
 #: How long clients keep running after all faults are healed.
 HEALED_SECONDS: Final = 3.0

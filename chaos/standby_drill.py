@@ -19,7 +19,7 @@ from raftq.chaos.clusters.cluster import LinkDegradation
 from raftq.chaos.clusters.local import LocalCluster
 from raftq.chaos.history import Fault, Recovery, Writer
 from raftq.chaos.probes import Probes
-from raftq.node_process import RAFTQ
+from raftq.common.node_process import RAFTQ
 
 #: The mean delay between the sites, in each direction.
 DELAY_SECONDS: Final = 0.1

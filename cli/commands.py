@@ -12,7 +12,7 @@ from typing import NamedTuple
 import click
 
 import raftq as package
-from raftq import terminals
+from raftq.common import terminals
 from raftq.node.exit_codes import Exit
 
 

@@ -12,8 +12,8 @@ import signal
 import sys
 from typing import TYPE_CHECKING, NoReturn
 
+from raftq.common.terminals import escape_lines
 from raftq.node.exit_codes import Exit, Fatal
-from raftq.terminals import escape_lines
 
 if TYPE_CHECKING:
     from types import FrameType
@@ -173,7 +173,7 @@ def one_line(text: str) -> str:
 
 
 def exit_with_error(code: Exit, line: str) -> NoReturn:
-    from raftq import systemd_journal
+    from raftq.common import systemd_journal
 
     sys.stderr.write(systemd_journal.as_error(f"raftq: {escape_lines(line)}") + "\n")
     sys.exit(int(code))

@@ -6,7 +6,3 @@ across leader changes, `consuming/` prefetches messages and renews their leases,
 """
 
 from __future__ import annotations
-
-from raftq import moved_modules
-
-moved_modules.install()

@@ -9,8 +9,8 @@ from email.utils import parsedate_to_datetime
 from functools import partial
 from typing import Any
 
-from raftq import units
 from raftq.client.log import Log, RateLimitedLog
+from raftq.common import units
 from raftq.requests import WORKER_PAUSE_SECONDS_MAX
 
 #: The length of a pause: seconds, a duration, an end time, or the text of a `Retry-After` header.

@@ -14,7 +14,7 @@ from typing import Any, get_args
 
 import msgspec
 
-from raftq import units
+from raftq.common import units
 from raftq.requests import NAME_PATTERN, When
 
 _TOKEN = re.compile(r"rq_[0-9a-f]{12}_[A-Za-z0-9_-]{43}")

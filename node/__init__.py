@@ -4,7 +4,3 @@ Start with `main.py`, which runs the process, and `lifecycle.py`, which assemble
 `settings/` and `credentials/` are what it starts with. `offline/` has the operations on the data folders of stopped
 nodes, and `local/` runs the node processes of `raftq up`.
 """
-
-from raftq import moved_modules
-
-moved_modules.install()

@@ -18,7 +18,7 @@ from pathlib import Path
 import msgspec
 import structlog
 
-from raftq import text_files
+from raftq.common import text_files
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.settings.config import Config
 

@@ -9,7 +9,7 @@ import socket
 
 import msgspec
 
-from raftq import dual_stack
+from raftq.common import dual_stack
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.settings import addresses
 from raftq.node.settings.config import Config

@@ -17,7 +17,7 @@ from typing import Any, Literal
 import structlog
 from structlog.typing import EventDict, Processor
 
-from raftq import systemd_journal, terminals
+from raftq.common import systemd_journal, terminals
 from raftq.node.log_buffer import BufferedHandler
 
 Format = Literal["auto", "json", "logfmt", "human"]

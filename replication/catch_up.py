@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from raftq.common.restart_safety import Lag
 from raftq.replication.raft.journal import Journal
 from raftq.replication.raft.raft import Raft
-from raftq.restart_safety import Lag
 
 
 def measure_lag(journal: Journal, committed: int, received: int, applied: int) -> Lag:

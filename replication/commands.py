@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from raftq import encoding
+from raftq.common import encoding
 
 
 class UnknownCommand(Exception):

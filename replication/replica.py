@@ -12,9 +12,9 @@ from typing import Any, Literal, Protocol, TypeVar
 
 import msgspec
 
+from raftq.common.restart_safety import Lag
 from raftq.replication.stage_metrics import Stages
 from raftq.replication.verification_results import VerificationStatus
-from raftq.restart_safety import Lag
 
 #: The type of a read's result: the read-only view that the state machine offers of its tables.
 View = TypeVar("View")

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import lmdb
 
-from raftq import disk_errors
+from raftq.common import disk_errors
 
 
 class StorageError(Exception):

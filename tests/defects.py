@@ -1,4 +1,4 @@
-"""A test fails if raftq logs a defect during it, in any process. See `raftq.defects`.
+"""A test fails if raftq logs a defect during it, in any process. See `raftq.common.defects`.
 
 A test that causes a defect on purpose has the mark `plants_defects`, or the word "planted" in its exception. A test
 that captures structlog's events checks them itself.
@@ -9,7 +9,7 @@ from __future__ import annotations
 import pytest
 import structlog
 
-from raftq import defects
+from raftq.common import defects
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -13,7 +13,7 @@ from tests.changed import own_tests, related
         ("queues/DESIGN.md", {"tests/docs"}),
         ("api/sqs/query_protocol.py", {"tests/api/sqs"}),
         ("client/deleted.py", {"tests/client"}),
-        ("src/raftq/units.py", {"tests/test_units.py", "tests/release/test_worker_services.py"}),
+        ("src/raftq/common/units.py", {"tests/common", "tests/release/test_worker_services.py"}),
         ("pyproject.toml", {"tests"}),
     ],
 )

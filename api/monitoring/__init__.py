@@ -7,7 +7,3 @@
 
 The other modules are mostly one route each. Start with `monitoring_state`, which creates the long-lived objects.
 """
-
-from raftq import moved_modules
-
-moved_modules.install()

@@ -27,6 +27,7 @@ from raftq.api.http.response_schemas import ResponseStruct
 from raftq.api.http.responses import Response
 from raftq.api.interfaces import Node
 from raftq.api.monitoring.monitoring_state import MonitoringState, monitoring_state
+from raftq.api.reference_cycles import drop_tracebacks
 from raftq.api.request import grants
 from raftq.api.request.audit import RequestActivity
 from raftq.api.request.context import RequestContext
@@ -37,7 +38,6 @@ from raftq.queues import commands, replies
 from raftq.queues.features.tokens import TokenRecord
 from raftq.queues.views.incidents import IncidentReads
 from raftq.queues.views.view import View
-from raftq.reference_cycles import drop_tracebacks
 from raftq.replication.replica import ChangeRefused, NotLeader, ReplicaError
 
 #: How long a follower waits for the leader's diagnosis. The leader's first search through 100,000 queues takes minutes

@@ -12,8 +12,8 @@ from raftq.api.http.response_schemas import ResponseStruct
 from raftq.api.http.responses import Response
 from raftq.api.monitoring.diagnosis_routes import query_leader
 from raftq.api.request.context import RequestContext
+from raftq.common.restart_safety import Lag, why_needed
 from raftq.replication.replica import PeerStatus, Status
-from raftq.restart_safety import Lag, why_needed
 
 
 class Restart(ResponseStruct):

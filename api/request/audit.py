@@ -18,11 +18,11 @@ from typing import Any, Literal, NamedTuple, Protocol
 import structlog
 from aiohttp import hdrs
 
-from raftq import dual_stack
 from raftq.api.http import headers, identifiers, token_format
 from raftq.api.http.fast_parser import Request
 from raftq.api.http.response_schemas import Action
 from raftq.api.interfaces import ClientConnection, Node
+from raftq.common import dual_stack
 from raftq.queues.features.tokens import TokenRecord
 
 REFUSALS = (401, 403)

@@ -25,8 +25,8 @@ from raftq.api.http import fast_parser, framing_checks
 from raftq.api.http.fast_parser import BufferedRequest
 from raftq.api.http.problems import Problem
 from raftq.api.http.responses import NO_STORE, SMALL_BYTES, Response
+from raftq.api.reference_cycles import drop_tracebacks
 from raftq.api.request.open_connections import OpenConnections
-from raftq.reference_cycles import drop_tracebacks
 
 #: Maximum pipelined bytes that are buffered while a request is in flight. Beyond this, reading from the socket pauses.
 _PIPELINE_BYTES_MAX = 64 * 1024

@@ -17,7 +17,6 @@ import msgspec
 from aiohttp import HttpVersion10, hdrs
 from aiohttp.web_request import BaseRequest
 
-from raftq import encoding
 from raftq.api.http import content_types, decode_errors, identifiers, list_length_check, problems
 from raftq.api.http.fast_parser import BufferedRequest, Request
 from raftq.api.http.headers import APPLICATION, WORKER
@@ -25,13 +24,14 @@ from raftq.api.http.problems import Problem
 from raftq.api.http.request_schemas import Schema
 from raftq.api.http.responses import JSON, MSGPACK, SMALL_BYTES, Response
 from raftq.api.interfaces import ClientConnection
+from raftq.api.reference_cycles import drop_tracebacks
 from raftq.api.request.audit import RequestActivity
 from raftq.api.request.routing import Handler, Route
 from raftq.api.request.shared_state import SharedState
+from raftq.common import encoding
 from raftq.queues.features.attempts import Attempt
 from raftq.queues.features.tokens import TokenRecord
 from raftq.queues.replies import ID_REUSED
-from raftq.reference_cycles import drop_tracebacks
 from raftq.replication.replica import ReplicaError
 
 T = TypeVar("T")

@@ -10,9 +10,9 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
+from raftq.api.reference_cycles import drop_tracebacks
 from raftq.api.request import leader_redirect
 from raftq.api.request.context import RequestContext
-from raftq.reference_cycles import drop_tracebacks
 from raftq.replication.replica import NotLeader
 
 T = TypeVar("T")

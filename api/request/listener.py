@@ -9,12 +9,12 @@ import ssl
 
 import structlog
 
-from raftq import tcp_keepalive
 from raftq.api.http.framing_checks import encode_problem
 from raftq.api.http.problems import Problem
 from raftq.api.request.connection import Connection
 from raftq.api.request.open_connections import OpenConnections, RequestCallback
 from raftq.api.request.shared_state import SharedState
+from raftq.common import tcp_keepalive
 
 #: Number of connections that are accepted beyond `connections_max`, for health checks only.
 HEALTH_CHECK_CONNECTIONS = 64

@@ -6,10 +6,10 @@ import re
 from collections.abc import Iterable
 from contextlib import suppress
 
-from raftq import units
 from raftq.api.http import identifiers, problems
 from raftq.api.request import auth, leader_retries
 from raftq.api.request.context import RequestContext
+from raftq.common import units
 from raftq.queues.views.view import QueueInfo, View
 from raftq.replication.replica import ReplicaError
 

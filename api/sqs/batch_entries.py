@@ -6,9 +6,9 @@ import re
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, TypeVar
 
+from raftq.api.reference_cycles import drop_tracebacks
 from raftq.api.sqs.errors import SqsError
 from raftq.api.sqs.shapes import BatchResultErrorEntry, Entry
-from raftq.reference_cycles import drop_tracebacks
 
 _ENTRIES_MAX: Final = 10
 _ID: Final = re.compile("[A-Za-z0-9_-]{1,80}")

@@ -19,6 +19,7 @@ from raftq.api.http import problems
 from raftq.api.http.content_types import FORM
 from raftq.api.http.problems import Problem
 from raftq.api.http.responses import JSON, Response
+from raftq.api.reference_cycles import drop_tracebacks
 from raftq.api.request import auth, leader_retries
 from raftq.api.request.audit import RouteActivity
 from raftq.api.request.context import RequestContext
@@ -42,7 +43,6 @@ from raftq.api.sqs.request import TARGET_HEADER, SqsRequest
 from raftq.api.sqs.sns import operations as sns
 from raftq.api.sqs.sns.operations import SNS_OPERATIONS
 from raftq.queues.views.view import View
-from raftq.reference_cycles import drop_tracebacks
 from raftq.replication.replica import NotLeader, ReplicaError
 
 _TARGET_PREFIX: Final = "AmazonSQS."

@@ -18,8 +18,8 @@ from typing import Any, Protocol, TypeVar
 
 from raftq.api.http.problems import Problem
 from raftq.api.state.admission import Budget
+from raftq.common.shielding import shield
 from raftq.replication.replica import NotLeader
-from raftq.shielding import shield
 from raftq.storage.errors import EnvironmentDamaged
 
 T = TypeVar("T")

@@ -14,13 +14,13 @@ import msgspec
 from aiohttp import WSMsgType
 from msgspec import Meta
 
-from raftq import encoding
 from raftq.api.http import decode_errors, list_length_check
 from raftq.api.http.problems import Problem
 from raftq.api.http.request_schemas import AckRequest, EnqueueRequest, ExtendWithProgressRequest, LeaseFields
 from raftq.api.http.responses import JSON, MSGPACK
 from raftq.api.routes.messages.value_conversion import STEP_BYTES
 from raftq.api.state.loop_throttle import Steps
+from raftq.common import encoding
 from raftq.requests import LeaseSeconds, NackRequest, RejectRequest, ReleaseRequest
 
 ID_CHARACTERS_MAX = 128

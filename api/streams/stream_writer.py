@@ -13,11 +13,11 @@ from aiohttp.web_ws import WebSocketResponse
 from raftq.api.http import problems
 from raftq.api.http.problems import Problem
 from raftq.api.http.responses import SMALL_BYTES
+from raftq.api.reference_cycles import drop_tracebacks
 from raftq.api.request.context import RequestContext
 from raftq.api.state.loop_throttle import wake
 from raftq.api.streams.frames import FrameFormat
 from raftq.api.streams.websocket import WebSocket
-from raftq.reference_cycles import drop_tracebacks
 from raftq.replication.replica import Halted, NotLeader, ReplicaError, Stopping
 from raftq.storage.errors import EnvironmentDamaged
 

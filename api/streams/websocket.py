@@ -20,9 +20,9 @@ from raftq.api.http.fast_parser import BufferedRequest, Request
 from raftq.api.http.problems import Problem
 from raftq.api.http.responses import NO_STORE, Response
 from raftq.api.interfaces import ClientConnection
+from raftq.api.reference_cycles import drop_tracebacks
 from raftq.api.request.context import RequestContext
 from raftq.api.streams.frames import FORMATS
-from raftq.reference_cycles import drop_tracebacks
 
 #: A client that was silent for this long gets a ping, and has half this time to respond.
 HEARTBEAT_SECONDS = 20.0

@@ -14,11 +14,11 @@ from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
 
-from raftq import defects
 from raftq.bench.connection import BenchmarkError
 from raftq.bench.cost import baseline
 from raftq.bench.cost.cluster import CountedCluster
 from raftq.bench.cost.loads import LOADS, PRIMER, Load
+from raftq.common import defects
 
 
 def parse_arguments() -> argparse.Namespace:

@@ -26,8 +26,8 @@ from typing import Any, Final
 
 from raftq.bench.connection import BenchmarkError
 from raftq.bench.cost.http_messages import decode_response, plain_request
+from raftq.common.tls_trust import create_context
 from raftq.node.local.local_credentials import LocalCredentials, ca_file_path
-from raftq.tls_trust import create_context
 
 #: Each count lasts this long on the nodes' clock: a short load, and a pause in which one checkpoint is written.
 COUNT_MS: Final = 520

@@ -20,7 +20,7 @@ from raftq.chaos.checkers.verdict import Findings, Verdict
 from raftq.chaos.checkers.workload import Op, Sleep, Steps, Workload
 from raftq.chaos.history_db import HistoryDb
 from raftq.client.errors import OutcomeUnknown
-from raftq.node_process import RAFTQ
+from raftq.common.node_process import RAFTQ
 
 #: Default number of lines in the file.
 LINES: Final = 10_000

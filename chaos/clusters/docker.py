@@ -29,7 +29,7 @@ from raftq.chaos.clusters.cluster import (
     Unsupported,
 )
 from raftq.chaos.clusters.loopback_disk import LoopbackDisk, run_command
-from raftq.free_ports import free_port
+from raftq.common.free_ports import free_port
 
 #: Id of the user that runs raftq in the Docker image.
 _USER: Final = 7700

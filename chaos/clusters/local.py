@@ -19,8 +19,8 @@ import raftq
 from raftq.chaos.clusters import faketime
 from raftq.chaos.clusters.cluster import Capability, Cluster, DirectedLinks, LinkDegradation, NodeExit, Unsupported
 from raftq.chaos.clusters.tcp_proxy import PortProxy, ProxyNetwork
-from raftq.free_ports import free_port
-from raftq.node_process import RAFTQ, last_line, spawn_node
+from raftq.common.free_ports import free_port
+from raftq.common.node_process import RAFTQ, last_line, spawn_node
 
 _STOP_SECONDS = 20.0
 _START_SECONDS = 60.0

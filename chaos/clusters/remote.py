@@ -16,7 +16,7 @@ from raftq.client.client import AsyncClient
 from raftq.client.connection import environment
 from raftq.client.connection.request_retries import Patience
 from raftq.client.errors import NotApplied, OutcomeUnknown
-from raftq.node_process import last_line
+from raftq.common.node_process import last_line
 
 #: Capability -> the command-line options whose commands inject and undo that fault.
 _COMMAND_OPTIONS: Final[dict[Capability, tuple[str, str]]] = {

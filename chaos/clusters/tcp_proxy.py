@@ -17,7 +17,7 @@ from contextlib import asynccontextmanager
 import msgspec
 
 from raftq.chaos.clusters.cluster import CLIENTS, LinkDegradation
-from raftq.free_ports import free_port
+from raftq.common.free_ports import free_port
 
 _CHUNK_BYTES = 64 << 10
 #: Time until TCP retransmits a lost packet.

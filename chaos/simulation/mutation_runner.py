@@ -21,7 +21,7 @@ import msgspec
 
 from raftq.chaos.simulation import mutations, seed_runner
 from raftq.chaos.simulation.run_results import Options, Result
-from raftq.cpu_cores import usable_cores
+from raftq.common.cpu_cores import usable_cores
 
 #: Number of seeds tried before a mutation counts as missed.
 SEEDS_MAX: Final = 60

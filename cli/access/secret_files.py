@@ -5,7 +5,7 @@ from __future__ import annotations
 import stat
 from pathlib import Path
 
-from raftq import disk_errors
+from raftq.common import disk_errors
 from raftq.node.credentials import secret_file
 from raftq.node.exit_codes import Exit, Fatal
 

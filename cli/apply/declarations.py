@@ -10,7 +10,6 @@ from typing import Any, TypeVar, get_args
 
 import msgspec
 
-from raftq import units
 from raftq.api.http import identifiers
 from raftq.api.http.decode_errors import decode_problem
 from raftq.api.http.problems import Problem
@@ -22,6 +21,7 @@ from raftq.cli.apply.sources import KeyPath, Sources, Table, dotted
 from raftq.cli.apply.values import ARCHIVE_DEFAULT, MESSAGE_KEYS, OWNER, QUEUE_KEYS, SCHEDULE_KEYS, rounded
 from raftq.cli.queues.queue_setting_options import DEFAULT, SETTINGS
 from raftq.client.encoding.body_encoding import JsonText, encode_json
+from raftq.common import units
 from raftq.node.settings.config_file import closest_name
 from raftq.queues import message_format
 from raftq.queues.features.schedules.schedules import SCHEDULE_BYTES_MAX, TICK_ATTRIBUTES

@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from raftq import text_files
+from raftq.common import text_files
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.settings.config_file import explain_toml_error
 

@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, BinaryIO
 import click
 from click.core import ParameterSource
 
-from raftq import disk_errors, text_files
 from raftq.cli.backups.backup_age import backup_time_ms, backup_warning, future_backup_warning
 from raftq.cli.backups.completion_report import report_completion
 from raftq.cli.backups.piped_backup import STREAM, rereadable_file
@@ -39,6 +38,7 @@ from raftq.cli.common.suggested_commands import suggest
 from raftq.client.encoding.body_encoding import encode_json
 from raftq.client.models import BackedUp
 from raftq.client.operations.backups import copy_mode, sync_folder
+from raftq.common import disk_errors, text_files
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.local import http_probe
 from raftq.node.local.local_cluster import FIRST_PORT

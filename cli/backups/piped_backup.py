@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from pathlib import Path
 
-from raftq import disk_errors
+from raftq.common import disk_errors
 from raftq.node.exit_codes import Exit, Fatal
 
 STREAM = Path("-")

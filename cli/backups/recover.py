@@ -11,12 +11,12 @@ from pathlib import Path
 
 import click
 
-from raftq import text_files
 from raftq.cli.backups.backup_age import data_age_warning, standby_warning
 from raftq.cli.common.option_types import FOLDER, PATH
 from raftq.cli.common.output import echo
 from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.common.table_output import print_table
+from raftq.common import text_files
 from raftq.node import bootstrap_record, data_folders
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.folder_lock import FolderLock

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from raftq.cli.common.output import echo
 from raftq.client.models import Cluster, ClusterNode, Restart, Restarts
-from raftq.restart_safety import Lag, why_needed
+from raftq.common.restart_safety import Lag, why_needed
 
 #: Leaders of these versions lack `GET /v1/cluster/restarts`, and their newer followers cannot serve it either.
 _WITHOUT_ROUTE = ("0.1.", "0.2.", "0.3.")

@@ -8,8 +8,8 @@ from typing import Any
 
 import click
 
+from raftq.common.terminals import escape_lines
 from raftq.node.exit_codes import Exit, Fatal
-from raftq.terminals import escape_lines
 
 
 def yes_option(command: Callable[..., Any]) -> Callable[..., Any]:

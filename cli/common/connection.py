@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 import click
 
-from raftq import terminals, text_files, units
 from raftq.cli.common.local_node_check import require_local_node
 from raftq.cli.common.option_types import FILE
 from raftq.cli.common.output import echo, echo_exact
@@ -32,12 +31,13 @@ from raftq.client.errors import (
 )
 from raftq.client.older_errors import OLDER_NODE_HINT
 from raftq.client.validation import checked_token
+from raftq.common import terminals, text_files, units
+from raftq.common.urls import DEFAULT_URL, node_urls
 from raftq.node.credentials import secret_file
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.local import local_credentials
 from raftq.node.local.cluster_file import ClusterFile, LocalClusterState
 from raftq.node.local.http_probe import Credentials
-from raftq.urls import DEFAULT_URL, node_urls
 
 if TYPE_CHECKING:  # shell completion does not need the client, and importing aiohttp would make it slow
     from raftq.client.client import AsyncClient

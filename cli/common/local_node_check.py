@@ -15,9 +15,9 @@ from contextlib import asynccontextmanager
 from urllib.parse import urlsplit
 
 from raftq.client.errors import Unavailable
+from raftq.common.urls import DEFAULT_URL, FALLBACK_URLS
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.local.cluster_file import LocalClusterState
-from raftq.urls import DEFAULT_URL, FALLBACK_URLS
 
 #: The user may have started `raftq up` or `raftq trial` in the background just before the command.
 _WAIT_SECONDS = 5.0

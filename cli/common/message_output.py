@@ -10,7 +10,7 @@ import msgspec
 from raftq.cli.common.output import echo, echo_exact
 from raftq.client.encoding.body_encoding import encode_json
 from raftq.client.models import Message
-from raftq.terminals import escape_unprintable
+from raftq.common.terminals import escape_unprintable
 
 
 def as_json(message: Message) -> dict[str, Any]:

@@ -10,8 +10,8 @@ from typing import Any
 
 import click
 
-from raftq import text_files, units
 from raftq.cli.common.times import ParsedTime, parse_time, refuse_time_like_number
+from raftq.common import text_files, units
 
 #: Added to an end that names a second, so that the period includes that second. The cluster stores milliseconds.
 REST_OF_SECOND = timedelta(milliseconds=999)

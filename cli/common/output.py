@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import click
 
-from raftq.terminals import escape_lines
+from raftq.common.terminals import escape_lines
 
 #: DEL and the C1 control characters in UTF-8. JSON encoders escape only the C0 control characters.
 _CONTROLS_IN_JSON = re.compile(rb"\x7f|\xc2[\x80-\x9f]")

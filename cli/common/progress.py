@@ -10,7 +10,7 @@ from typing import TypeVar
 
 import click
 
-from raftq import terminals
+from raftq.common import terminals
 
 T = TypeVar("T")
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import click
 from click.core import ParameterSource
 
-from raftq import units
+from raftq.common import units
 from raftq.node.local import local_credentials
 from raftq.node.local.cluster_file import ClusterFile
 

@@ -17,7 +17,7 @@ import msgspec
 
 from raftq.cli.common.output import Styled, echo
 from raftq.client.models import Cluster, ClusterNode
-from raftq.terminals import escape_unprintable
+from raftq.common.terminals import escape_unprintable
 
 _GAP = "  "
 _NUMBER = re.compile(r"[-~]?[\d,.]+( s)?|[-?]")

@@ -19,13 +19,13 @@ from raftq.cli.local.server_extra import require_server_extra
 from raftq.cli.local.supervisor import Supervisor, print_event
 from raftq.cli.main import interrupt_on_signals
 from raftq.client.validation import checked_token
+from raftq.common.node_process import last_line
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.local import http_probe, local_credentials
 from raftq.node.local.cluster_file import ClusterFile
 from raftq.node.local.http_probe import Credentials
 from raftq.node.local.local_cluster import FIRST_PORT, PEER_PORT_OFFSET, LocalCluster
 from raftq.node.local.local_credentials import LocalCredentials
-from raftq.node_process import last_line
 
 STOP_SECONDS = 10.0
 

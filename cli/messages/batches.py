@@ -24,7 +24,7 @@ from raftq.cli.messages.chain_options import chain_options, next_messages
 from raftq.client.encoding.body_encoding import JsonText, encode_json
 from raftq.client.errors import NotFound
 from raftq.client.models import PendingParts
-from raftq.terminals import escape_unprintable
+from raftq.common.terminals import escape_unprintable
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient

@@ -12,10 +12,10 @@ from typing import Any
 import click
 import msgspec
 
-from raftq import text_files, units
 from raftq.cli.common.output import echo
 from raftq.cli.common.suggested_commands import suggest
 from raftq.client.encoding.body_encoding import JsonText
+from raftq.common import text_files, units
 
 #: Maximum size of standard input: the largest body that a node can be configured to accept.
 _INPUT_BYTES_MAX = 32 * 1024 * 1024

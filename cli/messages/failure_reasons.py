@@ -19,7 +19,7 @@ from raftq.cli.common.name_arguments import queue_argument, queue_option
 from raftq.cli.common.output import echo
 from raftq.cli.common.progress import progress_bar
 from raftq.cli.common.table_output import format_utc, print_table
-from raftq.terminals import escape_unprintable
+from raftq.common.terminals import escape_unprintable
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient

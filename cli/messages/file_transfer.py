@@ -15,7 +15,6 @@ from typing import Any, TypeVar
 
 import click
 
-from raftq import disk_errors
 from raftq.cli.common.connection import ErrorHints, call_cluster, print_json, print_result, queue_options, wants_json
 from raftq.cli.common.name_arguments import queue_argument
 from raftq.cli.common.option_types import FILE_OR_STREAM, Duration, Number
@@ -28,6 +27,7 @@ from raftq.client.errors import NotFound
 from raftq.client.files.file_to_queue import FileWriter, WriteResult
 from raftq.client.files.queue_to_file import LINES_MAX, FileReader, ReadState
 from raftq.client.files.source_file import Limits
+from raftq.common import disk_errors
 from raftq.node.exit_codes import Exit, Fatal
 
 T = TypeVar("T")

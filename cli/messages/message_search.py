@@ -18,7 +18,7 @@ from raftq.cli.common.output import echo
 from raftq.cli.common.paged_lists import Columns, print_pages
 from raftq.cli.common.table_output import format_utc
 from raftq.client.models import Message
-from raftq.terminals import escape_unprintable
+from raftq.common.terminals import escape_unprintable
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient

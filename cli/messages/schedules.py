@@ -22,8 +22,8 @@ from raftq.cli.messages.body_argument import BodyCommand
 from raftq.cli.messages.message_options import new_message, single_message_options
 from raftq.client.errors import NotFound, Refused
 from raftq.client.models import ScheduleRuns
+from raftq.common.terminals import escape_unprintable
 from raftq.node.exit_codes import Exit, Fatal
-from raftq.terminals import escape_unprintable
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient

@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 import click
 
-from raftq import terminals
+from raftq.common import terminals
 
 BOLD, INVERSE, WARNING = "bold", "reverse", "warning"
 _ENTER_FULL_SCREEN, _LEAVE_FULL_SCREEN = "\x1b[?1049h\x1b[?25l", "\x1b[?25h\x1b[?1049l"

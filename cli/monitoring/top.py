@@ -12,7 +12,6 @@ from typing import NamedTuple
 
 import click
 
-from raftq import terminals
 from raftq.cli.common import table_output
 from raftq.cli.common.connection import call_cluster, print_json, queue_options, wants_json
 from raftq.cli.common.option_types import Duration
@@ -23,6 +22,7 @@ from raftq.cli.monitoring.terminal_screen import BOLD, INVERSE, WARNING, Line, S
 from raftq.client.client import AsyncClient
 from raftq.client.errors import Unavailable
 from raftq.client.models import Cluster, ClusterNode
+from raftq.common import terminals
 
 #: Maximum number of queues shown. Fetching more would take so long that the counts would be out of date.
 QUEUES_MAX = 5_000

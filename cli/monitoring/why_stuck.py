@@ -20,8 +20,8 @@ from raftq.cli.common.table_output import format_utc, terminal_width
 from raftq.client.errors import NotFound
 from raftq.client.models import Cause, Causes
 from raftq.client.validation import queue_name
+from raftq.common.terminals import escape_unprintable
 from raftq.node.exit_codes import Exit, Fatal
-from raftq.terminals import escape_unprintable
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient

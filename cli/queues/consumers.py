@@ -12,7 +12,7 @@ from raftq.cli.common.name_arguments import queue_argument
 from raftq.cli.common.output import echo
 from raftq.cli.common.table_output import format_utc, format_value, print_table, terminal_width
 from raftq.client.models import Model, QueueConsumer
-from raftq.terminals import escape_unprintable
+from raftq.common.terminals import escape_unprintable
 
 _CELLS: Mapping[str, Callable[[QueueConsumer], str]] = {
     "worker": lambda item: item.worker,

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 import click
 
-from raftq import units
+from raftq.common import units
 
 #: The option value that resets a setting to its default.
 DEFAULT = "default"

@@ -14,12 +14,12 @@ from pathlib import Path
 
 import msgspec
 
-from raftq import text_files
 from raftq.cli.setup import credentials, nightly_backup, node_folder
 from raftq.cli.setup.file_errors import file_errors
 from raftq.cli.setup.installation import MOVED_PREFIX, Installation, Step
 from raftq.cli.setup.machine import Machine
 from raftq.cli.setup.node_folder import CA, ETC, RECORD, SECRET, SETTINGS, UNIT
+from raftq.common import text_files
 from raftq.node import bootstrap_record, folder_lock
 from raftq.node.credentials import secret_file
 from raftq.node.exit_codes import Exit, Fatal

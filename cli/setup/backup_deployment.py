@@ -16,7 +16,6 @@ from pathlib import Path
 
 import msgspec
 
-from raftq import text_files
 from raftq.api.http.response_schemas import CreateTokenResponse, Rights, TokenInfo, TokenPage
 from raftq.api.monitoring.backup_status import BackupStatus
 from raftq.cli.common.output import echo
@@ -26,6 +25,7 @@ from raftq.cli.setup.cluster_folder import ClusterFolder
 from raftq.cli.setup.live_cluster import ErrorResponse, LiveCluster, wait_while
 from raftq.cli.setup.node_folder import BACKUP_TOKEN
 from raftq.client.validation import checked_token
+from raftq.common import text_files
 from raftq.node.credentials import secret_file
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.storage.fsync import sync_folder

@@ -7,7 +7,7 @@ import shlex
 from collections.abc import Sequence
 from pathlib import Path
 
-from raftq import text_files, units
+from raftq.common import text_files, units
 from raftq.node.credentials import secret_file
 
 NAME = "client.env"

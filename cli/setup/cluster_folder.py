@@ -20,10 +20,10 @@ from typing import Any
 import msgspec
 from cryptography import x509
 
-from raftq import text_files
 from raftq.cli.access.tls import parse_host
 from raftq.cli.setup import client_env, node_folder
 from raftq.cli.setup.node_folder import BACKUP_TOKEN, CA, FIRST_TOKEN, RECORD, SECRET, SETTINGS, UNIT, Network, NewNode
+from raftq.common import text_files
 from raftq.node import bootstrap_record
 from raftq.node.credentials import first_token, secret_file
 from raftq.node.credentials.certificate_authority import CertificateAuthority

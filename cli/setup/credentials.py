@@ -14,9 +14,9 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
-from raftq import text_files
 from raftq.cli.setup import node_folder
 from raftq.cli.setup.node_folder import CA, FIRST_TOKEN, SECRET
+from raftq.common import text_files
 from raftq.node.credentials import cluster_secrets, first_token
 from raftq.node.credentials.secret_file import UnusableFile
 from raftq.node.exit_codes import Exit, Fatal

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING
 import click
 import msgspec
 
-from raftq import text_files
 from raftq.cli.access import secret_rotation
 from raftq.cli.access.secret_files import replace_secret_file
 from raftq.cli.common.option_types import FOLDER
@@ -23,6 +22,7 @@ from raftq.cli.setup import node_folder
 from raftq.cli.setup.file_errors import file_errors
 from raftq.cli.setup.machine import Machine
 from raftq.cli.setup.node_folder import BACKUP_TOKEN, CA, ETC, SECRET
+from raftq.common import text_files
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.folder_lock import FolderLock
 from raftq.node.local.http_probe import Credentials

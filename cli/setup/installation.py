@@ -17,12 +17,12 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from raftq import text_files
 from raftq.cli.setup import client_env, credentials, nightly_backup, node_folder, ports
 from raftq.cli.setup.cluster_folder import CA_KEY
 from raftq.cli.setup.machine import Machine, last_line
 from raftq.cli.setup.node_folder import BACKUP_TOKEN, ETC, RECORD, SECRET, SETTINGS, UNIT, UNITS, USER
 from raftq.client.validation import checked_token
+from raftq.common import text_files
 from raftq.node import bootstrap_record, data_folders, identity
 from raftq.node.credentials import secret_file
 from raftq.node.exit_codes import Exit, Fatal

@@ -18,13 +18,13 @@ from urllib.parse import SplitResult, urlsplit
 import msgspec
 from cryptography import x509
 
-from raftq import units
 from raftq.cli.common.connection import TOKEN_VARIABLE
 from raftq.cli.setup import client_env
 from raftq.cli.setup.cluster_folder import ClusterFolder
 from raftq.cli.setup.node_folder import CA
 from raftq.client.models import Cluster, ClusterNode
 from raftq.client.validation import checked_token
+from raftq.common import units
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.local import http_probe
 from raftq.node.local.http_probe import Credentials, ProbeResponse

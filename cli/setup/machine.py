@@ -16,11 +16,11 @@ from pathlib import Path
 
 from raftq.cli.setup import ports
 from raftq.cli.setup.node_folder import UNIT, USER
+from raftq.common.node_process import RAFTQ
 from raftq.node import folder_lock
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.settings import addresses
 from raftq.node.settings.config import Config
-from raftq.node_process import RAFTQ
 
 START_SECONDS = 60.0
 

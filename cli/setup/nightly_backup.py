@@ -11,8 +11,8 @@ import time
 from pathlib import Path
 from typing import Any
 
-from raftq import text_files
 from raftq.cli.setup.node_folder import BACKUP_TOKEN, CA, PROGRAM, USER, load_settings
+from raftq.common import text_files
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.local import http_probe
 from raftq.node.local.http_probe import Credentials

@@ -18,8 +18,8 @@ import msgspec
 
 from raftq.cli.setup.agent import Request, Response
 from raftq.cli.setup.machine import last_line
+from raftq.common.terminals import escape_lines
 from raftq.node.exit_codes import Exit, Fatal
-from raftq.terminals import escape_lines
 
 #: `sh -c` makes the command independent of the login shell. `sudo -n` fails instead of reading a password.
 _AGENT = """sh -c 'if [ "$(id -u)" = 0 ]; then exec "$@"; fi; exec sudo -n "$@"' sh raftq setup agent"""

@@ -15,7 +15,7 @@ import click
 
 from raftq.cli.common.option_types import EXISTING_FILE, FILE, FOLDER, Duration, Number
 from raftq.cli.common.output import echo, echo_exact
-from raftq.urls import node_url
+from raftq.common.urls import node_url
 
 if TYPE_CHECKING:
     from raftq.chaos.checkers import Analysis

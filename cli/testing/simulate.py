@@ -18,7 +18,7 @@ from raftq.chaos.simulation.faults import FAULT_PROFILES, MIXED
 from raftq.chaos.simulation.run_results import OPERATIONS_MIN, SECONDS_MIN, Options, Result
 from raftq.cli.common.option_types import Duration, Number
 from raftq.cli.common.output import echo
-from raftq.cpu_cores import usable_cores
+from raftq.common.cpu_cores import usable_cores
 
 if TYPE_CHECKING:
     from raftq.chaos.simulation.seed_runner import Run

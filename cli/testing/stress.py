@@ -26,9 +26,9 @@ from raftq.cli.common.table_output import print_table
 from raftq.client.client import AsyncClient
 from raftq.client.errors import RaftqError
 from raftq.client.models import NewMessage
+from raftq.common.percentiles import percentile
+from raftq.common.shielding import shield
 from raftq.node.exit_codes import Exit, Fatal
-from raftq.percentiles import percentile
-from raftq.shielding import shield
 
 T = TypeVar("T")
 

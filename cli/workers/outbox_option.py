@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from raftq.common.units import strip_quotes
 from raftq.node.exit_codes import Exit, Fatal
-from raftq.units import strip_quotes
 
 if TYPE_CHECKING:
     from raftq.client.worker.worker import Worker

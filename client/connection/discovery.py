@@ -25,7 +25,7 @@ from collections.abc import Awaitable, Callable, Container, Sequence
 
 from raftq.client.log import Log, RateLimitedLog
 from raftq.client.models import Cluster
-from raftq.urls import DEFAULT_URL, FALLBACK_URLS, DefaultUrl, node_url
+from raftq.common.urls import DEFAULT_URL, FALLBACK_URLS, DefaultUrl, node_url
 
 #: Requests `/v1/cluster` from the node at a URL. Returns None if the node does not respond.
 Probe = Callable[[str], Awaitable[Cluster | None]]

@@ -11,9 +11,9 @@ from typing import NamedTuple, Protocol
 from urllib.request import proxy_bypass_environment  # type: ignore[attr-defined]
 from weakref import WeakSet
 
-from raftq import units
 from raftq.client.log import Log
-from raftq.urls import DEFAULT_URL
+from raftq.common import units
+from raftq.common.urls import DEFAULT_URL
 
 _log = Log("raftq.client")
 

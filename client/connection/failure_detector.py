@@ -33,7 +33,7 @@ from typing import TypeGuard, TypeVar
 from raftq.client.connection.discovery import Discovery, Probe
 from raftq.client.connection.transport import Lost, Socket
 from raftq.client.models import Cluster
-from raftq.urls import node_url
+from raftq.common.urls import node_url
 
 T = TypeVar("T")
 

@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 from weakref import WeakSet
 
-from raftq import tcp_keepalive
+from raftq.common import tcp_keepalive
 
 if TYPE_CHECKING:
     from aiohttp import AddrInfoType

@@ -11,7 +11,7 @@ from raftq.client.connection.transport import (
     Response,
 )
 from raftq.client.errors import Busy, Refused, error_for_refusal
-from raftq.urls import node_url, without_path
+from raftq.common.urls import node_url, without_path
 
 
 def classify_response(response: Response, url: str) -> Response | Refused | AttemptFailure:

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from raftq.client.connection.discovery import Probe
 from raftq.client.models import Cluster
-from raftq.shielding import shield
+from raftq.common.shielding import shield
 
 
 @dataclass

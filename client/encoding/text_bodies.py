@@ -10,7 +10,7 @@ from __future__ import annotations
 import msgspec
 from msgspec import Raw
 
-from raftq.encoding import as_json, as_msgpack, as_msgpack_string, may_contain_non_finite
+from raftq.common.encoding import as_json, as_msgpack, as_msgpack_string, may_contain_non_finite
 from raftq.requests import TEXT_BODY_BYTES_MIN
 
 #: The default limit of nodes. Text is longer than msgpack, and must not push a request over it.

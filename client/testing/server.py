@@ -17,7 +17,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from raftq.client.errors import NotFound, Refused
-from raftq.node_process import RAFTQ, last_event, spawn_node, wait_until_ready
+from raftq.common.node_process import RAFTQ, last_event, spawn_node, wait_until_ready
 
 __all__ = ["Server"]
 

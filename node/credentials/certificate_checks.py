@@ -7,11 +7,11 @@ from collections.abc import Iterator
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from raftq.common.tls_trust import create_context, extension_hint, handshake_failure_reason
 from raftq.node.credentials.certificates import Certificates, handshake_in_memory
 from raftq.node.credentials.security import Security
 from raftq.node.settings.config import Config
 from raftq.replication.network.security import check_certificate_name
-from raftq.tls_trust import create_context, extension_hint, handshake_failure_reason
 
 _WILDCARDS = ("0.0.0.0", "::")  # noqa: S104 - not bound here
 

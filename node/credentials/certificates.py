@@ -24,10 +24,16 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_pem_private_key
 
-from raftq import text_files
+from raftq.common import text_files
+from raftq.common.tls_trust import (
+    create_context,
+    extension_hint,
+    file_stamp,
+    handshake_failure_reason,
+    normalize_verify_flags,
+)
 from raftq.node.credentials import secret_file
 from raftq.node.credentials.secret_file import UnusableFile
-from raftq.tls_trust import create_context, extension_hint, file_stamp, handshake_failure_reason, normalize_verify_flags
 
 POLL_SECONDS = 2.0
 EXPIRY_WARNING_PERIOD = timedelta(days=30)

@@ -22,8 +22,8 @@ from pathlib import Path
 
 import structlog
 
-from raftq import text_files
 from raftq.api.interfaces import SecretStage, SecretState
+from raftq.common import text_files
 from raftq.node.credentials import secret_file
 from raftq.node.credentials.secret_file import SECRET_BYTES_MAX, SECRET_BYTES_MIN, UnusableFile
 from raftq.replication.network.security import PeerSecurity, PeerTls, Secret

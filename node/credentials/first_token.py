@@ -19,9 +19,9 @@ from typing import Any, Protocol
 import msgspec
 import structlog
 
-from raftq import text_files
 from raftq.api.http import token_format
 from raftq.api.http.response_schemas import Action
+from raftq.common import text_files
 from raftq.node.credentials.secret_file import UnusableFile, is_stream
 from raftq.queues import versions
 from raftq.queues.commands import CreateToken, Grant

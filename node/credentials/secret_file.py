@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from raftq import text_files
+from raftq.common import text_files
 
 SECRET_BYTES_MIN = 32
 SECRET_BYTES_MAX = 4096

@@ -11,9 +11,9 @@ from contextlib import suppress
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from raftq import text_files
+from raftq.common import text_files
+from raftq.common.node_process import spawn_node
 from raftq.node.local.cluster_file import LocalClusterState, LocalNode
-from raftq.node_process import spawn_node
 
 HOST = "127.0.0.1"
 _LOG_BYTES_MAX = 64 << 20

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import msgspec
 
-from raftq import disk_errors, text_files
+from raftq.common import disk_errors, text_files
 from raftq.node.exit_codes import Exit, Fatal
 
 

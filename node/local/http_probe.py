@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from raftq.tls_trust import TrustStore
+from raftq.common.tls_trust import TrustStore
 
 
 class Credentials(NamedTuple):

@@ -15,7 +15,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from raftq import disk_errors
+from raftq.common import disk_errors
+from raftq.common.node_process import last_line
 from raftq.node import folder_lock
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.folder_lock import FolderLock
@@ -25,7 +26,6 @@ from raftq.node.local.cluster_file import ClusterFile, LocalClusterState, LocalN
 from raftq.node.local.http_probe import Credentials
 from raftq.node.local.local_credentials import LocalCredentials
 from raftq.node.local.polling import wait_until
-from raftq.node_process import last_line
 
 FIRST_PORT = 7701
 #: Default difference between a node's peer port and its API port.

@@ -12,9 +12,9 @@ from typing import Annotated, Any, Literal
 
 from msgspec import Meta, Struct
 
-from raftq import text_files, units
+from raftq.common import text_files, units
+from raftq.common.urls import node_urls
 from raftq.node.settings import addresses
-from raftq.urls import node_urls
 
 #: Highest allowed value of the setting `batch_bytes_max`, the maximum request size. A request is replicated in one
 #: piece, so it must be well below the maximum size of a frame between peers (`replication.network.wire`).

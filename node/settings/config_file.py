@@ -13,7 +13,7 @@ from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any
 
-from raftq import text_files
+from raftq.common import text_files
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.settings import addresses
 

@@ -13,7 +13,7 @@ from typing import Any, Literal
 import msgspec
 from msgspec import inspect
 
-from raftq import text_files, units
+from raftq.common import text_files, units
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.settings import config_file
 from raftq.node.settings.config import Config, find_conflict

@@ -12,7 +12,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
-from raftq import encoding
+from raftq.common import encoding
 from raftq.replication.forwarding import error_codec
 from raftq.replication.network import wire
 from raftq.replication.network.links import SMALL_BYTES

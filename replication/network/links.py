@@ -21,7 +21,7 @@ from typing import Any, Final
 import msgspec
 import structlog
 
-from raftq import dual_stack, tcp_keepalive
+from raftq.common import dual_stack, tcp_keepalive
 from raftq.replication.network import addresses, wire
 from raftq.replication.network.reachability import Reachability
 from raftq.replication.network.secure_channel import Channel, Transport

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import structlog
 
-from raftq import dual_stack
+from raftq.common import dual_stack
 from raftq.replication.network import addresses, links, reachability, wire
 from raftq.replication.network.links import AcceptedLink, DialedLink, Links, Peer, SideLink
 from raftq.replication.network.security import mac_input

@@ -13,6 +13,7 @@ import ssl
 from collections.abc import Callable
 from typing import Any, Final, Protocol
 
+from raftq.common.tls_trust import extension_hint, handshake_failure_reason
 from raftq.replication.network import wire
 from raftq.replication.network.security import (
     MAC_BYTES,
@@ -28,7 +29,6 @@ from raftq.replication.network.security import (
     mac_input,
 )
 from raftq.replication.network.wire import Buffer, Malformed, Refusal
-from raftq.tls_trust import extension_hint, handshake_failure_reason
 
 #: A frame up to this size is concatenated with its MAC, so that both go out in one write.
 _COALESCE_BYTES: Final = 16 << 10

@@ -10,9 +10,9 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
+from raftq.common.shielding import shield
 from raftq.replication.long_read import LongRead
 from raftq.replication.network.snapshot_transfer import Interrupted, ThreadTasks
-from raftq.shielding import shield
 from raftq.storage.environment import Environment
 from raftq.storage.errors import EnvironmentDamaged
 from raftq.storage.snapshot import SnapshotContent, SnapshotError

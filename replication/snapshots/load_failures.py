@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from raftq import disk_errors
+from raftq.common import disk_errors
 from raftq.storage.errors import StorageFull
 from raftq.storage.snapshot import SnapshotError
 

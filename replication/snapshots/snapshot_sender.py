@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 
 import structlog
 
+from raftq.common.shielding import shield
 from raftq.replication.network.snapshot_transfer import (
     CHUNK_BYTES,
     PAUSE_SECONDS,
@@ -31,7 +32,6 @@ from raftq.replication.network.snapshot_transfer import (
 from raftq.replication.replica import CopyProblem, CopyStage
 from raftq.replication.snapshots.backup_stream import STOPPING, BackupStream
 from raftq.replication.snapshots.snapshot_receiver import PART_SECONDS
-from raftq.shielding import shield
 from raftq.storage import snapshot
 from raftq.storage.environment import Environment
 from raftq.storage.live_snapshot import LiveSnapshot

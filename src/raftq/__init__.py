@@ -1,7 +1,7 @@
 """raftq: a Raft-replicated message queue for work you cannot lose.
 
 This package exports the client's public names (`client/exports.py`). They are imported lazily, since nodes do not need
-them. The modules next to this file are helpers that the client, the nodes and the command line share.
+them.
 """
 
 from __future__ import annotations
@@ -11,10 +11,14 @@ from importlib import import_module
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
+from raftq import moved_modules
+
 __version__ = "0.9.0"
 
+moved_modules.install()
+
 if os.environ.get("DEFECTS_OF_RAFTQ"):  # set by raftq's own tests, benchmarks and chaos runs
-    import_module("raftq.defects").install()
+    import_module("raftq.common.defects").install()
 
 if TYPE_CHECKING:
     from raftq.client.exports import *  # noqa: F403
@@ -23,7 +27,7 @@ else:
     def __getattr__(name: str) -> Any:
         """Return a public name of the client, or `__all__` for `from raftq import *`.
 
-        Python also calls this for a submodule, as in `from raftq import units`, before it imports the submodule. The
+        Python also calls this for a submodule, as in `from raftq import node`, before it imports the submodule. The
         `find_spec` check keeps such a call from loading the client.
         """
         if name == "__all__" or not (name.startswith("_") or find_spec(f"{__name__}.{name}")):

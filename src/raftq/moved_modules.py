@@ -13,6 +13,24 @@ if TYPE_CHECKING:  # slow to import
 
 #: Folder -> its modules that a release had directly in the folder above.
 _MOVED = {
+    "common": (
+        "cpu_cores",
+        "defects",
+        "disk_errors",
+        "encoding",
+        "free_ports",
+        "node_process",
+        "percentiles",
+        "restart_safety",
+        "shielding",
+        "systemd_journal",
+        "terminals",
+        "text_files",
+        "tls_trust",
+        "units",
+        "urls",
+    ),
+    "api": ("reference_cycles",),
     "client.blocking": ("background_loop", "sync_base"),
     "client.connection": (
         "discovery",
@@ -61,7 +79,7 @@ _MOVED = {
     ),
 }
 _NEW_NAMES = {
-    f"raftq.{folder.rpartition('.')[0]}.{name}": f"raftq.{folder}.{name}"
+    ".".join(["raftq", *folder.split(".")[:-1], name]): f"raftq.{folder}.{name}"
     for folder, names in _MOVED.items()
     for name in names
 }

@@ -13,8 +13,8 @@ from raftq.api.diagnosis import node_rules
 from raftq.api.monitoring.restart_safety import restart_blocker
 from raftq.api.monitoring.secret_status import NodeSecrets
 from raftq.api.request import peer_client
+from raftq.common.restart_safety import Lag
 from raftq.replication.replica import Halt, HaltSummary, NotLeader, PeerStatus, Reseed
-from raftq.restart_safety import Lag
 from tests.api.conftest import Client
 from tests.api.diagnosis.test_node_rules import NOW_MS, peer, status, texts
 from tests.api.routes.messages.test_leases import until

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from raftq.client.sync import Client
-from raftq.free_ports import free_port_range
+from raftq.common.free_ports import free_port_range
 from raftq.node.local.local_cluster import PEER_PORT_OFFSET, LocalCluster
 from tests.cluster.conftest import LASTING_LEADER
 

@@ -13,9 +13,9 @@ from unittest.mock import patch
 
 from playwright.sync_api import Page, sync_playwright
 
-from raftq import defects
 from raftq.client.errors import RaftqError
 from raftq.client.sync import Client
+from raftq.common import defects
 from tests.browser.busy_hour import QUEUES, live_through, work
 from tests.browser.conftest import CHROMIUM
 from tests.browser.troubles import PastCluster

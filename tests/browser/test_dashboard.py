@@ -15,7 +15,7 @@ import pytest
 
 from raftq.client.models import Grant, NewMessage
 from raftq.client.sync import Client
-from raftq.free_ports import free_port
+from raftq.common.free_ports import free_port
 from raftq.node.local.local_credentials import ca_file_path
 from tests.browser.conftest import start
 from tests.browser.steps import choose, open_message, open_queue, press, see

@@ -17,7 +17,7 @@ import msgspec
 from raftq.chaos.clusters import faketime
 from raftq.client.models import Grant, NewMessage
 from raftq.client.sync import Client
-from raftq.free_ports import free_port_range
+from raftq.common.free_ports import free_port_range
 from raftq.node.credentials import first_token, secret_file
 from raftq.node.local import http_probe
 from raftq.node.local.http_probe import Credentials

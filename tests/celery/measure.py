@@ -16,11 +16,12 @@ from pathlib import Path
 
 from celery import Celery
 
-from raftq import Client, defects
+from raftq import Client
 from raftq.bench import cluster, system_stats, workers
 from raftq.bench.cluster import running_process, wait_until
 from raftq.celery.broker import close_brokers
-from raftq.free_ports import free_port
+from raftq.common import defects
+from raftq.common.free_ports import free_port
 
 
 def rate(nodes, stack, url, rounds=3, tasks=6000):

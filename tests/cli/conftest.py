@@ -16,8 +16,8 @@ import structlog
 from click.testing import CliRunner
 
 from raftq.cli.main import run
+from raftq.common.node_process import RAFTQ
 from raftq.node.exit_codes import Fatal
-from raftq.node_process import RAFTQ
 from tests.client.fake_nodes import Node, running, without_delays
 
 

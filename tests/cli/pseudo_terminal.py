@@ -10,7 +10,7 @@ import struct
 import termios
 from types import TracebackType
 
-from raftq.node_process import RAFTQ
+from raftq.common.node_process import RAFTQ
 from tests.cli.conftest import Raftq
 
 

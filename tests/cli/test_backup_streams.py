@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from raftq.cli.backups.piped_backup import rereadable_file
+from raftq.common.node_process import RAFTQ
 from raftq.node.exit_codes import Exit, Fatal
-from raftq.node_process import RAFTQ
 from tests.cli.conftest import Raftq
 from tests.cli.pseudo_terminal import Terminal
 from tests.node.offline.test_restore import backup_in

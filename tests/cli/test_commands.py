@@ -8,9 +8,9 @@ import sys
 import pytest
 from click.testing import CliRunner
 
-from raftq import defects
 from raftq.cli.commands import COMMANDS, raftq
 from raftq.cli.main import run
+from raftq.common import defects
 from raftq.node.exit_codes import Exit, Fatal
 
 
@@ -44,8 +44,8 @@ run(["--help"])
 print(*sorted(name for name in sys.modules if name.startswith(("raftq.", "aiohttp", "lmdb", "msgspec", "structlog"))))
 """
     said = subprocess.run([sys.executable, "-P", "-c", code], capture_output=True, text=True, check=True)
-    ours = "raftq.cli raftq.cli.commands raftq.cli.main raftq.moved_modules raftq.node raftq.node.exit_codes"
-    ours += " raftq.terminals"
+    ours = "raftq.cli raftq.cli.commands raftq.cli.main raftq.common raftq.common.terminals"
+    ours += " raftq.moved_modules raftq.node raftq.node.exit_codes"
     assert said.stdout.splitlines()[-1] == ours
 
 

@@ -24,7 +24,7 @@ from cryptography import x509
 from raftq.cli.main import run
 from raftq.cli.setup import commands, node_folder
 from raftq.cli.setup.machine import Machine
-from raftq.free_ports import free_port
+from raftq.common.free_ports import free_port
 from raftq.node import bootstrap_record, identity, listen_sockets
 from raftq.node.credentials import certificate_authority, cluster_secrets, secret_file
 from raftq.node.credentials.certificate_authority import CertificateAuthority

@@ -20,6 +20,7 @@ from cryptography import x509
 
 from raftq.cli.main import run
 from raftq.cli.setup import agent, client_env, live_cluster, nightly_backup, node_folder, ports, ssh, status
+from raftq.common.restart_safety import Lag, why_needed
 from raftq.node import bootstrap_record
 from raftq.node.credentials import cluster_secrets
 from raftq.node.exit_codes import Exit, Fatal
@@ -28,7 +29,6 @@ from raftq.node.local import http_probe
 from raftq.node.local.http_probe import ProbeResponse
 from raftq.node.old_site import records
 from raftq.node.settings import config_file
-from raftq.restart_safety import Lag, why_needed
 from tests.cli.fake_backup_routes import FakeBackupRoutes
 from tests.cli.fake_machine import FakeMachine
 from tests.node.test_old_site import RECOVERY

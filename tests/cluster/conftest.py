@@ -15,7 +15,7 @@ from typing import IO
 import pytest
 
 from raftq.bench import temporary_postgres
-from raftq.free_ports import free_port_range
+from raftq.common.free_ports import free_port_range
 from raftq.node.local.local_cluster import PEER_PORT_OFFSET, LocalCluster
 from raftq.testing import Server
 from tests.cluster.programs import Start

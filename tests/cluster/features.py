@@ -18,8 +18,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from raftq import defects
-from raftq.free_ports import free_port, free_port_range
+from raftq.common import defects
+from raftq.common.free_ports import free_port, free_port_range
 from raftq.node.local.local_cluster import PEER_PORT_OFFSET, LocalCluster
 
 ROOT = Path(__file__).parents[2]

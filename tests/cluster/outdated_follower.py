@@ -9,7 +9,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from raftq.free_ports import free_port_range
+from raftq.common.free_ports import free_port_range
 from raftq.node.local.local_cluster import PEER_PORT_OFFSET, LocalCluster
 from raftq.node.local.polling import wait_until
 from tests.cluster.client import ask

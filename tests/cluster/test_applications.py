@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 
 from raftq import Client, NewMessage
-from raftq.free_ports import free_port
+from raftq.common.free_ports import free_port
 from raftq.node.local.polling import wait_until
 from raftq.testing import Server
 from tests.cluster.client import ask

@@ -12,13 +12,13 @@ import pytest
 
 from raftq.client.client import AsyncClient
 from raftq.client.models import LeasedMessage, NewMessage
-from raftq.free_ports import free_port_range
+from raftq.common.free_ports import free_port_range
+from raftq.common.node_process import RAFTQ
 from raftq.node.exit_codes import Exit
 from raftq.node.local import http_probe
 from raftq.node.local.cluster_file import ClusterFile
 from raftq.node.local.local_cluster import PEER_PORT_OFFSET, new_state
 from raftq.node.local.polling import wait_until
-from raftq.node_process import RAFTQ
 from raftq.storage import snapshot
 from tests.cluster.client import ask
 from tests.cluster.load import Load

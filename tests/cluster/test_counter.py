@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from raftq.free_ports import free_port
+from raftq.common.free_ports import free_port
 
 pytestmark = pytest.mark.cluster
 

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from raftq.free_ports import free_port
+from raftq.common.free_ports import free_port
 from raftq.node.local import http_probe
 from raftq.node.local.local_cluster import LocalCluster
 from raftq.node.local.polling import wait_until

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from raftq.free_ports import free_port_range
+from raftq.common.free_ports import free_port_range
 from raftq.node.local import http_probe
 from raftq.node.local.polling import wait_until
 from raftq.node.old_site import records

@@ -14,7 +14,7 @@ import pytest
 from raftq import AsyncClient, NewMessage, Patience
 from raftq.bench import proxies
 from raftq.chaos.clusters.local import LocalCluster
-from raftq.free_ports import free_port
+from raftq.common.free_ports import free_port
 
 pytestmark = pytest.mark.cluster
 

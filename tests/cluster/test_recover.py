@@ -10,8 +10,8 @@ from collections.abc import Callable
 
 import pytest
 
+from raftq.common.node_process import RAFTQ
 from raftq.node.exit_codes import Exit
-from raftq.node_process import RAFTQ
 from tests.cluster.client import ask
 from tests.cluster.load import Load
 from tests.cluster.test_backup import ack, assert_equal, bodies_of, enqueue, lease, urls

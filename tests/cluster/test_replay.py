@@ -9,8 +9,8 @@ import time
 import pytest
 
 from raftq import Client, NewMessage
+from raftq.common.node_process import RAFTQ
 from raftq.node.local.local_cluster import LocalCluster
-from raftq.node_process import RAFTQ
 from tests.cluster.conftest import NewCluster
 
 pytestmark = pytest.mark.cluster

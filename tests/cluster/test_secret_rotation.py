@@ -22,7 +22,7 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 
 from raftq import Client
-from raftq.free_ports import free_port
+from raftq.common.free_ports import free_port
 from raftq.node.credentials import first_token, secret_file
 from raftq.node.local.local_credentials import new_secret
 from raftq.node.local.polling import wait_until

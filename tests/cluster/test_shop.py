@@ -18,7 +18,7 @@ import requests
 
 from raftq import Client, NewMessage
 from raftq.bench import temporary_postgres
-from raftq.free_ports import free_port
+from raftq.common.free_ports import free_port
 from raftq.node.local.local_cluster import LocalCluster
 from raftq.node.local.polling import wait_until
 from raftq.testing import Server

@@ -12,7 +12,7 @@ import boto3
 import pytest
 
 from raftq import Client
-from raftq.free_ports import free_port
+from raftq.common.free_ports import free_port
 from raftq.node.exit_codes import Exit
 from tests.cluster.up import READY, Running, Up
 

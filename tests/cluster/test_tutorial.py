@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from raftq import Client
-from raftq.free_ports import free_port
+from raftq.common.free_ports import free_port
 from raftq.node.local.polling import wait_until
 from tests.cluster.up import READY, Running, Up
 from tests.docs.blocks import NOT_RUN, ROOT, Block, of

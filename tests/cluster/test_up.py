@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from raftq.free_ports import free_port_range
+from raftq.common.free_ports import free_port_range
 from raftq.node import folder_lock
 from raftq.node.exit_codes import Exit
 from raftq.node.local.local_cluster import PEER_PORT_OFFSET

@@ -9,9 +9,9 @@ import threading
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+from raftq.common.node_process import RAFTQ
 from raftq.node.local.cluster_file import ClusterFile, LocalNode
 from raftq.node.local.polling import wait_until
-from raftq.node_process import RAFTQ
 
 READY = "Ctrl-C stops the cluster"
 

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from raftq import defects
+from raftq.common import defects
 from tests.docker.engine import Missing
 
 ROOT = Path(__file__).parents[2]

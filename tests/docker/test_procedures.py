@@ -12,7 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from raftq import __version__, defects
+from raftq import __version__
+from raftq.common import defects
 from tests.docker import images
 from tests.docker.composed import IMAGE, Composed, compose
 from tests.drill.shell import Shell

@@ -7,7 +7,8 @@ import time
 
 import pytest
 
-from raftq import Client, defects
+from raftq import Client
+from raftq.common import defects
 from raftq.node.exit_codes import Exit
 from tests.docker.composed import IMAGE, ROOT, Composed
 

@@ -18,7 +18,7 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
 from raftq.api.http import token_format
-from raftq.free_ports import free_port
+from raftq.common.free_ports import free_port
 from raftq.node.credentials.certificate_authority import CertificateAuthority
 from tests.api.conftest import Client
 from tests.api.fake_node import LocalNode

@@ -15,7 +15,7 @@ import tempfile
 import zlib
 from pathlib import Path
 
-from raftq import defects
+from raftq.common import defects
 from raftq.node.local.polling import wait_until
 from tests.docs.blocks import ROOT
 

@@ -8,8 +8,8 @@ import time
 from collections import Counter
 from pathlib import Path
 
-from raftq import defects
 from raftq.bench import report
+from raftq.common import defects
 from tests.hostile import decoding, peers
 from tests.hostile.campaign import FAMILIES, GUARDED, Tally, attacked, run
 from tests.hostile.target import DESCRIPTORS_MAX, MEMORY_MIB_MAX

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from types import ModuleType
 
-from raftq.free_ports import free_port_range
+from raftq.common.free_ports import free_port_range
 from raftq.node.local.local_cluster import PEER_PORT_OFFSET, LocalCluster
 from tests.cluster.conftest import LASTING_LEADER
 from tests.hostile import connections, decoding, framing, paths, peers, proxies, unauthenticated, unproved, websockets

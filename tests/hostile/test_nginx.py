@@ -19,7 +19,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
-from raftq.free_ports import free_port
+from raftq.common.free_ports import free_port
 from raftq.node.credentials.certificate_authority import CertificateAuthority
 from tests.api.fake_node import LocalNode
 from tests.docs import blocks

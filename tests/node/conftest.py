@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from raftq.free_ports import free_port_range
+from raftq.common.free_ports import free_port_range
+from raftq.common.node_process import spawn_node, wait_until_ready
 from raftq.node.local.local_cluster import PEER_PORT_OFFSET
-from raftq.node_process import spawn_node, wait_until_ready
 
 
 class Settings(dict[str, str]):

@@ -15,9 +15,9 @@ import msgspec
 import pytest
 from xxhash import xxh3_64_digest
 
+from raftq.common.node_process import RAFTQ
 from raftq.node.exit_codes import Exit
 from raftq.node.local.polling import wait_until
-from raftq.node_process import RAFTQ
 from raftq.queues import keys, records
 from raftq.queues.commands import VERSION_MAX
 from raftq.replication import entries

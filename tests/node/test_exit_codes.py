@@ -20,10 +20,10 @@ from pathlib import Path
 
 import pytest
 
+from raftq.common.node_process import RAFTQ
 from raftq.node.exit_codes import Exit
 from raftq.node.local import http_probe
 from raftq.node.local.polling import wait_until
-from raftq.node_process import RAFTQ
 from raftq.storage import damage_record
 from raftq.storage.checksums import add_checksum
 from raftq.storage.database import FORMAT_VERSION, u64

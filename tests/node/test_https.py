@@ -13,13 +13,13 @@ from pathlib import Path
 
 import pytest
 
+from raftq.common.node_process import last_line
 from raftq.node.credentials import first_token, secret_file
 from raftq.node.credentials.certificate_authority import CertificateAuthority
 from raftq.node.exit_codes import Exit
 from raftq.node.local.http_probe import Credentials, request
 from raftq.node.local.local_credentials import new_secret
 from raftq.node.local.polling import wait_until
-from raftq.node_process import last_line
 from tests.node.conftest import Node, Settings
 
 pytestmark = pytest.mark.long

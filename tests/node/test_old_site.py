@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from raftq.api.state.member_reports import MemberReport, OtherNode
 from raftq.cli.main import run
-from raftq.free_ports import free_port_range
+from raftq.common.free_ports import free_port_range
 from raftq.node.exit_codes import Fatal
 from raftq.node.offline import recovery
 from raftq.node.old_site import records

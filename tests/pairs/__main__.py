@@ -7,7 +7,7 @@ import os
 import sys
 import time
 
-from raftq import defects
+from raftq.common import defects
 from tests.pairs import plan, runner
 from tests.pairs.tables import PLAIN
 

@@ -19,13 +19,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from raftq import defects
 from raftq.chaos.simulation.reference.data_folder_check import verify
-from raftq.free_ports import free_port_range
+from raftq.common import defects
+from raftq.common.free_ports import free_port_range
+from raftq.common.node_process import last_line
 from raftq.node.exit_codes import Fatal
 from raftq.node.local import http_probe
 from raftq.node.local.local_cluster import PEER_PORT_OFFSET, LocalCluster
-from raftq.node_process import last_line
 from raftq.storage.environment import Environment
 from tests.cluster.client import ask
 from tests.cluster.load import Load, Lost

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from pysyncobj import SyncObj, SyncObjConf
 from pysyncobj.batteries import ReplQueue
 
-from raftq.free_ports import free_port_range
+from raftq.common.free_ports import free_port_range
 from raftq.node.local.local_cluster import PEER_PORT_OFFSET
 from raftq.node.local.polling import wait_until
 from tests.power.mount import Mount, sync

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from raftq.free_ports import free_port_range
+from raftq.common.free_ports import free_port_range
 from raftq.node.exit_codes import Exit
 from raftq.node.local.local_cluster import PEER_PORT_OFFSET
 from tests.cluster.up import READY, Up

@@ -15,12 +15,12 @@ import yaml
 
 from raftq.api.request.routing import Permission
 from raftq.api.route_table import ROUTES
-from raftq.free_ports import free_port_range
+from raftq.common.free_ports import free_port_range
+from raftq.common.node_process import spawn_node, wait_until_ready
 from raftq.node.local import http_probe
 from raftq.node.local.http_probe import Credentials
 from raftq.node.local.polling import wait_until
 from raftq.node.settings import config_sources
-from raftq.node_process import spawn_node, wait_until_ready
 from tests.docs.blocks import ROOT, of
 from tests.drill.steps import KubernetesStep as Step
 

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 import yaml
 
-from raftq import units
 from raftq.cli.workers.worker import worker
 from raftq.client.worker.processes.child_process import CLOSE_SECONDS
+from raftq.common import units
 from tests.docs.blocks import ROOT
 
 UNIT = (ROOT / "deploy" / "workers" / "worker.service").read_text()

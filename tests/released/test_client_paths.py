@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 import pickle
 import re
+import subprocess
+import sys
 from importlib import import_module
 from pathlib import Path
 from unittest import mock
@@ -43,6 +45,12 @@ def test_modules_of_the_worker_and_the_node_can_be_imported_by_their_released_na
 )
 def test_a_released_name_in_monitoring_is_an_alias_of_the_moved_module(old: str, new: str) -> None:
     assert import_module(f"raftq.api.monitoring.{old}") is import_module(f"raftq.api.{new}")
+
+
+@pytest.mark.parametrize(("name", "package"), [("units", "common"), ("reference_cycles", "api")])
+def test_a_helper_keeps_its_released_name_as_the_first_import_of_a_program(name: str, package: str) -> None:
+    program = f"from raftq import {name}; import raftq.{name}, raftq.{package}.{name} as moved"
+    subprocess.run([sys.executable, "-P", "-c", f"{program}; assert {name} is raftq.{name} is moved"], check=True)
 
 
 def test_public_names_are_still_in_their_released_modules() -> None:

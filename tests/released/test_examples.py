@@ -1,7 +1,7 @@
 """Programs written against released versions continue to work: their examples, against today's code.
 
 `celery_app.py` is from 0.2.0, the others are from 0.1.0. `0.3.0/` and `0.4.0/` have the shops of
-those commits. These files never change. If one of them fails, compatibility is broken.
+those releases. These files never change. If one of them fails, compatibility is broken.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ import requests
 
 from raftq import Client
 from raftq.bench import temporary_postgres
-from raftq.free_ports import free_port
+from raftq.common.free_ports import free_port
 from raftq.node.local import http_probe
 from raftq.node.local.polling import wait_until
 from raftq.testing import Server

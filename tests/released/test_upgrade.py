@@ -21,10 +21,10 @@ import pytest
 
 from raftq import Client
 from raftq.chaos.alarms import find_alarms
-from raftq.free_ports import free_port
+from raftq.common.free_ports import free_port
+from raftq.common.node_process import spawn_node, wait_until_ready
 from raftq.node.exit_codes import Exit
 from raftq.node.local.polling import wait_until
-from raftq.node_process import spawn_node, wait_until_ready
 from tests.cluster.client import ask
 
 pytestmark = pytest.mark.long

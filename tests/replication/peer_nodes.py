@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
-from raftq.free_ports import free_port
+from raftq.common.free_ports import free_port
 from raftq.replication.network import wire
 from raftq.replication.network.peers import Peers
 from raftq.replication.network.security import PeerSecurity

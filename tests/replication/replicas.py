@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 
 from raftq.chaos.simulation.checkers.command_encoding import CheckedReplica
-from raftq.free_ports import free_port
+from raftq.common.free_ports import free_port
 from raftq.queues import message_format
 from raftq.queues.commands import VERSION_MAX, Ack, Enqueue, EnqueuePart, Lease, Slots
 from raftq.queues.replicated_machine import QueueMachine

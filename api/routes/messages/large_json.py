@@ -14,12 +14,12 @@ from typing import Any
 
 import msgspec
 
-from raftq import encoding
 from raftq.api.http.responses import JSON
 from raftq.api.routes.messages.message_content import body_as_json_text
 from raftq.api.routes.messages.value_conversion import DEPTH_MAX
 from raftq.api.state.loop_throttle import Steps, run_in_steps
-from raftq.encoding import as_msgpack_string
+from raftq.common import encoding
+from raftq.common.encoding import as_msgpack_string
 from raftq.queues import message_format
 from raftq.requests import TEXT_BODY_BYTES_MIN
 

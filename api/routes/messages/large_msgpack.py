@@ -11,8 +11,8 @@ from typing import Any
 
 import msgspec
 
-from raftq import encoding
 from raftq.api.state.loop_throttle import Steps
+from raftq.common import encoding
 
 #: Bytes of msgpack that are converted before yielding to the event loop. That takes 10 ms at worst.
 STEP_BYTES = 64 * 1024

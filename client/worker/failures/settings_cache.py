@@ -10,7 +10,7 @@ from typing import Any
 from raftq.client.client import AsyncClient
 from raftq.client.errors import RaftqError
 from raftq.client.settings import QueueState
-from raftq.shielding import shield
+from raftq.common.shielding import shield
 
 #: How long the settings of a queue are cached.
 CACHE_SECONDS = 10.0

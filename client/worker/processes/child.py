@@ -54,7 +54,7 @@ from raftq.client.worker.processes.pipe import Pipe, encode
 from raftq.client.worker.processes.shared_state import SharedState
 from raftq.client.worker.processes.worker_import import ChildBulkHandler, ChildHandler, WorkerLocation
 from raftq.client.worker.threads.thread_pool import name_of, outcome_of, refuse_lazy
-from raftq.terminals import flush_each_line
+from raftq.common.terminals import flush_each_line
 
 #: Signal that interrupts a job at its timeout. The OS sends the same signal when a CPU time limit is exceeded.
 TIMEOUT_SIGNAL = signal.SIGXCPU

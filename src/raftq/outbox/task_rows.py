@@ -14,7 +14,7 @@ from typing import Any
 
 import msgspec
 
-from raftq.units import strip_quotes
+from raftq.common.units import strip_quotes
 
 TASK_TABLE = "raftq_outboxtask"
 #: How long the row of a refused task is kept.

@@ -6,8 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from raftq.api.monitoring.restart_safety import restart_blocker
+from raftq.common.restart_safety import Lag
 from raftq.replication.replica import PeerStatus
-from raftq.restart_safety import Lag
 from tests.api.conftest import Client, Serve
 from tests.api.diagnosis.test_node_rules import peer, status
 

@@ -16,9 +16,9 @@ from raftq.chaos.clusters.remote import RemoteCluster
 from raftq.chaos.plan import Plan
 from raftq.chaos.run import run
 from raftq.client.client import AsyncClient
-from raftq.free_ports import free_port_range
+from raftq.common.free_ports import free_port_range
+from raftq.common.node_process import RAFTQ
 from raftq.node.local.local_cluster import PEER_PORT_OFFSET
-from raftq.node_process import RAFTQ
 from tests.cluster.up import READY, Up
 
 NODES = ("n1", "n2", "n3")

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from raftq.chaos.clusters.tcp_proxy import PortProxy, ProxyNetwork
-from raftq.free_ports import free_port
+from raftq.common.free_ports import free_port
 
 
 async def _echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -25,10 +25,11 @@ from typing import NamedTuple
 
 import aiohttp
 
-from raftq import AsyncClient, defects
-from raftq.free_ports import free_port
+from raftq import AsyncClient
+from raftq.common import defects
+from raftq.common.free_ports import free_port
+from raftq.common.node_process import last_line
 from raftq.node.local.local_credentials import LocalCredentials, ca_file_path
-from raftq.node_process import last_line
 from raftq.storage import digest, snapshot
 from tests.chaos.soak import caps, probe
 from tests.chaos.soak.workload import Workload

@@ -10,7 +10,7 @@ import sys
 
 import pytest
 
-from raftq import defects
+from raftq.common import defects
 from tests.docs.blocks import ROOT
 from tests.drill.kubernetes import lab as labs
 from tests.drill.shell import Shell

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from raftq.free_ports import free_port_range
+from raftq.common.free_ports import free_port_range
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.folder_lock import FolderLock
 from raftq.node.local.cluster_file import ClusterFile, LocalClusterState, LocalNode

@@ -18,7 +18,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from structlog.testing import capture_logs
 
-from raftq.free_ports import free_port
+from raftq.common.free_ports import free_port
 from raftq.replication.network import addresses, reachability, wire
 from raftq.replication.network import links as links_module
 from raftq.replication.network import peers as peers_module

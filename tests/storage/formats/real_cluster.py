@@ -25,9 +25,9 @@ from typing import Any
 
 import lmdb
 
+from raftq.common.node_process import spawn_node, wait_until_ready
 from raftq.node.exit_codes import Exit
 from raftq.node.local.polling import wait_until
-from raftq.node_process import spawn_node, wait_until_ready
 from tests.storage.formats import real_archive
 from tests.storage.formats.real_archive import do, enqueue, settle
 from tests.storage.formats.real_node import Request, Story, ask

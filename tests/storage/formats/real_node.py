@@ -26,8 +26,8 @@ from urllib.parse import urlsplit
 import lmdb
 import msgspec
 
+from raftq.common.node_process import spawn_node, wait_until_ready
 from raftq.node.local.polling import wait_until
-from raftq.node_process import spawn_node, wait_until_ready
 from tests.storage.formats import views
 
 HALF_DAY, MONTH = 12 * 3_600, 30 * 86_400

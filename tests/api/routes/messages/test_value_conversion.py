@@ -14,7 +14,7 @@ from raftq.api.http.list_length_check import UNCHECKED_BYTES
 from raftq.api.routes.messages import message_content, value_conversion
 from raftq.api.routes.messages.value_conversion import COUNTED_BYTES_MAX, DEPTH_MAX, STEP_BYTES
 from raftq.api.state.loop_throttle import Steps, run_at_once
-from raftq.encoding import as_msgpack_string
+from raftq.common.encoding import as_msgpack_string
 from raftq.queues.message_format import pack_message
 from tests.api.conftest import Client
 from tests.api.streams.test_stream_handler import JSON, MSGPACK, opener, put, settle

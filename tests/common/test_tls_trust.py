@@ -15,9 +15,9 @@ from cryptography.hazmat.primitives.serialization import Encoding, load_pem_priv
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from raftq.client.lease_guard import process
+from raftq.common.tls_trust import TrustStore, create_context, extension_hint
 from raftq.node.credentials.certificate_authority import CertificateAuthority
 from raftq.node.credentials.certificates import Certificates, TlsFiles
-from raftq.tls_trust import TrustStore, create_context, extension_hint
 from tests.replication import certificates
 from tests.replication.certificates import Tls, shaken
 

@@ -8,8 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftq import free_ports
-from raftq.free_ports import free_port, free_port_range
+from raftq.common import free_ports
+from raftq.common.free_ports import free_port, free_port_range
 
 FROM = 21_100
 
@@ -24,7 +24,7 @@ def test_two_processes_are_not_given_one(monkeypatch: pytest.MonkeyPatch) -> Non
     """Two tests at once drew overlapping ports before the nodes of either listened."""
     monkeypatch.setattr(free_ports, "_RANGE", range(FROM, FROM + 60))
     draws = f"""
-from raftq import free_ports
+from raftq.common import free_ports
 free_ports._RANGE = range({FROM}, {FROM + 60})
 print(*(free_ports.free_port_range(2, 100) for _ in range(5)))"""
     mine = {free_port_range(2, 100) + up for _ in range(5) for up in (0, 1)}

@@ -7,8 +7,9 @@ import socket
 
 import pytest
 
-from raftq import Client, dual_stack
-from raftq.free_ports import free_port_range
+from raftq import Client
+from raftq.common import dual_stack
+from raftq.common.free_ports import free_port_range
 from raftq.node import listen_sockets
 from raftq.testing import Server
 

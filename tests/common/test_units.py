@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftq import units
+from raftq.common import units
 
 
 @pytest.mark.parametrize(

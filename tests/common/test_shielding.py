@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from raftq.shielding import shield
+from raftq.common.shielding import shield
 
 
 async def test_an_exception_goes_to_the_remaining_caller_and_is_not_logged(caplog):

@@ -6,7 +6,7 @@ import codecs
 
 import pytest
 
-from raftq import text_files
+from raftq.common import text_files
 
 TEXT = 'name = "Zoë"\r\n'
 

@@ -2,7 +2,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from raftq.node_process import last_line
+from raftq.common.node_process import last_line
 
 
 def test_a_deleted_log_is_no_error(tmp_path: Path) -> None:

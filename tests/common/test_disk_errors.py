@@ -9,7 +9,7 @@ from pathlib import Path
 import lmdb
 import pytest
 
-from raftq import disk_errors
+from raftq.common import disk_errors
 from raftq.storage import damage_record, errors
 from raftq.storage.errors import StorageFailed, StorageFull
 

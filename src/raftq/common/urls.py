@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterable
 from urllib.parse import urlsplit
 
-from raftq import units
+from raftq.common import units
 
 
 class DefaultUrl(str):

@@ -9,7 +9,7 @@ import pytest
 
 CODE = """
 import re, resource, sys
-from raftq import encoding
+from raftq.common import encoding
 
 encode, value, kept = getattr(encoding, sys.argv[1]), {"body": "x" * 8_000_000}, []
 used = int(re.search(r"VmSize:\\s+(\\d+)", open("/proc/self/status").read())[1]) * 1024

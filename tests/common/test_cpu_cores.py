@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from raftq.cpu_cores import usable_cores
+from raftq.common.cpu_cores import usable_cores
 
 
 @pytest.fixture(autouse=True)

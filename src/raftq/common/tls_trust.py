@@ -12,7 +12,7 @@ import ssl
 from pathlib import Path
 from typing import Final
 
-from raftq import text_files
+from raftq.common import text_files
 
 _log = logging.getLogger("raftq.client")
 

@@ -6,7 +6,7 @@ import io
 
 import pytest
 
-from raftq import terminals
+from raftq.common import terminals
 
 NAMES = ("NO_COLOR", "FORCE_COLOR", "CLICOLOR_FORCE", "CLICOLOR", "TERM")
 

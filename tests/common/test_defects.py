@@ -11,9 +11,9 @@ import sys
 
 import pytest
 
-from raftq import defects
 from raftq.api.state.admission import LeaseSizeEstimator
-from raftq.urls import node_url
+from raftq.common import defects
+from raftq.common.urls import node_url
 from tests.api.conftest import client, serve  # noqa: F401 - fixtures
 
 NODE = """

@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftq.urls import node_url, node_urls
+from raftq.common.urls import node_url, node_urls
 
 A, B = "http://10.0.0.1:7701", "http://10.0.0.2:7701"
 

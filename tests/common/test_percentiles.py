@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftq.percentiles import percentile
+from raftq.common.percentiles import percentile
 
 
 @given(st.lists(st.integers(), min_size=1).map(sorted), st.floats(0.01, 1))
