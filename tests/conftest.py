@@ -13,6 +13,7 @@ from hypothesis.internal.conjecture import providers
 
 from tests import machine_version
 from tests.defects import no_defects, take_defects  # noqa: F401 - fixtures of every test
+from tests.support import ports
 
 # Examples have no deadline: they must not fail on a busy machine. The seed of pyproject.toml draws them.
 # Where CI is set, Hypothesis would refuse it.
@@ -41,6 +42,10 @@ _SLOWEST = (
 _ON_CLUSTERS = ("bench", "chaos", "cli", "cluster", "hostile", "power")
 #: The tests of these files share a fixture that takes seconds.
 _SHARING = ("api/test_event_loop_blocking.py", "pairs/test_copies.py")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.pluginmanager.register(ports)  # the hooks of this file would miss the fixtures of the session
 
 
 def _start_hypothesis() -> None:

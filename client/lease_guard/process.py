@@ -226,7 +226,7 @@ def _ssl_context(ca_file: str | None) -> Any:
         text = data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig")
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.load_verify_locations(cadata=text.encode("ascii", "ignore").decode())  # raises for an empty file
-    # The same flags as in `raftq.common.tls_trust`. This process cannot import that module, since it runs with the standard
+    # The same flags as in `tls_trust.py`. This process cannot import that module, since it runs with the standard
     # library only.
     context.verify_flags = (context.verify_flags | ssl.VERIFY_X509_PARTIAL_CHAIN) & ~ssl.VERIFY_X509_STRICT
     return context

@@ -33,7 +33,7 @@ def spawn(state: LocalClusterState, node: LocalNode, flags: Sequence[str]) -> su
     }
     if state.archive and not _file_sets_archive(environ.get("RAFTQ_CONFIG")):
         environ.setdefault("RAFTQ_ARCHIVE_SECONDS", "1d")
-    return spawn_node([*_setting_flags(state, node), *flags], log, env=environ)
+    return spawn_node([*setting_flags(state, node), *flags], log, env=environ)
 
 
 def _file_sets_archive(config_file: str | None) -> bool:
@@ -43,7 +43,7 @@ def _file_sets_archive(config_file: str | None) -> bool:
     return False
 
 
-def _setting_flags(state: LocalClusterState, node: LocalNode) -> list[str]:
+def setting_flags(state: LocalClusterState, node: LocalNode) -> list[str]:
     """Return the node's command-line flags.
 
     `--members` lists all nodes for a joining node, and only the initial members for the others.

@@ -10,7 +10,7 @@ from raftq.api.state.member_reports import MemberReport
 from tests.api.conftest import Client
 from tests.api.diagnosis.test_member_rules import RECOVERY
 from tests.api.diagnosis.test_node_rules import peer
-from tests.api.routes.messages.test_leases import until
+from tests.support.waiting import until
 
 
 async def test_a_replaced_node_refuses_clients_until_it_may_serve_again(client: Client) -> None:

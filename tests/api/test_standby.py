@@ -17,7 +17,7 @@ from raftq.common.restart_safety import Lag
 from raftq.replication.replica import Halt, HaltSummary, NotLeader, PeerStatus, Reseed
 from tests.api.conftest import Client
 from tests.api.diagnosis.test_node_rules import NOW_MS, peer, status, texts
-from tests.api.routes.messages.test_leases import until
+from tests.support.waiting import until
 
 
 def standby(lag: float | None = 0.2, silent: float | None = None, node: str = "dr1", **given: Any) -> PeerStatus:

@@ -8,7 +8,8 @@ import pytest
 from raftq.bench import peers_chart
 from raftq.bench.__main__ import build_parser, publish
 from tests.bench.test_broker_comparison import outcome
-from tests.bench.test_report import ROOT, report
+from tests.bench.test_report import report
+from tests.docs.blocks import ROOT
 
 
 def test_the_chart_of_the_manual_shows_the_recorded_figures() -> None:

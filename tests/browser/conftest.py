@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from raftq.client.sync import Client
-from raftq.common.free_ports import free_port_range
-from raftq.node.local.local_cluster import PEER_PORT_OFFSET, LocalCluster
+from raftq.node.local.local_cluster import LocalCluster
 from tests.cluster.conftest import LASTING_LEADER
+from tests.support.clusters import cluster_on_free_ports
 
 CHROMIUM = shutil.which("chromium") or shutil.which("google-chrome")
 
@@ -30,10 +30,8 @@ def browser() -> Iterator[Any]:
 
 
 def start(folder: Path, *, secure: bool = False) -> LocalCluster:
-    cluster = LocalCluster(
+    cluster = cluster_on_free_ports(
         folder,
-        size=3,
-        port=free_port_range(3, PEER_PORT_OFFSET),
         secure=secure,
         flags=(*LASTING_LEADER, "--archive-seconds=3600"),
     )

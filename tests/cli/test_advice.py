@@ -10,7 +10,9 @@ import pytest
 
 from raftq.node.exit_codes import Exit
 from raftq.replication.commands import Void
-from tests.cli.test_repairs import Site, cluster, serve, site  # noqa: F401 - fixtures
+from tests.api.archive.conftest import cluster  # noqa: F401 - a fixture
+from tests.api.conftest import serve  # noqa: F401 - a fixture
+from tests.cli.test_repairs import Site, site  # noqa: F401 - fixtures
 from tests.cli.test_suggested_commands import FACTS, _finding_of_each_cause
 
 # ruff: noqa: F811

@@ -9,10 +9,9 @@ import pytest
 
 from raftq.cli.setup import agent, nightly_backup
 from raftq.node.exit_codes import Fatal
-from tests.cli import test_setup_deploy
+from tests.cli.test_setup_deploy import contents, new, sites  # noqa: F401 - fixtures
 
 pytestmark = pytest.mark.long
-new, sites = test_setup_deploy.new, test_setup_deploy.sites
 
 FILE = Path("orders/backup.token")
 
@@ -38,9 +37,9 @@ def test_a_first_deployment_waits_for_the_machine_version(new):
 
 
 def test_the_operators_token_is_replaced_but_not_revoked(sites):
-    old, before = use_admin_token(sites), test_setup_deploy.contents(Path())
+    old, before = use_admin_token(sites), contents(Path())
     assert "would install the nightly backup" in sites.setup("deploy orders --dry-run")
-    assert (test_setup_deploy.contents(Path()), sites.backups.nightly) == (before, False)
+    assert (contents(Path()), sites.backups.nightly) == (before, False)
     for _ in range(2):
         assert f"raftq tokens revoke {sites.backups.tokens[old]['id']}" in sites.setup("deploy orders")
     del sites.backups.tokens[old]

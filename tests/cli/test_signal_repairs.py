@@ -14,8 +14,10 @@ from raftq.node.exit_codes import Exit
 from raftq.queues import versions
 from raftq.queues.features import queue_moves, signal_copies, signals
 from raftq.replication.commands import SetVersion, Void
+from tests.api.archive.conftest import cluster  # noqa: F401 - a fixture
+from tests.api.conftest import serve  # noqa: F401 - a fixture
 from tests.cli.test_queue_copy import scene  # noqa: F401 - a fixture
-from tests.cli.test_repairs import TOOLS, Site, cluster, serve, site  # noqa: F401 - fixtures
+from tests.cli.test_repairs import TOOLS, Site, site  # noqa: F401 - fixtures
 
 # ruff: noqa: F811
 

@@ -20,6 +20,7 @@ from raftq.node.local.local_cluster import PEER_PORT_OFFSET, LocalCluster
 from raftq.testing import Server
 from tests.cluster.programs import Start
 from tests.cluster.up import Up
+from tests.support.clusters import cluster_on_free_ports
 
 ROOT = Path(__file__).parents[2]
 NewCluster = Callable[..., LocalCluster]
@@ -42,7 +43,7 @@ def new_cluster(tmp_path: Path) -> Iterator[NewCluster]:
 
     def make(size: int = 3, flags: list[str] | None = None) -> LocalCluster:
         folder = tmp_path / f"cluster{len(made) + 1}"
-        made.append(LocalCluster(folder, size=size, port=free_port_range(size, PEER_PORT_OFFSET), flags=flags or []))
+        made.append(cluster_on_free_ports(folder, size=size, flags=flags or []))
         made[-1].start_all()
         made[-1].wait_ready()
         return made[-1]

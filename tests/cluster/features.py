@@ -19,8 +19,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from raftq.common import defects
-from raftq.common.free_ports import free_port, free_port_range
-from raftq.node.local.local_cluster import PEER_PORT_OFFSET, LocalCluster
+from raftq.common.free_ports import free_port
+from tests.support.clusters import cluster_on_free_ports
 
 ROOT = Path(__file__).parents[2]
 COMMAND_SECONDS_MAX = 60.0
@@ -71,7 +71,7 @@ def environment(url: str) -> dict[str, str]:
 def fresh_cluster() -> Iterator[str]:
     """Start three nodes, and yield the URL of a follower."""
     with tempfile.TemporaryDirectory(prefix="features-") as folder:
-        cluster = LocalCluster(Path(folder), size=3, port=free_port_range(3, PEER_PORT_OFFSET))
+        cluster = cluster_on_free_ports(Path(folder))
         try:
             cluster.start_all()
             leader = cluster.wait_ready()

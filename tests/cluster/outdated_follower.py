@@ -9,11 +9,10 @@ import subprocess
 import sys
 from pathlib import Path
 
-from raftq.common.free_ports import free_port_range
-from raftq.node.local.local_cluster import PEER_PORT_OFFSET, LocalCluster
 from raftq.node.local.polling import wait_until
 from tests.cluster.client import ask
 from tests.cluster.small_disks import SECONDS, has_equal_tables
+from tests.support.clusters import cluster_on_free_ports
 
 #: Beside tables of 110 MiB, this leaves room for their snapshot of 53 MiB, but not for a second copy of the tables.
 DISK = "size=256m"
@@ -27,7 +26,7 @@ JOBS = {"messages": [{"body": "x" * 2048, "delay_seconds": 86_400 + at} for at i
 
 
 def main(folder: Path) -> None:
-    cluster = LocalCluster(folder, size=3, port=free_port_range(3, PEER_PORT_OFFSET), flags=FLAGS)
+    cluster = cluster_on_free_ports(folder, flags=FLAGS)
     for node in cluster.nodes:
         Path(node.data).mkdir()
         subprocess.run(["mount", "-t", "tmpfs", "-o", DISK, "none", node.data], check=True)

@@ -15,10 +15,10 @@ from functools import partial
 from itertools import count
 from pathlib import Path
 
-from raftq.common.free_ports import free_port_range
-from raftq.node.local.local_cluster import PEER_PORT_OFFSET, LocalCluster
+from raftq.node.local.local_cluster import LocalCluster
 from raftq.node.local.polling import wait_until
 from tests.cluster.client import ask, drain
+from tests.support.clusters import cluster_on_free_ports
 
 ROUNDS = 3
 #: The round in which a node is away.
@@ -39,7 +39,7 @@ def command(*arguments: str) -> list[str]:
 
 
 def main(folder: Path) -> None:
-    cluster = LocalCluster(folder, size=3, port=free_port_range(3, PEER_PORT_OFFSET), flags=FLAGS)
+    cluster = cluster_on_free_ports(folder, flags=FLAGS)
     for node in cluster.nodes:
         Path(node.data).mkdir()
         subprocess.run(["mount", "-t", "tmpfs", "-o", DISK, "none", node.data], check=True)

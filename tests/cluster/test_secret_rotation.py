@@ -22,12 +22,12 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 
 from raftq import Client
-from raftq.common.free_ports import free_port
 from raftq.node.credentials import first_token, secret_file
 from raftq.node.local.local_credentials import new_secret
 from raftq.node.local.polling import wait_until
 from tests.cluster.conftest import LASTING_LEADER
 from tests.docs.blocks import ROOT, of
+from tests.support.clusters import Layout
 
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
@@ -49,25 +49,18 @@ class Machines:
     def __init__(self, folder: Path, running: ExitStack) -> None:
         self.folder = folder
         self.token, token_file = first_token.generate()
-        self.urls = {node: f"http://127.0.0.1:{free_port()}" for node in NODES}
+        layout = Layout(folder)
+        self.urls = layout.urls
         self.environment = {name: value for name, value in os.environ.items() if not name.startswith("RAFTQ_")}
         self.environment["PATH"] = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
-        secret, peers = new_secret(), {node: f"127.0.0.1:{free_port()}" for node in NODES}
+        secret = new_secret()
         for node, host in NODES.items():
             (folder / host).mkdir()
             secret_file.write(folder / host / "secret", secret)
             secret_file.write(folder / host / "first-token.json", token_file)
-            flags = {
-                "node-id": node,
-                "cluster-id": "orders",
-                "data": folder / node,
-                "api-listen": self.urls[node].removeprefix("http://"),
-                "peer-listen": peers[node],
-                "members": ",".join(f"{name}={address}" for name, address in peers.items()),
-                "peer-secret-file": folder / host / "secret",
-                "first-token-file": folder / host / "first-token.json",
-            }
-            command = ["raftq", "node", "--tokens", *LASTING_LEADER, *(f"--{k}={v}" for k, v in flags.items())]
+            command = ["raftq", "node", "--tokens", *LASTING_LEADER, *layout.flags[node]]
+            command += [f"--peer-secret-file={folder / host}/secret"]
+            command += [f"--first-token-file={folder / host}/first-token.json"]
             log = running.enter_context((folder / f"{node}.log").open("w"))
             running.callback(running.enter_context(subprocess.Popen(command, env=self.environment, stderr=log)).kill)
         wait_until(lambda: "first token" in self.logs(), 90, "the first token")

@@ -48,3 +48,16 @@ def test_that_none_is_free_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(free_ports, "_RANGE", range(port, port + 1))
     with pytest.raises(OSError, match="found no 1 free ports in a row"):
         free_port()
+
+
+@pytest.fixture(scope="session")
+def shared_port() -> int:
+    return free_port()
+
+
+@pytest.mark.parametrize("_run", range(2))
+def test_a_port_stays_reserved_as_long_as_its_test_or_fixture(shared_port: int, _run: int) -> None:
+    own_port, *_ = (free_port() for _ in range(100))
+    for port in (own_port, shared_port):
+        with socket.socket(type=socket.SOCK_DGRAM) as other, pytest.raises(OSError, match="in use"):
+            other.bind(("127.0.0.1", port))

@@ -8,12 +8,11 @@ from contextlib import contextmanager
 from pathlib import Path
 from types import ModuleType
 
-from raftq.common.free_ports import free_port_range
-from raftq.node.local.local_cluster import PEER_PORT_OFFSET, LocalCluster
 from tests.cluster.conftest import LASTING_LEADER
 from tests.hostile import connections, decoding, framing, paths, peers, proxies, unauthenticated, unproved, websockets
 from tests.hostile.attack import Attack
 from tests.hostile.target import Target
+from tests.support.clusters import cluster_on_free_ports
 
 #: Run against a cluster with certificates, a secret and tokens.
 GUARDED: tuple[ModuleType, ...] = (unauthenticated, unproved)
@@ -30,9 +29,7 @@ WITHOUT_LEADER = ("no-leader", "'503'", "'1012'")
 @contextmanager
 def attacked(folder: Path, *, secure: bool) -> Iterator[Target]:
     """Start a cluster, and stop it at the end of the block."""
-    cluster = LocalCluster(
-        folder, size=3, port=free_port_range(3, PEER_PORT_OFFSET), secure=secure, flags=LASTING_LEADER
-    )
+    cluster = cluster_on_free_ports(folder, secure=secure, flags=LASTING_LEADER)
     try:
         cluster.start_all()
         target = Target(cluster)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import secrets
 import tempfile
-import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import cache
@@ -15,6 +14,7 @@ from typing import Any, NamedTuple
 from raftq import Client, Unauthorized, outbox
 from raftq.bench import temporary_postgres
 from raftq.node.credentials import first_token
+from raftq.node.local import polling
 from raftq.testing import Server
 from tests.pairs.program import NEVER_SECONDS
 
@@ -31,10 +31,7 @@ class Services(NamedTuple):
 
 
 def wait_until(what: str, condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + WAIT_SECONDS
-    while not condition():
-        assert time.monotonic() < deadline, f"waited in vain until {what}"
-        time.sleep(0.02)
+    polling.wait_until(condition, WAIT_SECONDS, f"the condition: {what}")
 
 
 @contextmanager

@@ -21,16 +21,15 @@ from pathlib import Path
 
 from raftq.chaos.simulation.reference.data_folder_check import verify
 from raftq.common import defects
-from raftq.common.free_ports import free_port_range
 from raftq.common.node_process import last_line
 from raftq.node.exit_codes import Fatal
 from raftq.node.local import http_probe
-from raftq.node.local.local_cluster import PEER_PORT_OFFSET, LocalCluster
 from raftq.storage.environment import Environment
 from tests.cluster.client import ask
 from tests.cluster.load import Load, Lost
 from tests.power import stock_queue
 from tests.power.mount import Mount, why_not
+from tests.support.clusters import cluster_on_free_ports
 
 #: Syncs of the nodes in the runs that must lose messages.
 TOO_LITTLE = ("nothing", "tables")
@@ -54,7 +53,7 @@ def syncing(what: str) -> dict[str, str]:
 class Rounds:
     def __init__(self, folder: Path, mount: Mount, *, seed: int, patience_seconds: float = 60.0) -> None:
         self.mount, self._rng = mount, random.Random(seed)
-        self.cluster = LocalCluster(folder / "cluster", size=3, port=free_port_range(3, PEER_PORT_OFFSET))
+        self.cluster = cluster_on_free_ports(folder / "cluster")
         with self.cluster.file.change() as state:
             for node in state.nodes:
                 node.data = str(mount.point / node.id)

@@ -7,7 +7,8 @@ from pathlib import Path
 
 import raftq
 from raftq.queues import versions
-from tests.released import machine_rules, test_upgrade
+from tests.released import machine_rules
+from tests.released.test_upgrade import RELEASES
 
 ROOT = Path(__file__).parents[2]
 RELEASED = set(Path(__file__).with_name("machine_rules.txt").read_text().splitlines())
@@ -34,7 +35,7 @@ def test_all_changes_until_the_next_release_share_one_version() -> None:
 
 
 def test_the_table_has_every_release_with_its_recorded_version() -> None:
-    assert versions.RELEASES.keys() == test_upgrade.RELEASES.keys()
+    assert versions.RELEASES.keys() == RELEASES.keys()
     assert raftq.__version__ not in versions.RELEASES
     assert max(int(line.split()[-1]) for line in RELEASED if line.startswith("rule ")) == NEWEST_RELEASED
 

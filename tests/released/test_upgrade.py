@@ -21,11 +21,11 @@ import pytest
 
 from raftq import Client
 from raftq.chaos.alarms import find_alarms
-from raftq.common.free_ports import free_port
 from raftq.common.node_process import spawn_node, wait_until_ready
 from raftq.node.exit_codes import Exit
 from raftq.node.local.polling import wait_until
 from tests.cluster.client import ask
+from tests.support.clusters import Layout
 
 pytestmark = pytest.mark.long
 
@@ -110,15 +110,13 @@ class Installation:
 class Nodes:
     def __init__(self, folder: Path) -> None:
         self._folder, self._starts = folder, 0
-        self._peers = {node: f"127.0.0.1:{free_port()}" for node in NODES}
-        self.urls = {node: f"http://127.0.0.1:{free_port()}" for node in NODES}
+        self._layout = Layout(folder)
+        self.urls = self._layout.urls
         self._running: dict[str, tuple[subprocess.Popen[bytes], Path]] = {}
 
     def start(self, node: str, installation: Installation) -> None:
         self._starts += 1
-        flags = [f"--node-id={node}", "--cluster-id=c1", f"--data={self._folder / node}", "--log-format=json"]
-        flags += [f"--api-listen={self.urls[node].removeprefix('http://')}", f"--peer-listen={self._peers[node]}"]
-        flags += ["--members=" + ",".join(f"{name}={address}" for name, address in self._peers.items())]
+        flags = [*self._layout.flags[node], "--log-format=json"]
         log = self._folder / f"{node}-{self._starts}.log"
         self._running[node] = spawn_node(flags, log, env=installation.environ), log
 

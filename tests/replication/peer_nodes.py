@@ -115,10 +115,3 @@ def mark(number: int) -> dict[str, Any]:
 
 def chunk(number: int, size: int) -> dict[str, Any]:
     return {"type": "snapshot_chunk", "term": 1, "id": "x", "offset": number, "data": bytes(size), "checksum": 0}
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    """For what only the log tells."""
-    async with asyncio.timeout(20):
-        while not condition():
-            await asyncio.sleep(0)

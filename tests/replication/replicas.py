@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -23,6 +22,7 @@ from raftq.replication.raft_replica import RaftReplica
 from raftq.replication.replica import NothingReady
 from raftq.replication.replica_config import ReplicaConfig
 from tests.storage.data_folders import SmallSegments
+from tests.support.waiting import until
 
 QUEUE = "default/jobs"
 #: A slow machine must not depose a leader. When one is killed, its closed connections start an election at once.
@@ -150,12 +150,6 @@ class Replicas:
         unnoted = [node for node, member in applied.items() if member.voter and member.uuid is None]
         has_switched = leader._applier.machine.version >= (members.machine_version() or 0)
         return has_switched and not any(map(members.uuid_of, unnoted))
-
-
-async def until(condition: Callable[[], bool], within: float = 20.0) -> None:
-    async with asyncio.timeout(within):
-        while not condition():
-            await asyncio.sleep(0.005)
 
 
 @asynccontextmanager

@@ -10,7 +10,8 @@ from raftq.replication.entries import Clocks
 from raftq.replication.raft.clock_jump import ClockJump
 from raftq.replication.raft.cluster_clock import ClusterClock
 from tests.replication.raft.test_cluster_clock import Hands, wall_ms
-from tests.replication.replicas import enqueue, replicas, until, wall_time
+from tests.replication.replicas import enqueue, replicas, wall_time
+from tests.support.waiting import until
 
 DAY, YEAR = 86_400, 365 * 86_400
 

@@ -9,7 +9,8 @@ import pytest
 
 from raftq.replication.disk_latency import DiskLatency
 from raftq.replication.stage_metrics import Histogram
-from tests.replication.replicas import enqueue, replicas, until
+from tests.replication.replicas import enqueue, replicas
+from tests.support.waiting import until
 
 
 class Cluster:

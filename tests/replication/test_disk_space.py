@@ -14,8 +14,9 @@ from raftq.queues.commands import Enqueue, EnqueuePart
 from raftq.replication.disk_space import DiskSpace
 from raftq.replication.network import wire
 from raftq.replication.replica import Overloaded
-from tests.replication.replicas import drain, replicas, until
+from tests.replication.replicas import drain, replicas
 from tests.storage.data_folders import SmallSegments
+from tests.support.waiting import until
 
 MIB = 1 << 20
 RESERVE = 64 * MIB

@@ -2,7 +2,8 @@
 
 import pytest
 
-from tests.replication.replicas import QUEUE, enqueue, replicas, until
+from tests.replication.replicas import QUEUE, enqueue, replicas
+from tests.support.waiting import until
 
 
 @pytest.mark.parametrize("has_polls", [False, True])

@@ -14,7 +14,8 @@ import uvloop
 
 from raftq.queues import keys
 from raftq.replication.read_keepalive import BLOCKED_SECONDS_MAX
-from tests.replication.replicas import PATIENT, replicas, steady, until
+from tests.replication.replicas import PATIENT, replicas, steady
+from tests.support.waiting import until
 
 
 @asynccontextmanager

@@ -20,9 +20,10 @@ from raftq.replication.network import addresses
 from raftq.replication.raft import membership, metadata_keys
 from raftq.storage import damage_record, reseed_marker
 from raftq.storage.environment import Environment
-from tests.replication.replicas import Replicas, drain, free_addresses, until
+from tests.replication.replicas import Replicas, drain, free_addresses
 from tests.storage.formats import views
 from tests.storage.formats.real_cluster import peer_address
+from tests.support.waiting import until
 
 FORMATS = Path(__file__).parents[1] / "storage" / "formats"
 

@@ -30,7 +30,8 @@ from raftq.storage.log_format import Record
 from raftq.storage.snapshot import SnapshotError
 from raftq.storage.write_overlay import Overlay
 from raftq.storage.writer_thread import Done
-from tests.replication.replicas import QUEUE, Replicas, drain, enqueue, lease, replicas, steady, until, wall_time
+from tests.replication.replicas import QUEUE, Replicas, drain, enqueue, lease, replicas, steady, wall_time
+from tests.support.waiting import until
 
 
 async def test_what_is_enqueued_is_leased_acked_and_equal_on_all_nodes(tmp_path: Path) -> None:

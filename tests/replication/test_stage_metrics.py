@@ -6,7 +6,8 @@ import asyncio
 from pathlib import Path
 
 from raftq.replication.stage_metrics import BOUNDS, Histogram
-from tests.replication.replicas import enqueue, replicas, steady, until
+from tests.replication.replicas import enqueue, replicas, steady
+from tests.support.waiting import until
 
 
 def test_a_value_is_in_the_first_bucket_that_holds_it() -> None:

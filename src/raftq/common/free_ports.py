@@ -5,8 +5,10 @@ from __future__ import annotations
 import os
 import random
 import socket
+import weakref
 from collections import deque
-from contextlib import ExitStack
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 
 _HOST = "127.0.0.1"
 #: Candidate ports. They and the peer ports, which are up to 1,000 higher, lie below the range from which the OS picks
@@ -16,9 +18,27 @@ _TRIES = 10_000
 #: Not the global `random`: Hypothesis seeds that identically in every process, so parallel tests would choose the same
 #: ports.
 _random = random.SystemRandom()
-#: UDP sockets bound to the most recently returned port numbers. They act as locks that stop other processes from
-#: choosing a port whose node has not started yet, or is down.
-_reserved: deque[ExitStack] = deque(maxlen=60)
+
+
+class Reservation:
+    """UDP sockets that stop other processes from choosing a port whose node has not started yet, or is down."""
+
+    def __init__(self, sockets: ExitStack) -> None:
+        weakref.finalize(self, sockets.close)
+
+
+_recent: deque[Reservation] = deque(maxlen=60)
+_holders: list[list[Reservation]] = []
+
+
+@contextmanager
+def held_reservations() -> Iterator[list[Reservation]]:
+    """Keep the ports that are chosen in the block reserved, for as long as the yielded list exists."""
+    _holders.append([])
+    try:
+        yield _holders[-1]
+    finally:
+        _holders.pop()
 
 
 def free_port() -> int:
@@ -36,16 +56,16 @@ def free_port_range(size: int, peer_offset: int) -> int:
         with ExitStack() as reserved:
             try:
                 for port in {port + offset for port in range(first, first + size) for offset in (0, peer_offset)}:
-                    with socket.socket(type=socket.SOCK_DGRAM) as reservation, socket.socket() as probe:
-                        reservation.bind((_HOST, port))
+                    with socket.socket(type=socket.SOCK_DGRAM) as lock, socket.socket() as probe:
+                        lock.bind((_HOST, port))
                         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                         probe.bind((_HOST, port))
-                        reserved.callback(os.close, reservation.detach())
+                        reserved.callback(os.close, lock.detach())
             except OSError as error:
                 last_error = error
                 continue
-            if len(_reserved) == _reserved.maxlen:
-                _reserved[0].close()
-            _reserved.append(reserved.pop_all())
+            reservation = Reservation(reserved.pop_all())
+            for holder in (_recent, *_holders):
+                holder.append(reservation)
             return first
     raise OSError(f"found no {size} free ports in a row on {_HOST} in {_TRIES:,} attempts") from last_error

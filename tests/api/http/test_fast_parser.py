@@ -24,8 +24,8 @@ from raftq.queues.commands import RevokeToken
 from tests.api.conftest import Client, Connect, Serve
 from tests.api.raw_http_client import GET
 from tests.api.request.test_connection import connection_of
-from tests.api.routes.messages.test_leases import until
 from tests.api.token_helpers import bearer, guarded, header, made
+from tests.support.waiting import until
 
 POST = b"POST /q/jobs HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\n\r\nhello"
 FIELDS = 100

@@ -12,8 +12,8 @@ from raftq.api.monitoring import event_source, event_stream
 from raftq.queues import commands, counters
 from raftq.replication.replica import PeerStatus
 from tests.api.conftest import Client, Serve
-from tests.api.routes.messages.test_leases import until
 from tests.api.token_helpers import guarded, header, made
+from tests.support.waiting import until
 
 
 class Watching:

@@ -21,8 +21,8 @@ from raftq.queues.message_format import pack, pack_message
 from raftq.replication.commands import Void
 from raftq.replication.replica import NotLeader, PeerStatus
 from tests.api.conftest import Client, Reply, Serve
-from tests.api.routes.messages.test_leases import until
 from tests.api.test_standby import standby
+from tests.support.waiting import until
 
 DEPLOY = Path(__file__).parents[3] / "deploy"
 

@@ -17,9 +17,9 @@ from raftq.api.request.routing import Permission
 from raftq.api.route_table import ROUTES
 from tests.api.conftest import Client, Serve
 from tests.api.request.test_auth import BODIES, ask, name_of, open_stream
-from tests.api.routes.messages.test_leases import until
 from tests.api.streams.test_stream_handler import put
 from tests.api.token_helpers import ALL, bearer, guarded, header, made
+from tests.support.waiting import until
 
 Lines = list[MutableMapping[str, Any]]
 

@@ -16,9 +16,9 @@ from raftq.api.route_table import ROUTES
 from raftq.queues import commands
 from tests.api.conftest import Client, Reply, Serve
 from tests.api.fake_node import LocalBackup
-from tests.api.routes.messages.test_leases import until
 from tests.api.streams.test_stream_handler import Sent, put, settle, take
 from tests.api.token_helpers import ALL, bearer, guarded, header, made
+from tests.support.waiting import until
 
 FORWARDED = {"Raftq-Forwarded": "n1"}
 each_route = pytest.mark.parametrize("route", ROUTES, ids=lambda route: f"{route.method} {route.pattern}")

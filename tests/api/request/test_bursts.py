@@ -5,7 +5,7 @@ import asyncio
 from structlog.testing import capture_logs
 
 from raftq.api.state.loop_throttle import CALLS_MAX
-from tests.api.routes.messages.test_leases import until
+from tests.support.waiting import until
 
 CLIENTS = 4 * CALLS_MAX
 BODY = b'{"wait_seconds":60}'

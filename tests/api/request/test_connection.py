@@ -25,7 +25,7 @@ from raftq.node.credentials.certificate_authority import CertificateAuthority
 from tests.api.conftest import Client, Connect, Serve
 from tests.api.fake_node import LocalNode
 from tests.api.raw_http_client import GET, Raw
-from tests.api.routes.messages.test_leases import until
+from tests.support.waiting import until
 
 HEALTH = b"GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n"
 LEASE = b"POST /v1/queues/jobs/lease HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%b"

@@ -22,7 +22,7 @@ from raftq.queues import commands
 from raftq.queues.views.next_lease_estimate import Lookahead
 from raftq.replication.replica import NotLeader, OutcomeUnknown, Overloaded
 from tests.api.conftest import Client
-from tests.api.routes.messages.test_leases import until
+from tests.support.waiting import until
 
 OWNERS = (RequestContext, Connection, HttpProtocol, WebSocketResponse, Lookahead, ApiRequest, NewMessage)
 LARGE = "x" * 100_000

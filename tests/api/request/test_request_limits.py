@@ -11,7 +11,7 @@ from raftq.api.interfaces import Limits
 from raftq.api.monitoring.metric_families import LIMITS
 from raftq.replication.replica import ForwardLimitReached
 from tests.api.conftest import Client, Connect, Serve
-from tests.api.routes.messages.test_leases import until
+from tests.support.waiting import until
 
 LEASE = "/v1/queues/jobs/lease"
 MESSAGES = "/v1/queues/jobs/messages"

@@ -11,7 +11,7 @@ from raftq.api.request import leader_retries
 from raftq.api.state import probe_cache
 from raftq.replication.replica import ChangeRefused, ChangeUnderway, NotLeader, OutcomeUnknown, ReplicaError
 from tests.api.conftest import Client, Serve
-from tests.api.routes.messages.test_leases import until
+from tests.support.waiting import until
 
 NODES = "/v1/cluster/nodes"
 N4 = {"id": "n4", "peer_address": "h:1"}

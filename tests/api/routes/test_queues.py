@@ -9,7 +9,7 @@ from yarl import URL
 from raftq.queues.features.queue_options import OPTIONS
 from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client
-from tests.api.routes.messages.test_leases import until
+from tests.support.waiting import until
 
 DEFAULTS = {
     "name": "jobs",

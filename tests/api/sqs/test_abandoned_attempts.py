@@ -8,7 +8,8 @@ import pytest
 
 from raftq.queues import commands, versions
 from tests.api.conftest import Client
-from tests.api.routes.messages.test_leases import Raw, until
+from tests.api.routes.messages.test_leases import Raw
+from tests.support.waiting import until
 
 QUEUES = pytest.mark.parametrize("name", ["jobs", "jobs.fifo"])
 

@@ -13,7 +13,7 @@ from raftq.api.interfaces import Limits
 from raftq.api.state.admission import REFUSAL_SECONDS_MAX, Admission, Budget
 from tests.api.conftest import Client, Serve
 from tests.api.raw_http_client import Raw
-from tests.api.routes.messages.test_leases import until
+from tests.support.waiting import until
 
 MIB = 1024 * 1024
 Open = Callable[[Client, str], Awaitable[Raw]]

@@ -9,7 +9,7 @@ import pytest
 
 from raftq.api.state import admission
 from raftq.api.state.admission import LIGHT_CLIENT_WEIGHT, SOLE_CLIENT_REQUESTS, FairRequestBudget, LargeCommandGate
-from tests.api.routes.messages.test_leases import until
+from tests.support.waiting import until
 
 
 class Requests:

@@ -18,7 +18,7 @@ from raftq.replication.replica import NotLeader, OutcomeUnknown, Overloaded, Qua
 from tests.api.conftest import Client, Connect, Serve
 from tests.api.raw_http_client import GET, Answered, Raw
 from tests.queues.conftest import QUEUE, blob
-from tests.replication.replicas import until
+from tests.support.waiting import until
 
 DEFINITIONS = [
     DefineQueue(QUEUE, QueueSettings()),

@@ -18,8 +18,8 @@ from raftq.queues.reads import peeked_message
 from raftq.queues.views.view import View
 from raftq.replication.replica import NotLeader
 from tests.api.conftest import Client, Serve
-from tests.api.routes.messages.test_leases import until
 from tests.api.token_helpers import bearer, guarded, header, made
+from tests.support.waiting import until
 
 DETAILED = "/metrics/detailed"
 MANY = 300

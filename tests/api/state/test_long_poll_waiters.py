@@ -6,7 +6,7 @@ import random
 import pytest
 
 from raftq.queues import commands
-from tests.api.routes.messages.test_leases import until
+from tests.support.waiting import until
 
 LEASE = "/v1/queues/jobs/lease"
 PROXY = {"Raftq-Forward": "proxy"}

@@ -10,7 +10,7 @@ from raftq.queues import commands
 from raftq.queues.features.partitions import PartitionedRecord
 from raftq.queues.views import next_lease_estimate
 from raftq.queues.views.view import View
-from tests.api.routes.messages.test_leases import until
+from tests.support.waiting import until
 
 PARTITIONS = 8
 

@@ -26,7 +26,8 @@ from raftq.replication.commands import Void
 from raftq.replication.replica import Committed, NotLeader, OutcomeUnknown, Overloaded, ReplicaError
 from tests.api.conftest import Client, Serve
 from tests.api.fake_node import LocalReplica
-from tests.api.routes.messages.test_leases import proposed, until
+from tests.api.routes.messages.test_leases import proposed
+from tests.support.waiting import until
 
 JSON, MSGPACK = "raftq.v1.json", "raftq.v1.msgpack"
 

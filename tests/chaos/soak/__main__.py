@@ -27,12 +27,12 @@ import aiohttp
 
 from raftq import AsyncClient
 from raftq.common import defects
-from raftq.common.free_ports import free_port
 from raftq.common.node_process import last_line
 from raftq.node.local.local_credentials import LocalCredentials, ca_file_path
 from raftq.storage import digest, snapshot
 from tests.chaos.soak import caps, probe
 from tests.chaos.soak.workload import Workload
+from tests.support.clusters import Layout
 
 #: The pace of a run by minutes, which then needs about a third of a core.
 _ROUND_SECONDS = 3.0
@@ -86,15 +86,13 @@ class Soak:
         self._first: caps.Census = {}
         credentials = LocalCredentials(folder)
         credentials.prepare()
-        self._urls = {name: f"https://127.0.0.1:{free_port()}" for name in caps.NODES}
-        peers = {name: f"127.0.0.1:{free_port()}" for name in caps.NODES}
+        layout = Layout(folder, secure=True)
+        self._urls = layout.urls
         for name in [name for name in os.environ if name.startswith(("RAFTQ_", "AWS_", "CELERY_"))]:
             del os.environ[name]
-        for name, url in self._urls.items():
+        for name in self._urls:
             credentials.issue(name)
-            flags = [f"--node-id={name}", "--cluster-id=soak", f"--data={folder / name}", *credentials.flags(name)]
-            flags += [f"--api-listen={url.removeprefix('https://')}", f"--peer-listen={peers[name]}"]
-            flags += [f"--members={','.join(map('='.join, peers.items()))}"]
+            flags = [*layout.flags[name], *credentials.flags(name)]
             self._start(name, "raftq.cli", "node", *flags, "--archive-seconds=5m", "--verify-interval-seconds=5m")
         self._token, self._ca = str(credentials.first_token), str(ca_file_path(folder))
         os.environ.update(RAFTQ_URL=",".join(self._urls.values()), RAFTQ_TOKEN=self._token, RAFTQ_CA=self._ca)

@@ -14,7 +14,7 @@ from aiohttp.test_utils import RawTestServer
 
 from raftq.client.connection.transport import AiohttpTransport, Exchange, Lost
 from raftq.node.credentials.certificate_authority import CertificateAuthority
-from tests.api.routes.messages.test_leases import until
+from tests.support.waiting import until
 
 
 async def test_close_ends_the_tls_connection_of_a_cancelled_request(tmp_path, monkeypatch):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Iterator
 from typing import Any
 
 import pytest
@@ -20,18 +20,13 @@ from raftq.client.models import LeasedMessage, NewMessage
 from raftq.client.transactions import Enqueue
 from raftq.queues import commands
 from tests.client.fake_nodes import Node, client_of
+from tests.support.waiting import until
 
 QUEUE = "jobs"
 
 
 class Broken(Exception):
     pass
-
-
-async def until(condition: Callable[[], Any]) -> None:
-    async with asyncio.timeout(90):
-        while not condition():
-            await asyncio.sleep(0.001)
 
 
 async def filled(client: AsyncClient, count: int) -> None:

@@ -12,9 +12,9 @@ from raftq.client.models import LeasedMessage
 from raftq.client.sync import SyncDelivery
 from raftq.client.transactions import Release
 from raftq.client.worker.worker import Worker
-from tests.client.consuming.test_consumer import until
 from tests.client.fake_nodes import Node
 from tests.client.worker.test_worker import QUEUE, at_work, enqueued
+from tests.support.waiting import until
 
 
 async def by_the_client(client: AsyncClient, message: LeasedMessage) -> None:

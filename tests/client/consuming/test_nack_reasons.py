@@ -17,9 +17,9 @@ from raftq.client.transactions import Nack
 from raftq.client.worker.worker import Worker
 from raftq.queues import versions
 from raftq.requests import NackOperation, NackRequest
-from tests.client.consuming.test_consumer import until
 from tests.client.fake_nodes import Node
 from tests.client.worker.test_worker import QUEUE, at_work, enqueued
+from tests.support.waiting import until
 
 
 async def reason(client: AsyncClient, state: str = "ready") -> str | None:

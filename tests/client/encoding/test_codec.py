@@ -28,8 +28,8 @@ from raftq.client.consuming import consumer
 from raftq.client.encoding.codec import MARK
 from raftq.client.errors import JobFailed
 from raftq.testing import Recorder
-from tests.client.consuming.test_consumer import until
 from tests.client.fake_nodes import IMPATIENT, FaultyTransport, Node
+from tests.support.waiting import until
 
 SECRET = "Rosebud"
 

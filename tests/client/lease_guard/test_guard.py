@@ -10,7 +10,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from time import monotonic
 from unittest.mock import AsyncMock, Mock
 
@@ -26,15 +26,10 @@ from raftq.client.models import LeasedMessage, NewMessage
 from raftq.client.testing.server import Server
 from raftq.queues import commands
 from tests.client.fake_nodes import Node
+from tests.support.waiting import until
 
 JSON = {"Content-Type": "application/json", "Accept": "application/json", "Raftq-Forward": "proxy"}
 NOW = 1_000.0
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(90):
-        while not condition():
-            await asyncio.sleep(0.01)
 
 
 @pytest.fixture

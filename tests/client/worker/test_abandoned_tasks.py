@@ -18,10 +18,10 @@ from raftq.client.sync import SyncDelivery
 from raftq.client.worker.delivery import WorkerLoop
 from raftq.client.worker.threads import thread_pool
 from raftq.client.worker.worker import Worker
-from tests.client.consuming.test_consumer import until
 from tests.client.fake_nodes import Node
 from tests.client.worker.test_signals import ended
 from tests.client.worker.test_worker import QUEUE, at_work, enqueued
+from tests.support.waiting import until
 
 
 @pytest.fixture(autouse=True)

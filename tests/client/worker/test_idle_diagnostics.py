@@ -12,8 +12,8 @@ from raftq.client.connection.transport import AiohttpTransport, Exchange, Respon
 from raftq.client.models import NewMessage
 from raftq.client.worker import idle_diagnostics
 from raftq.client.worker.metrics import DeliveryCounts
-from tests.client.consuming.test_consumer import until
 from tests.client.fake_nodes import IMPATIENT, Node, answer
+from tests.support.waiting import until
 
 
 @pytest.fixture

@@ -17,9 +17,9 @@ from raftq.client.models import NewMessage
 from raftq.client.worker import kind_routing as kinds_module
 from raftq.queues.commands import ReleaseLater
 from raftq.testing import Recorder
-from tests.client.consuming.test_consumer import until
 from tests.client.fake_nodes import Node
 from tests.client.worker.test_worker import at_work
+from tests.support.waiting import until
 
 QUEUE = "payments"
 MARKED = {"raftq_kind_for": QUEUE}

@@ -9,10 +9,10 @@ import pytest
 
 from raftq.client.client import AsyncClient
 from raftq.client.worker.processes import child_process
-from tests.client.consuming.test_consumer import until
 from tests.client.worker.conftest import Program
 from tests.client.worker.modes import MODES, QUEUE
 from tests.client.worker.test_worker import at_work
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.parametrize(
     "mode", [pytest.param(mode, marks=[pytest.mark.long] if mode == "process" else []) for mode in MODES]

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from raftq import AsyncClient, Worker
-from tests.client.consuming.test_consumer import until
 from tests.client.worker.test_worker import at_work
+from tests.support.waiting import until
 
 CELL = """
 @worker.handler("notes", concurrency={concurrency})

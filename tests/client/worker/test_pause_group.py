@@ -10,10 +10,10 @@ from raftq import AsyncClient, Client, Delivery, PauseQueue, Refused, Worker
 from raftq.client import pauses
 from raftq.queues.commands import PauseGroup
 from raftq.testing import Recorder
-from tests.client.consuming.test_consumer import until
 from tests.client.fake_nodes import Node
 from tests.client.worker.processes.test_pool import Load, load  # noqa: F401 - a fixture
 from tests.client.worker.test_worker import QUEUE, at_work
+from tests.support.waiting import until
 
 
 @pytest.fixture(autouse=True)

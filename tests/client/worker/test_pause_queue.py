@@ -19,11 +19,11 @@ from raftq.queues.commands import ReleaseLater
 from raftq.queues.versions import VERSION_MAX
 from raftq.replication.commands import SetVersion
 from raftq.testing import Recorder
-from tests.client.consuming.test_consumer import until
 from tests.client.fake_nodes import Node
 from tests.client.worker import virtual_time
 from tests.client.worker.processes.test_pool import Load, load  # noqa: F401 - a fixture
 from tests.client.worker.test_worker import QUEUE, at_work, enqueued
+from tests.support.waiting import until
 
 
 async def pause_ms(client: AsyncClient) -> int:

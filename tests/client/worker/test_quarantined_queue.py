@@ -6,9 +6,9 @@ import pytest
 
 from raftq import AsyncClient, Worker
 from raftq.replication.commands import Void
-from tests.client.consuming.test_consumer import until
 from tests.client.fake_nodes import Node
 from tests.client.worker.test_worker import at_work
+from tests.support.waiting import until
 
 
 async def test_a_queue_that_cannot_be_set_up_does_not_delay_the_others(

@@ -24,9 +24,9 @@ from raftq.client.worker.worker import Worker
 from raftq.queues.commands import DefineQueue, DeleteQueue
 from raftq.queues.records import QueueSettings
 from raftq.testing import Recorder
-from tests.client.consuming.test_consumer import until
 from tests.client.fake_nodes import Node
 from tests.client.worker.test_worker import at_work
+from tests.support.waiting import until
 
 
 @dataclass

@@ -30,8 +30,9 @@ from raftq.client.worker import run_loop
 from raftq.client.worker.failures.decision import Retries
 from raftq.client.worker.worker import Worker
 from raftq.queues import versions
-from tests.client.consuming.test_consumer import for_ever, until
+from tests.client.consuming.test_consumer import for_ever
 from tests.client.fake_nodes import Node, ScriptedTransport, client_of
+from tests.support.waiting import until
 
 QUEUE = "jobs"
 

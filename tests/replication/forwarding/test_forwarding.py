@@ -23,7 +23,8 @@ from raftq.replication.replica import (
     TokenRefused,
     TooLarge,
 )
-from tests.replication.replicas import QUEUE, ack, drain, enqueue, lease, replicas, steady, until
+from tests.replication.replicas import QUEUE, ack, drain, enqueue, lease, replicas, steady
+from tests.support.waiting import until
 
 
 @asynccontextmanager

@@ -25,8 +25,9 @@ from raftq.replication.raft_replica import RaftReplica
 from raftq.replication.replica import ChangeRefused, CheckFailed, Excluded, Halted, HaltSummary, OutcomeUnknown
 from raftq.storage.errors import EnvironmentDamaged
 from tests.replication.halts.faulty_machine import Defects, FaultyMachine, Put
-from tests.replication.replicas import Replicas, free_addresses, until
+from tests.replication.replicas import Replicas, free_addresses
 from tests.storage.data_folders import SmallSegments
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.plants_defects
 

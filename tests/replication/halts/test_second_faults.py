@@ -8,7 +8,8 @@ from raftq.replication import entries
 from raftq.replication.reseed import conditions
 from tests.replication.halts.faulty_machine import Put
 from tests.replication.halts.test_halts import BAD, cluster_in, voided
-from tests.replication.replicas import steady, until
+from tests.replication.replicas import steady
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.plants_defects
 

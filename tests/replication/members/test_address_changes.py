@@ -5,7 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 from raftq.replication.raft.membership import Configuration, Member, update_addresses
-from tests.replication.replicas import Replicas, drain, enqueue, free_addresses, replicas, until
+from tests.replication.replicas import Replicas, drain, enqueue, free_addresses, replicas
+from tests.support.waiting import until
 
 
 async def addresses_are_applied(cluster: Replicas) -> None:

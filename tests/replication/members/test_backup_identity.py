@@ -13,8 +13,9 @@ from raftq.replication.network.wire import OTHER_BACKUP
 from raftq.replication.raft import metadata_keys
 from raftq.replication.replica import ChangeUnderway
 from raftq.storage.environment import Environment
-from tests.replication.replicas import Replicas, drain, enqueue, free_addresses, replicas, until
+from tests.replication.replicas import Replicas, drain, enqueue, free_addresses, replicas
 from tests.replication.snapshots.test_snapshots import same
+from tests.support.waiting import until
 
 
 class Restored(Replicas):

@@ -15,7 +15,8 @@ from raftq.replication.network.wire import Hello, Refusal
 from raftq.replication.raft.journal import CONFIGURATION
 from raftq.replication.raft.membership import Configuration, Member
 from tests.replication.members.test_members import Rig, rig
-from tests.replication.replicas import drain, enqueue, replicas, steady, until
+from tests.replication.replicas import drain, enqueue, replicas, steady
+from tests.support.waiting import until
 
 OTHERS = ("n2", "n3", "n4", "n5")
 #: Longer than `bootstrap_wait` and the election timeout.

@@ -8,7 +8,7 @@ from raftq.replication.raft import membership
 from raftq.replication.raft.journal import CONFIGURATION, NO_OP
 from tests.replication.members.test_bootstrap_guard import LONG, campaigns, grants, hello
 from tests.replication.members.test_members import FIVE, rig
-from tests.replication.replicas import until
+from tests.support.waiting import until
 
 WITHOUT_UUIDS = CONFIGURATION + membership.bootstrap(FIVE.addresses()).encode()
 

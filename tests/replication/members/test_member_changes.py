@@ -24,7 +24,8 @@ from raftq.replication.raft.membership import (
 )
 from raftq.replication.raft_replica import RaftReplica
 from raftq.replication.replica import ChangeRefused, ChangeUnderway, Excluded, NotLeader
-from tests.replication.replicas import Replicas, enqueue, free_addresses, replicas, until
+from tests.replication.replicas import Replicas, enqueue, free_addresses, replicas
+from tests.support.waiting import until
 
 THREE = bootstrap({"n1": "h:1", "n2": "h:2", "n3": "h:3"})
 ALL = ["n1", "n2", "n3"]

@@ -18,7 +18,7 @@ from raftq.replication.raft.membership import Configuration, Member
 from raftq.replication.raft_replica import RaftReplica
 from raftq.replication.replica_config import ReplicaConfig
 from raftq.storage.environment import Environment
-from tests.replication.replicas import until
+from tests.support.waiting import until
 
 Message = dict[str, Any]
 

@@ -23,7 +23,8 @@ from raftq.replication.network import addresses, reachability, wire
 from raftq.replication.network import links as links_module
 from raftq.replication.network import peers as peers_module
 from raftq.replication.network.wire import Hello, Refusal
-from tests.replication.peer_nodes import Cluster, Node, chunk, mark, until
+from tests.replication.peer_nodes import Cluster, Node, chunk, mark
+from tests.support.waiting import until
 
 NO_MEMBER = Refusal("no member")
 #: Hypothesis would fail a test whose examples take long to make, as they do on a busy machine.

@@ -12,7 +12,8 @@ from raftq.replication.network import wire
 from raftq.replication.network.secure_channel import Channel
 from raftq.replication.network.security import MAC_BYTES, AuthenticationFailed, PeerSecurity, PeerTls
 from tests.replication.certificates import Authority
-from tests.replication.peer_nodes import Cluster, Node, mark, until
+from tests.replication.peer_nodes import Cluster, Node, mark
+from tests.support.waiting import until
 
 OLD, NEW = b"o" * 32, b"n" * 32
 

@@ -25,10 +25,10 @@ from raftq.replication.network.secure_channel import Channel
 from raftq.replication.network.security import SECRET_BYTES_MIN, AuthenticationFailed, PeerSecurity
 from raftq.replication.network.wire import Hello, Refusal
 from tests.replication.certificates import Authority
-from tests.replication.peer_nodes import Cluster, Node, chunk, mark, until
+from tests.replication.peer_nodes import Cluster, Node, chunk, mark
 from tests.replication.replicas import replicas
-from tests.replication.replicas import until as until_soon
 from tests.replication.snapshots.test_snapshots import SHORT, same, write_until_cut
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.long
 
@@ -169,7 +169,7 @@ async def test_a_cluster_of_replicas_works_and_catches_up_by_a_snapshot(
         await cluster.kill(name)
         await write_until_cut(leader)
         follower = await cluster.start(name)
-        await until_soon(lambda: follower.status().first_index > 1)
+        await until(lambda: follower.status().first_index > 1)
         await same(cluster, ["n1", "n2", "n3"])
         assert follower.snapshots_installed == 1
 

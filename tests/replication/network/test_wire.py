@@ -16,8 +16,9 @@ from hypothesis import strategies as st
 
 import raftq.replication
 from raftq.replication.network import peers, wire
-from tests.replication.replicas import Replicas, enqueue, replicas, until
+from tests.replication.replicas import Replicas, enqueue, replicas
 from tests.replication.test_released_frames import WIRES
+from tests.support.waiting import until
 
 NUMBER_MAX = (1 << 63) - 2
 

@@ -11,7 +11,8 @@ import pytest
 
 from raftq.replication.commands import TakeDigest
 from raftq.storage.digest import TablesState
-from tests.replication.replicas import enqueue, replicas, until
+from tests.replication.replicas import enqueue, replicas
+from tests.support.waiting import until
 
 
 @pytest.fixture

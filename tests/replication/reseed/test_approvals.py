@@ -21,7 +21,8 @@ from raftq.replication.reseed.damaged_node import DamagedNode, ReseedRefused
 from raftq.storage.checksums import add_checksum
 from tests.replication.halts.faulty_machine import Put
 from tests.replication.halts.test_halts import BAD, cluster_in
-from tests.replication.replicas import Replicas, drain, enqueue, free_addresses, replicas, until
+from tests.replication.replicas import Replicas, drain, enqueue, free_addresses, replicas
+from tests.support.waiting import until
 
 DAMAGED = ReseedRequest("checksum", "a flipped bit", uuid="uuid-n3", boot=1, spare_bytes=1 << 40)
 

@@ -14,7 +14,8 @@ from raftq.replication.raft_replica import RaftReplica
 from raftq.replication.replica import ChangeUnderway
 from raftq.storage import snapshot
 from raftq.storage.snapshot import SnapshotError
-from tests.replication.replicas import Replicas, enqueue, free_addresses, replicas, until
+from tests.replication.replicas import Replicas, enqueue, free_addresses, replicas
+from tests.support.waiting import until
 
 #: The leader cuts the log without waiting for members that lag.
 SHORT: dict[str, Any] = {"flow": Flow(lag_bytes=128 * 1024)}

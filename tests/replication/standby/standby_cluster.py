@@ -11,7 +11,8 @@ from raftq.replication.raft_replica import RaftReplica
 from raftq.replication.replica import NotLeader, PeerStatus
 from tests.replication.halts.faulty_machine import Put
 from tests.replication.halts.test_halts import Cluster
-from tests.replication.replicas import free_addresses, until
+from tests.replication.replicas import free_addresses
+from tests.support.waiting import until
 
 
 class StandbyCluster(Cluster):

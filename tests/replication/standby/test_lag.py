@@ -18,8 +18,9 @@ from raftq.replication.replica import ChangeRefused
 from raftq.replication.reseed.damaged_node import DamagedNode
 from raftq.replication.standby import recovery_point
 from tests.replication.halts.faulty_machine import Put
-from tests.replication.replicas import until, wall_time
+from tests.replication.replicas import wall_time
 from tests.replication.standby.standby_cluster import cluster_with_standby, peer
+from tests.support.waiting import until
 
 LAG_BYTES = 32 * 1024
 

@@ -11,8 +11,9 @@ import pytest
 from raftq.queues import versions
 from raftq.replication.replica import ChangeRefused, NotLeader
 from tests.replication.halts.faulty_machine import Put
-from tests.replication.replicas import replicas, until, wall_time
+from tests.replication.replicas import replicas, wall_time
 from tests.replication.standby.standby_cluster import cluster_with_standby, peer
+from tests.support.waiting import until
 
 
 async def test_a_standby_gets_the_log_but_is_neither_promoted_nor_part_of_the_quorum(tmp_path: Path) -> None:

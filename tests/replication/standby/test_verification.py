@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.replication.replicas import until
 from tests.replication.standby.standby_cluster import cluster_with_standby, peer
+from tests.support.waiting import until
 
 
 async def test_a_single_voter_does_not_overrule_its_standbys_and_the_verification_fails(tmp_path):

@@ -17,9 +17,9 @@ from raftq.replication.replica import NotLeader, OutcomeUnknown
 from raftq.replication.reseed import conditions
 from tests.replication.halts.faulty_machine import Put
 from tests.replication.halts.test_halts import BAD, voided
-from tests.replication.replicas import until
 from tests.replication.standby.standby_cluster import StandbyCluster, cluster_with_standby, peer
 from tests.storage.data_folders import SmallSegments, append
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.plants_defects
 

@@ -12,13 +12,14 @@ from raftq.replication.verification_results import Report, Verification, dispute
 from raftq.storage.errors import TablesDiffer
 from tests.replication.halts.faulty_machine import Put
 from tests.replication.halts.test_halts import BAD, cluster_in
-from tests.replication.replicas import enqueue, replicas, until
+from tests.replication.replicas import enqueue, replicas
 from tests.replication.verification.test_verifier import (
     enqueue_everywhere,
     restart_changed,
     result_after,
     with_valid_checksum,
 )
+from tests.support.waiting import until
 
 SETTINGS = {"verify_interval": 0, "flow": Flow(lag_bytes=64 * 1024), "checkpoint_pause": 0.01}
 UNDECIDED = dict.fromkeys(("n1", "n2", "n3"), "undecided")

@@ -23,7 +23,8 @@ from raftq.storage.environment import Environment
 from raftq.storage.errors import EnvironmentDamaged, TablesDiffer
 from tests.replication.halts.faulty_machine import Put
 from tests.replication.halts.test_halts import cluster_in
-from tests.replication.replicas import Replicas, enqueue, lease, replicas, until
+from tests.replication.replicas import Replicas, enqueue, lease, replicas
+from tests.support.waiting import until
 
 
 async def result_after(replica: RaftReplica[Any], index: int) -> Verification:

@@ -9,7 +9,8 @@ from raftq.api.interfaces import Limits
 from raftq.queues import commands, versions
 from raftq.replication.replica import OutcomeUnknown, Overloaded
 from tests.api.conftest import Client, Serve
-from tests.api.routes.messages.test_leases import LEASE, proposed, until
+from tests.api.routes.messages.test_leases import LEASE, proposed
+from tests.support.waiting import until
 
 
 async def leased_receipts(client: Client, *bodies, count=1) -> list[str]:

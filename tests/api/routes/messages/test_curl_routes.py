@@ -8,7 +8,8 @@ import pytest
 from raftq.api.interfaces import Limits
 from raftq.queues.views.view import View
 from tests.api.conftest import Client, Serve
-from tests.api.routes.messages.test_leases import Raw, until
+from tests.api.routes.messages.test_leases import Raw
+from tests.support.waiting import until
 
 JSON = {"Content-Type": "application/json"}
 FORM = {"Content-Type": "application/x-www-form-urlencoded"}

@@ -10,7 +10,8 @@ import pytest
 
 from raftq.queues import commands
 from tests.api.conftest import Client
-from tests.api.routes.messages.test_leases import proposed, until
+from tests.api.routes.messages.test_leases import proposed
+from tests.support.waiting import until
 
 JOBS = "/v1/queues/jobs"
 

@@ -16,8 +16,9 @@ from raftq.requests import RECEIPT_PATTERN
 from tests.api.conftest import Client, Serve
 from tests.api.fake_node import LocalReplica
 from tests.api.lagging_follower import Lag
-from tests.api.routes.messages.test_leases import proposed, until
+from tests.api.routes.messages.test_leases import proposed
 from tests.api.streams.test_stream_handler import opener
+from tests.support.waiting import until
 
 JOBS = "/v1/queues/jobs"
 

@@ -11,10 +11,10 @@ import pytest
 
 from raftq import BulkResult, Client, Delivery, NewMessage, PauseQueue, SyncDelivery, Worker
 from raftq.testing import Recorder
-from tests.client.consuming.test_consumer import until as eventually
 from tests.client.worker.memory_worker import dead_bodies, drain, with_memory_node
 from tests.client.worker.processes.test_pool import load  # noqa: F401 - a fixture
 from tests.client.worker.test_worker import QUEUE, at_work, enqueued
+from tests.support.waiting import until as eventually
 
 
 def store(row):

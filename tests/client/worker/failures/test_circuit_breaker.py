@@ -12,10 +12,10 @@ from raftq.client.worker.failures import circuit_breaker, decision
 from raftq.queues.commands import VERSION_MAX, ReleaseLater, ReleaseWithReason
 from raftq.replication.commands import SetVersion
 from raftq.testing import Recorder
-from tests.client.consuming.test_consumer import until
 from tests.client.fake_nodes import Node
 from tests.client.worker.processes.test_pool import Load, load  # noqa: F401 - a fixture
 from tests.client.worker.test_worker import QUEUE, at_work, enqueued
+from tests.support.waiting import until
 
 
 @pytest.mark.parametrize(

@@ -20,9 +20,9 @@ from raftq.client.client import AsyncClient
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.worker import handler, shared_timer
 from raftq.client.worker.worker import Worker
-from tests.client.consuming.test_consumer import until
 from tests.client.fake_nodes import Node
 from tests.client.worker.test_worker import QUEUE, at_work, enqueued
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.long
 

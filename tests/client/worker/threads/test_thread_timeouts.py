@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from raftq import AsyncClient, Worker
-from tests.client.consuming.test_consumer import until
 from tests.client.fake_nodes import Node
 from tests.client.worker.test_worker import QUEUE, at_work, enqueued
+from tests.support.waiting import until
 
 
 @pytest.mark.parametrize(
