@@ -12,7 +12,7 @@ from raftq.replication.verification_results import VerificationStatus
 from raftq.storage.errors import EnvironmentDamaged
 from tests.api.conftest import Serve
 from tests.api.fake_node import LocalNode, LocalReplica
-from tests.api.streams.test_stream_handler import opener, put
+from tests.api.streams.stream_handler_helpers import opener, put
 
 DAMAGE = EnvironmentDamaged("bad page")
 

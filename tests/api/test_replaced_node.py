@@ -8,8 +8,7 @@ import pytest
 
 from raftq.api.state.member_reports import MemberReport
 from tests.api.conftest import Client
-from tests.api.diagnosis.test_member_rules import RECOVERY
-from tests.api.diagnosis.test_node_rules import peer
+from tests.api.diagnosis.helpers import RECOVERY, peer
 from tests.support.waiting import until
 
 

@@ -7,7 +7,6 @@ from typing import Any
 
 import msgspec
 import pytest
-from msgspec.structs import replace
 
 from raftq.api.diagnosis import node_rules
 from raftq.api.monitoring.restart_safety import restart_blocker
@@ -16,14 +15,9 @@ from raftq.api.request import peer_client
 from raftq.common.restart_safety import Lag
 from raftq.replication.replica import Halt, HaltSummary, NotLeader, PeerStatus, Reseed
 from tests.api.conftest import Client
-from tests.api.diagnosis.test_node_rules import NOW_MS, peer, status, texts
+from tests.api.diagnosis.helpers import NOW_MS, peer, status, texts
+from tests.api.standby_helpers import standby
 from tests.support.waiting import until
-
-
-def standby(lag: float | None = 0.2, silent: float | None = None, node: str = "dr1", **given: Any) -> PeerStatus:
-    point = None if lag is None else NOW_MS - round(1000 * lag)
-    known = peer(node, silent, standby=True, lag_seconds=lag, recovery_point_ms=point, **given)
-    return replace(known, role="standby", voter=False)
 
 
 @pytest.mark.parametrize(

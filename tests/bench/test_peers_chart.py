@@ -7,8 +7,8 @@ import pytest
 
 from raftq.bench import peers_chart
 from raftq.bench.__main__ import build_parser, publish
-from tests.bench.test_broker_comparison import outcome
-from tests.bench.test_report import report
+from tests.bench.helpers import outcome
+from tests.bench.report_helpers import report
 from tests.docs.blocks import ROOT
 
 

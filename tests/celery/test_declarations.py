@@ -15,7 +15,7 @@ from raftq.celery.broker import broker_for
 from raftq.celery.settings import read_settings
 from raftq.client.client import AsyncClient
 from raftq.client.errors import Unavailable
-from tests.celery.test_transport import SHOP, receive
+from tests.celery.helpers import SHOP, receive
 
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 

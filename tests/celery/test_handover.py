@@ -14,7 +14,7 @@ from kombu import Queue
 from raftq.bench.cluster import wait_until
 from raftq.celery import declare
 from raftq.celery.broadcasts import Broadcasts
-from tests.celery.test_transport import receive
+from tests.celery.helpers import receive
 
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 

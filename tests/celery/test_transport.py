@@ -20,19 +20,11 @@ from raftq import AsyncClient, Busy, NewMessage, OutcomeUnknown, Refused
 from raftq.bench.cluster import wait_until
 from raftq.celery import declare, envelope, large_replies, routing
 from raftq.celery.broker import close_brokers
+from tests.celery.helpers import SHOP, receive
 
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
-SHOP = Exchange("shop", "topic")
 ROUTED = [Queue("one", SHOP, "a.*"), Queue("many", [binding(SHOP, "a.#"), binding(SHOP, "b")])]
-
-
-def receive(connection, queues, count, **options):
-    messages = []
-    with connection.Consumer(queues, on_message=messages.append, accept=["json", "pickle"], **options):
-        while len(messages) < count:
-            connection.drain_events(timeout=120)
-    return messages
 
 
 def test_a_task_is_readable_and_has_the_clusters_delay(site):

@@ -17,7 +17,7 @@ from kombu.exceptions import OperationalError
 from raftq import Busy
 from raftq.celery import broker, declare, receiver
 from raftq.celery.routing import NoRoute
-from tests.celery.test_transport import receive
+from tests.celery.helpers import receive
 
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 

@@ -12,8 +12,8 @@ from raftq.node.exit_codes import Exit
 from raftq.replication.commands import Void
 from tests.api.archive.conftest import cluster  # noqa: F401 - a fixture
 from tests.api.conftest import serve  # noqa: F401 - a fixture
-from tests.cli.test_repairs import Site, site  # noqa: F401 - fixtures
-from tests.cli.test_suggested_commands import FACTS, _finding_of_each_cause
+from tests.cli.helpers import FACTS, _finding_of_each_cause
+from tests.cli.repairs_helpers import Site, site  # noqa: F401 - fixtures
 
 # ruff: noqa: F811
 

@@ -1,37 +1,20 @@
 """`raftq archive`, and the archived messages in `raftq messages` and `raftq queues`."""
 
+# ruff: noqa: F811 - imported fixtures
+
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
 from datetime import UTC, datetime
-from typing import Any, cast
+from typing import Any
 
 import pytest
 
 from raftq import AsyncClient, NewMessage
 from raftq.api.archive import routes, schemas
 from raftq.api.http import request_schemas
-from raftq.queues.commands import VERSION_MAX, Expire
-from raftq.replication.commands import SetVersion
-from tests.api.archive.conftest import BUDGET, Cluster, Member
-from tests.api.conftest import Client
+from raftq.queues.commands import Expire
+from tests.cli.archive_helpers import archived  # noqa: F401 - fixtures
 from tests.cli.conftest import Raftq
-
-
-@pytest.fixture
-async def archived(raftq: Raftq) -> AsyncIterator[list[str]]:
-    """Give the node an archive, ack two messages of `mails` and one of `other`, and yield the ids of the first two."""
-    cluster, budget = Cluster(cast("Any", None), raftq.folder), BUDGET._replace(purged_bytes=100_000)
-    cluster.members = [Member(Client(raftq.node, cast("Any", None)), raftq.folder, budget)]
-    raftq.node.replica.apply = cluster.apply  # type: ignore[method-assign]
-    cluster.apply(SetVersion(VERSION_MAX))
-    async with AsyncClient(raftq.node.url) as client:
-        for queue, bodies in (("other", ["x"]), ("mails", ["ada@example.org", "bob@example.org"])):
-            await client.enqueue(queue, [NewMessage(body=body) for body in bodies])
-            leased = await client.lease(queue, max=2)
-            await client.ack(queue, [message.receipt for message in leased])
-    yield [message.id for message in leased]
-    await cluster.members[0].archive.close()
 
 
 async def test_finished_messages_are_listed_shown_and_found(raftq: Raftq, archived: list[str]) -> None:

@@ -13,7 +13,7 @@ from raftq.common.node_process import RAFTQ
 from raftq.node.exit_codes import Exit, Fatal
 from tests.cli.conftest import Raftq
 from tests.cli.pseudo_terminal import Terminal
-from tests.node.offline.test_restore import backup_in
+from tests.node.offline.helpers import backup_in
 
 PIPE = asyncio.subprocess.PIPE
 

@@ -26,6 +26,7 @@ from raftq.replication.commands import SetVersion, Void
 from tests.api.archive.conftest import BUDGET, Cluster, Member
 from tests.api.conftest import Client
 from tests.cli.conftest import Ended, Raftq
+from tests.cli.helpers import Cipher
 from tests.client.fake_nodes import FaultyTransport, Node
 
 OLD, NEW = {"to": "ada@example.org"}, {"to": "ada@example.org", "language": "en"}
@@ -45,13 +46,6 @@ class Refund:
     def __post_init__(self) -> None:
         if self.cents < 0:
             raise ValueError(f"{self.cents} is negative")
-
-
-class Cipher:
-    def encode(self, data: bytes) -> bytes:
-        return data[::-1]
-
-    decode = encode
 
 
 @pytest.fixture

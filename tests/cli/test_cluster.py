@@ -20,8 +20,8 @@ from raftq.node.folder_lock import FolderLock
 from raftq.node.local.cluster_file import ClusterFile
 from raftq.node.local.local_cluster import new_state
 from raftq.replication.replica import ChangeRefused, PeerStatus, Status
-from tests.api.diagnosis.test_node_rules import peer
-from tests.api.test_standby import standby
+from tests.api.diagnosis.helpers import peer
+from tests.api.standby_helpers import standby
 from tests.cli.conftest import Raftq
 from tests.client.fake_nodes import Node, running
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from raftq.node.exit_codes import Exit
-from tests.api.routes.test_halted_node import COMMAND, halt
+from tests.api.routes.halted_node_helpers import COMMAND, halt
 from tests.cli.conftest import Raftq
 
 

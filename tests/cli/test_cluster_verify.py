@@ -7,7 +7,7 @@ import pytest
 from raftq.cli.cluster import cluster_verify
 from raftq.node.exit_codes import Exit
 from raftq.replication.verification_results import Outcome, Verification, VerificationStatus
-from tests.api.diagnosis.test_node_rules import peer
+from tests.api.diagnosis.helpers import peer
 from tests.cli.conftest import Raftq
 
 

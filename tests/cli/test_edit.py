@@ -12,7 +12,7 @@ from raftq import AsyncClient, Worker
 from raftq.cli.messages import edit
 from raftq.client.worker.kind_routing import with_kind
 from tests.cli.conftest import Raftq
-from tests.cli.test_check import Cipher
+from tests.cli.helpers import Cipher
 
 
 @dataclass

@@ -11,8 +11,8 @@ from raftq import AsyncClient, NewMessage
 from raftq.api.inspection import dead_letter_origins
 from raftq.cli.common import table_output
 from raftq.queues.commands import Expire
+from tests.cli.archive_helpers import archived as archived
 from tests.cli.conftest import Raftq
-from tests.cli.test_archive import archived as archived
 
 
 @pytest.fixture

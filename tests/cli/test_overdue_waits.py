@@ -9,7 +9,7 @@ from raftq.api.routes.messages import copies
 from raftq.queues import versions
 from tests.api.archive.conftest import cluster  # noqa: F401 - a fixture
 from tests.api.conftest import serve  # noqa: F401 - a fixture
-from tests.cli.test_repairs import TOOLS, site  # noqa: F401 - fixtures
+from tests.cli.repairs_helpers import TOOLS, site  # noqa: F401 - fixtures
 
 # ruff: noqa: F811
 

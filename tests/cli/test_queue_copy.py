@@ -1,11 +1,11 @@
 """A restored queue has everything that it had in the backup, or the command prints what is left out."""
 
+# ruff: noqa: F811 - imported fixtures
+
 from __future__ import annotations
 
 import signal
 import time
-from collections.abc import AsyncIterator, Callable
-from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -14,8 +14,6 @@ import pytest
 
 from raftq.api import queue_copy
 from raftq.api.routes.messages import copies
-from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
-from raftq.cli.backups import restore_queue
 from raftq.cli.backups.queue_copy import QueueCopier
 from raftq.client.client import AsyncClient
 from raftq.client.errors import Forbidden, Refused
@@ -40,19 +38,14 @@ from raftq.queues.commands import (
 )
 from raftq.queues.counters import COUNTS, TOTALS
 from raftq.queues.features.pauses import Pause
-from raftq.queues.features.queue_export import MessageCopy, QueueCopy
+from raftq.queues.features.queue_export import MessageCopy
 from raftq.queues.features.queue_options import OPTIONS
 from raftq.queues.features.results import JobRecord
 from raftq.queues.features.topics.topics import SubscriptionRecord
-from raftq.queues.machine import Machine
 from raftq.queues.records import QueueRecord
 from raftq.queues.views.view import PeekedMessage
-from tests.cli.conftest import Ended, Raftq
-from tests.storage.test_formats import MADE
-
-JOBS = "default/jobs"
-#: Lends its header to the tables that a test has built.
-BACKUP = str(MADE[-1] / "backup.raftq")
+from tests.cli.conftest import Raftq
+from tests.cli.queue_copy_helpers import BACKUP, JOBS, Scene, scene  # noqa: F401 - fixtures
 
 # What becomes of each field: RESTORED, a kind of `queue_copy.LEFT_OUT`, or INTERNAL for what follows from the
 # others or belongs to no queue. Before you add a name here, add it to `queues/features/queue_export.py` and
@@ -101,56 +94,6 @@ def test_every_field_is_restored_or_printed_as_left_out(kind: Any) -> None:
     fields = kind._fields if issubclass(kind, tuple) else kind.__struct_fields__
     assert set(fields) == known, "say in FIELDS what `restore --queue` does with a new field"
     assert FIELDS[kind].keys() <= {RESTORED, INTERNAL, *queue_copy.LEFT_OUT}
-
-
-class Scene:
-    """A cluster with a client, and a backup of it."""
-
-    def __init__(self, raftq: Raftq, client: AsyncClient, monkeypatch: pytest.MonkeyPatch) -> None:
-        self._raftq, self.client, self._monkeypatch = raftq, client, monkeypatch
-        self.apply: Callable[[Any], Any] = raftq.node.replica.apply
-
-    def back_up(self) -> None:
-        tables = MemoryTxn()
-        for key, value in self._raftq.node.replica.machine._state.txn.scan(b"\0", b"\xff"):
-            tables.put(key, value)
-        self._monkeypatch.setattr(restore_queue, "open_backup", lambda _file: nullcontext(Machine(tables).view()))
-
-    async def lose(self) -> None:
-        """Make a backup, then delete the queue."""
-        self.back_up()
-        await self.client.delete_queue("jobs")
-
-    async def run(self, *arguments: str) -> Ended:
-        return await self._raftq("restore", BACKUP, "--queue", "jobs", *arguments)
-
-    async def restore(self, *arguments: str) -> dict[str, Any]:
-        """Return the details of each kind that is left out, or else its count. Without the kinds of every restore."""
-        ended = await self.run("--json", *arguments)
-        assert ended.code == 0, ended
-        found = {kind: one["details"] or one["count"] for kind, one in ended.json["left_out"].items()}
-        return {kind: value for kind, value in found.items() if kind not in ("identity", "counters")}
-
-    def copy(self, key: str = JOBS) -> QueueCopy:
-        found = self._raftq.node.replica.stale().copy(key, self._raftq.node.replica.clock_ms)
-        assert found is not None
-        return found
-
-    def bodies(self) -> list[bytes]:
-        return [message_format.unpack_message(one.message.data).body for one in self.copy().messages]
-
-    async def enqueue(self, *messages: NewMessage) -> list[str]:
-        return [one.id for one in (await self.client.enqueue("jobs", messages)).messages]
-
-
-@pytest.fixture
-async def scene(raftq: Raftq, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Scene]:
-    now = 1_800_000_000.0
-    monkeypatch.setattr(time, "time", lambda: now)
-    monkeypatch.setattr(time, "time_ns", lambda: int(now) * 10**9)
-    raftq.node.replica.clock_ms = int(now) * 1000
-    async with AsyncClient(raftq.node.url) as client:
-        yield Scene(raftq, client, monkeypatch)
 
 
 def without_place(one: MessageCopy) -> MessageCopy:

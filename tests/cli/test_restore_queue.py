@@ -16,9 +16,7 @@ from raftq.node.exit_codes import Exit
 from raftq.queues import message_format
 from raftq.queues.views.view import PeekedMessage, QueueInfo
 from tests.cli.conftest import Raftq
-from tests.storage.test_formats import MADE
-
-BACKUP = MADE[-1] / "backup.raftq"
+from tests.cli.restore_queue_helpers import BACKUP
 
 
 def shown(info: QueueInfo) -> Any:

@@ -1,5 +1,7 @@
 """`raftq setup deploy` turns nightly backups on and off, and switches their token."""
 
+# ruff: noqa: F811 - imported fixtures
+
 from __future__ import annotations
 
 import itertools
@@ -9,7 +11,7 @@ import pytest
 
 from raftq.cli.setup import agent, nightly_backup
 from raftq.node.exit_codes import Fatal
-from tests.cli.test_setup_deploy import contents, new, sites  # noqa: F401 - fixtures
+from tests.cli.setup_deploy_helpers import contents, new, sites  # noqa: F401 - fixtures
 
 pytestmark = pytest.mark.long
 

@@ -16,8 +16,8 @@ from raftq.queues.features import queue_moves, signal_copies, signals
 from raftq.replication.commands import SetVersion, Void
 from tests.api.archive.conftest import cluster  # noqa: F401 - a fixture
 from tests.api.conftest import serve  # noqa: F401 - a fixture
-from tests.cli.test_queue_copy import scene  # noqa: F401 - a fixture
-from tests.cli.test_repairs import TOOLS, Site, site  # noqa: F401 - fixtures
+from tests.cli.queue_copy_helpers import scene  # noqa: F401 - a fixture
+from tests.cli.repairs_helpers import TOOLS, Site, site  # noqa: F401 - fixtures
 
 # ruff: noqa: F811
 

@@ -2,31 +2,16 @@
 
 from __future__ import annotations
 
-from functools import cache
-
 import pytest
 
 from raftq.api.state.member_reports import MemberReport
 from raftq.cli.backups import restore_queue, stranded_messages
 from raftq.client.models import NewMessage
 from raftq.node.exit_codes import Exit
-from raftq.node.offline import restore
-from raftq.replication.network.wire import Recovery
 from tests.cli.conftest import Raftq
-from tests.cli.test_queue_copy import Scene, scene  # noqa: F401 - a fixture
-from tests.cli.test_restore_queue import BACKUP
-
-
-@cache
-def _old_cluster_id() -> str:
-    return restore.verify_backup(BACKUP).cluster_id
-
-
-def recovery(last_entry_ms: int, point_ms: int) -> Recovery:
-    old = _old_cluster_id()
-    return Recovery(
-        cluster_id="c1", old_cluster_id=old, node="n1", at_ms=point_ms, point_ms=point_ms, last_entry_ms=last_entry_ms
-    )
+from tests.cli.queue_copy_helpers import Scene, scene  # noqa: F401 - a fixture
+from tests.cli.restore_queue_helpers import BACKUP
+from tests.cli.stranded_messages_helpers import recovery
 
 
 async def test_only_stranded_messages_are_added_and_only_once(

@@ -19,9 +19,8 @@ from raftq.cli.common.suggested_commands import complete_commands, suggest
 from raftq.cli.monitoring import why_stuck
 from raftq.replication.commands import Void
 from tests.cli.conftest import Raftq
+from tests.cli.helpers import FACTS, _finding_of_each_cause
 from tests.client.fake_nodes import running
-
-FACTS = {"queue": "jobs", "schedule": "nightly", "node": "n2", "worker": "a b", "message": "1-0-1", "group": "x'; y"}
 
 
 @pytest.mark.parametrize("kind", TEMPLATES)
@@ -70,18 +69,6 @@ async def _state(url: str, namespace: str) -> list[Any]:
         messages = [(await client.peek(queue, state="any")).messages for queue in ("jobs", "dead")]
         batch = await client.read("/v1/batches/import", dict[str, Any])
         return [queues, messages, await client.schedules(), batch, await client.quarantines()]
-
-
-def _finding_of_each_cause(facts: dict[str, str]) -> list[Finding]:
-    """Most causes take minutes or a fault to arise, so only their advice is real."""
-    findings = []
-    for kind, template in TEMPLATES.items():
-        names = set(re.findall(r"{(\w+)}", f"{template.text} {template.redacted_text} {template.help}")) - {
-            "whole_queue"
-        }
-        filled: dict[str, Any] = dict.fromkeys(names, "x") | facts
-        findings.append(make_finding(kind, "shop/jobs", 1, **filled))
-    return findings
 
 
 @pytest.mark.long

@@ -10,7 +10,7 @@ from aiohttp import web
 from raftq.client.client import AsyncClient
 from raftq.client.errors import NotFound, OutcomeUnknown, RaftqError, Refused
 from raftq.client.models import NewMessage
-from tests.client.connection.test_request_retries import Clock
+from tests.client.connection.helpers import Clock
 
 
 async def test_advice_is_a_call_of_python(client):

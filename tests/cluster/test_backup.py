@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import subprocess
 from collections.abc import Callable
@@ -10,8 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from raftq.client.client import AsyncClient
-from raftq.client.models import LeasedMessage, NewMessage
 from raftq.common.free_ports import free_port_range
 from raftq.common.node_process import RAFTQ
 from raftq.node.exit_codes import Exit
@@ -20,6 +17,7 @@ from raftq.node.local.cluster_file import ClusterFile
 from raftq.node.local.local_cluster import PEER_PORT_OFFSET, new_state
 from raftq.node.local.polling import wait_until
 from raftq.storage import snapshot
+from tests.cluster.backup_helpers import ack, assert_equal, bodies_of, enqueue, lease, urls
 from tests.cluster.client import ask
 from tests.cluster.load import Load
 from tests.cluster.up import READY, Up, run
@@ -32,56 +30,6 @@ def old(up: Callable[..., Up]) -> Up:
     started = up()
     started.wait_for(READY)
     return started
-
-
-def urls(running: Up) -> list[str]:
-    return [node.api_url for node in running.nodes()]
-
-
-def bodies_of(running: Up) -> list[str]:
-    """Return the bodies of all messages in the queue `marks`, and ack them."""
-
-    async def take() -> list[str]:
-        found = []
-        async with AsyncClient(urls(running)) as client:
-            while leased := await client.lease("marks", max=1000):
-                found += [message.body for message in leased]
-                await client.ack("marks", [message.receipt for message in leased])
-        return found
-
-    return asyncio.run(take())
-
-
-def enqueue(running: Up, *bodies: str) -> None:
-    async def put() -> None:
-        async with AsyncClient(urls(running)) as client:
-            await client.enqueue("marks", [NewMessage(body=body) for body in bodies])
-
-    asyncio.run(put())
-
-
-def lease(running: Up) -> LeasedMessage:
-    async def take() -> LeasedMessage:
-        async with AsyncClient(urls(running)) as client:
-            [message] = await client.lease("marks", lease_seconds=600)
-            return message
-
-    return asyncio.run(take())
-
-
-def ack(running: Up, receipt: str) -> str:
-    async def settle() -> str:
-        async with AsyncClient(urls(running)) as client:
-            [settled] = await client.ack("marks", [receipt])
-            return settled.status
-
-    return asyncio.run(settle())
-
-
-def assert_equal(running: Up) -> None:
-    digests = ask("GET", f"{urls(running)[0]}/v1/cluster/digest").json()["nodes"]
-    assert None not in digests.values()
-    assert (len(digests), len(set(digests.values()))) == (3, 1)
 
 
 def test_a_backup_under_load_becomes_a_new_cluster(old: Up, up: Callable[..., Up], tmp_path: Path) -> None:

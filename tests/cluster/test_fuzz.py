@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 
 from raftq.node.local.local_cluster import LocalCluster
 from raftq.node.local.polling import wait_until
-from tests.api.test_fuzz import requests
+from tests.api.fuzz_helpers import requests
 from tests.cluster.client import ask, enqueue
-from tests.cluster.test_paused_leader import answered
+from tests.cluster.helpers import answered
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.extended]
 

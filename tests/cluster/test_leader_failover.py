@@ -6,7 +6,7 @@ import pytest
 
 from raftq.node.local.local_cluster import LocalCluster
 from tests.cluster.client import drain
-from tests.cluster.test_local_cluster import Load, followers
+from tests.cluster.local_cluster_helpers import Load, followers
 
 
 @pytest.mark.essential

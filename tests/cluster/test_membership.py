@@ -6,25 +6,20 @@ from __future__ import annotations
 import os
 import shutil
 import signal
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from pathlib import Path
 
-import msgspec
 import pytest
 
-from raftq.client.models import Cluster, ClusterNode
+from raftq.client.models import ClusterNode
 from raftq.node.exit_codes import Exit
 from raftq.node.local import http_probe
 from raftq.node.local.polling import wait_until
 from tests.cluster.client import ask
-from tests.cluster.load import Load
+from tests.cluster.membership_helpers import SOME, assert_equal, cluster_of, leader, load_on, voters
 from tests.cluster.up import READY, Up, run
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
-
-#: Requests that succeed before and after each change.
-SOME = 200
 
 
 @pytest.fixture
@@ -34,48 +29,8 @@ def running(up: Callable[..., Up]) -> Up:
     return started
 
 
-@contextmanager
-def load_on(running: Up, again: Load | None = None) -> Iterator[Load]:
-    """Run clients before, during and after the block. again: continue with the messages of an earlier block."""
-    load = again or Load([node.api_url for node in running.nodes()], seed=1)
-    load.start()
-    try:
-        load.wait_for(SOME)
-        yield load
-        load.wait_for(SOME)
-    finally:
-        load.end()
-    assert load.failed == []
-    load.check()
-
-
-def cluster_of(running: Up) -> Cluster:
-    """Return the cluster as the leader sees it."""
-
-    def found() -> Cluster | None:
-        known = [(node.id, http_probe.cluster_status(node.api_url)) for node in running.nodes()]
-        return next((msgspec.convert(each, Cluster) for node, each in known if each and each["leader"] == node), None)
-
-    return wait_until(found, 90, "a leader")
-
-
-def leader(running: Up) -> str:
-    return wait_until(lambda: cluster_of(running).leader, 90, "a leader")
-
-
 def follower(running: Up) -> str:
     return next(node.id for node in running.nodes() if node.id != leader(running))
-
-
-def voters(running: Up) -> list[str]:
-    return [member.id for member in cluster_of(running).nodes if member.voter]
-
-
-def assert_equal(running: Up) -> None:
-    digests = ask("GET", f"{running.nodes()[0].api_url}/v1/cluster/digest").json()["nodes"]
-    assert sorted(digests) == sorted(node.id for node in running.nodes())
-    assert None not in digests.values()
-    assert len(set(digests.values())) == 1
 
 
 def change(running: Up, *arguments: str) -> str:

@@ -16,7 +16,7 @@ from raftq.node.old_site import records
 from tests.cluster.client import ask
 from tests.cluster.up import run
 from tests.node.conftest import Node, start  # noqa: F401 - a fixture
-from tests.node.test_old_site import RECOVERY
+from tests.node.helpers import RECOVERY
 
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 

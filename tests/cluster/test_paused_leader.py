@@ -12,6 +12,7 @@ import pytest
 from raftq.node.local.local_cluster import LocalCluster
 from raftq.node.local.polling import wait_until
 from tests.cluster.client import ask, drain, enqueue
+from tests.cluster.helpers import answered
 
 pytestmark = pytest.mark.cluster
 
@@ -29,17 +30,6 @@ def sent_to(url: str, method: str, path: str, given: object = None) -> socket.so
     connection = socket.create_connection((address.hostname, address.port))
     connection.sendall(head.encode() + body)
     return connection
-
-
-def answered(connection: socket.socket) -> tuple[int, bytes]:
-    """Return status and body of the answer."""
-    connection.settimeout(60)
-    data = b""
-    with connection:
-        while part := connection.recv(65536):
-            data += part
-    head, _, body = data.partition(b"\r\n\r\n")
-    return int(head.split(b" ")[1]), body
 
 
 def test_a_paused_leader_serves_no_stale_read_and_grants_no_lease(cluster: LocalCluster) -> None:

@@ -12,9 +12,9 @@ import pytest
 
 from raftq.common.node_process import RAFTQ
 from raftq.node.exit_codes import Exit
+from tests.cluster.backup_helpers import ack, assert_equal, bodies_of, enqueue, lease, urls
 from tests.cluster.client import ask
 from tests.cluster.load import Load
-from tests.cluster.test_backup import ack, assert_equal, bodies_of, enqueue, lease, urls
 from tests.cluster.up import READY, Up, run
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

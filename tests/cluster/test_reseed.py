@@ -10,7 +10,7 @@ import pytest
 from raftq.node.local import http_probe
 from raftq.node.local.polling import wait_until
 from raftq.storage import damaged_files, reseed_marker
-from tests.cluster.test_membership import assert_equal, leader, load_on, voters
+from tests.cluster.membership_helpers import assert_equal, leader, load_on, voters
 from tests.cluster.up import READY, Up, run
 
 pytestmark = pytest.mark.cluster

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from tests.docker import base
 from tests.docker.engine import Missing
-from tests.released.test_upgrade import RELEASES
+from tests.released.upgrade_helpers import RELEASES
 
 ROOT = Path(__file__).parents[2]
 RELEASE = list(RELEASES)[-1]

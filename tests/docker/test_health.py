@@ -12,7 +12,7 @@ import pytest
 from raftq.node.exit_codes import Exit
 from raftq.node.local.polling import wait_until
 from tests.docker.composed import IMAGE
-from tests.docker.test_trial import docker
+from tests.docker.helpers import docker
 
 pytestmark = pytest.mark.usefixtures("built")
 

@@ -11,10 +11,7 @@ from raftq import Client
 from raftq.common import defects
 from raftq.node.exit_codes import Exit
 from tests.docker.composed import IMAGE, ROOT, Composed
-
-
-def docker(*arguments: str) -> str:
-    return subprocess.run(["docker", *arguments], capture_output=True, text=True, check=True).stdout.strip()
+from tests.docker.helpers import docker
 
 
 @pytest.mark.usefixtures("built")

@@ -12,7 +12,7 @@ import pytest
 import yaml
 
 from tests.docker.composed import IMAGE, Composed, compose
-from tests.release.test_worker_services import COMPOSE
+from tests.release.helpers import COMPOSE
 
 _SHOP = f"{IMAGE}-shop"
 _LOG_SECONDS = 90.0

@@ -24,7 +24,7 @@ from tests.api.conftest import Client
 from tests.api.fake_node import LocalNode
 from tests.api.token_helpers import ALL, made
 from tests.docs.blocks import ROOT, of
-from tests.hostile.test_nginx import nginx
+from tests.hostile.nginx_helpers import nginx
 
 BLOCKS = {block.language: block.text for block in of(ROOT / "docs" / "single-sign-on.md")}
 SIGNED_IN = {"Cookie": "_oauth2_proxy=ada"}

@@ -16,8 +16,8 @@ from raftq.replication import entries
 from raftq.replication.network import wire
 from raftq.replication.network.wire import Hello
 from raftq.replication.raft import membership
-from tests.api.test_fuzz import VALID
-from tests.replication.network.test_wire import WHOLE
+from tests.api.fuzz_helpers import VALID
+from tests.replication.network.wire_helpers import WHOLE
 
 CORPUS = Path(__file__).parent / "corpus"
 

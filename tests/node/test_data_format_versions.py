@@ -29,7 +29,7 @@ from raftq.storage.environment import Environment
 from tests.cluster.client import ask
 from tests.node.conftest import Node, Settings
 from tests.storage.formats import views
-from tests.storage.test_formats import MADE
+from tests.storage.helpers import MADE
 
 Start = Callable[..., Node]
 

@@ -13,7 +13,7 @@ from raftq.storage import snapshot
 from raftq.storage.environment import Environment
 from raftq.storage.errors import EnvironmentDamaged, EnvironmentUnusable
 from tests.storage.formats import views
-from tests.storage.test_formats import MADE
+from tests.storage.helpers import MADE
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ import structlog
 
 from raftq.node import log_buffer, logs
 from raftq.node.local.polling import wait_until
-from tests.node.test_logs import logging_as_before  # noqa: F401 - a fixture
+from tests.node.logs_helpers import logging_as_before  # noqa: F401 - a fixture
 
 
 @pytest.fixture

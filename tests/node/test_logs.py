@@ -6,7 +6,7 @@ import json
 import logging
 import os
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 import pytest
 import structlog
@@ -14,18 +14,9 @@ import structlog
 from raftq.node import logs
 from raftq.node.local.polling import wait_until
 from tests.node.conftest import Node, Settings
+from tests.node.logs_helpers import logging_as_before  # noqa: F401 - fixtures
 
 pytestmark = pytest.mark.plants_defects
-
-
-@pytest.fixture(autouse=True)
-def logging_as_before() -> Iterator[None]:
-    root = logging.getLogger()
-    before = root.handlers[:], root.level
-    yield
-    root.handlers[:], root.level = before
-    logging.captureWarnings(False)
-    structlog.reset_defaults()
 
 
 def said(capsys: pytest.CaptureFixture[str], form: logs.Format) -> list[str]:

@@ -19,20 +19,12 @@ from raftq.node.offline import recovery
 from raftq.node.old_site import records
 from raftq.node.old_site.watch import SEEN_SECONDS, OldSiteWatch, WatchedPeers
 from raftq.replication.network.security import PeerSecurity
-from raftq.replication.network.wire import PROTOCOL, Hello, Recovery, Refusal
-from tests.cli.test_restore_queue import BACKUP
-from tests.node.offline.test_recovery import folder_of, regular
+from raftq.replication.network.wire import PROTOCOL, Hello, Refusal
+from tests.cli.restore_queue_helpers import BACKUP
+from tests.node.helpers import RECOVERY
+from tests.node.offline.helpers import folder_of, regular
 
 SECRET = b"s" * 32
-RECOVERY = Recovery(
-    cluster_id="new",
-    old_cluster_id="old",
-    node="dr1",
-    at_ms=9000,
-    point_ms=5000,
-    last_entry_ms=4000,
-    stops_old_site=True,
-)
 REFUSAL = Refusal("", recovery=RECOVERY)
 
 

@@ -15,7 +15,7 @@ import pytest
 from raftq import Client
 from raftq.node.archive.segment import SUFFIX, Segment
 from raftq.queues.archive.records import EVENTS, FINISHED, PURGED, REMAINS, Cleared, Leftover, Messages
-from tests.node.test_released_data import AT, FORMATS, check
+from tests.node.helpers import AT, FORMATS, check
 from tests.storage.formats.real_archive import FLAGS
 from tests.storage.formats.real_node import Recorded, running
 

@@ -12,19 +12,11 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from tests.storage.formats import real_node, views
-from tests.storage.formats.real_node import Recorded, Request, running, secure
+from tests.node.helpers import AT, FORMATS, check
+from tests.storage.formats import views
+from tests.storage.formats.real_node import Recorded, running, secure
 
-FORMATS = Path(real_node.__file__).parent
 RECORDED = sorted(file.parent for file in FORMATS.glob("*/answers.json"))
-#: Run raftq with its clock set to the moment in the first argument.
-AT = """
-import runpy, sys, time
-now, ahead = time.time, float(sys.argv.pop(1)) - time.time()
-time.time = lambda: now() + ahead
-time.time_ns = lambda: int(time.time() * 1e9)
-runpy.run_module("raftq.cli", run_name="__main__")
-"""
 
 
 @pytest.fixture(params=RECORDED, ids=[folder.name for folder in RECORDED])
@@ -37,14 +29,6 @@ def read(released: Path) -> tuple[list[str], Recorded]:
     """Return a command that runs today's raftq at the moment of the recorded answers, and these."""
     recorded = msgspec.json.decode((released / "answers.json").read_bytes(), type=Recorded)
     return [sys.executable, "-P", "-c", AT, str(recorded.at)], recorded
-
-
-def check(port: int, requests: list[Request]) -> None:
-    """Check the answers. Newer versions may add fields."""
-    for known in requests:
-        status, answer = real_node.ask(port, known)
-        assert status == known.status, (known, answer)
-        assert views.as_known(msgspec.to_builtins(answer), known.answer) == known.answer, known
 
 
 @pytest.mark.long

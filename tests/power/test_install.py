@@ -10,22 +10,21 @@ from pathlib import Path
 import pytest
 
 from raftq.chaos.simulation.reference.data_folder_check import verify
+from tests.power.helpers import NEW, OLD
 from tests.power.mount import Mount
 from tests.storage.data_folders import SmallSegments
 
 pytestmark = [pytest.mark.power, pytest.mark.usefixtures("power")]
 
-OLD = [(b"old%03d" % number, bytes(100)) for number in range(200)]
-NEW = [(b"new%03d" % number, bytes(200)) for number in range(200)]
 
 #: Installs a snapshot in the second folder when a line arrives. It is made in the first.
 _INSTALLS = """
 import sys
 from pathlib import Path
 from raftq.storage import snapshot
-from tests.power.test_install import NEW, OLD
+from tests.power.helpers import NEW, OLD
 from tests.storage.data_folders import SmallSegments
-from tests.storage.test_snapshot import CLUSTER, OWN, make
+from tests.storage.helpers import CLUSTER, OWN, make
 made, folder = map(Path, sys.argv[1:])
 leader = make(made / "leader", NEW, applied=700)
 snapshot.write(leader, made / "file", CLUSTER)

@@ -5,11 +5,8 @@ Calls do not depend on the speed of the machine. They differ from time by less t
 
 from __future__ import annotations
 
-import gc
-import sys
 from collections.abc import Callable, Iterator
 from functools import partial
-from itertools import count
 from typing import Any
 
 import pytest
@@ -38,31 +35,15 @@ from raftq.queues.commands import (
     Subscribe,
     Transact,
 )
-from raftq.queues.replies import Refused
+from tests.queues.command_weights_helpers import GROUPED, PLAIN, enqueue, part, work
 from tests.queues.conftest import QUEUE, Driver
 
 MANY = 50
 TOPIC = "default/news"
-PLAIN = DefineQueue(QUEUE, QueueSettings())
-GROUPED = DefineQueue(QUEUE, QueueSettings(max_leased_per_group=1))
 FAIR = DefineQueueWithOptions(QUEUE, QueueSettings(), options={"fair": 1})
 PARTITIONED = DefineQueue(QUEUE, QueueSettings(), partitions=8)
 DYING = QueueSettings(dead_letter_queue="default/dead", max_failures=1)
 KEEPING = DefineQueueWithOptions(QUEUE, DYING, options={"result_ms": 60_000})
-_numbers = count()
-
-
-def part(messages: int, *, ids: bool = False, keys: bool = False, delay_ms: int | None = None) -> EnqueuePart:
-    """Return new messages, each with a group key of its own."""
-    names = [f"name-{next(_numbers)}" for _ in range(messages)]
-    blob = message_format.pack([message_format.pack_message(b"1", group=name.encode()) for name in names])
-    return EnqueuePart(
-        0, delay_ms, blob, dedup_ids=list(names) if ids else None, replace_keys=list(names) if keys else None
-    )
-
-
-def enqueue(messages: int, **options: Any) -> Enqueue:
-    return Enqueue(QUEUE, [part(messages, **options)])
 
 
 def slots(driver: Driver, kind: type[Any], leases: int) -> Command:
@@ -82,28 +63,6 @@ def publish(driver: Driver) -> Publish:
         driver.do(DefineQueue(queue, info.settings, partitions=info.partitions))
         driver.do(Subscribe(TOPIC, queue))
     return Publish(TOPIC, [part(MANY)])
-
-
-def work(driver: Driver, command: Command) -> int:
-    """Apply the command, and return how many functions were called."""
-    calls = 0
-
-    def called(_frame: Any, event: str, _argument: Any) -> None:
-        nonlocal calls
-        calls += event in ("call", "c_call")
-
-    meta = driver.next_meta()
-    before = sys.getprofile()
-    gc.disable()  # a collection calls finalizers and callbacks, which would be counted
-    sys.setprofile(called)
-    try:
-        reply, _ = driver.machine.run(meta, command)
-        driver.machine.end_entry(meta)
-    finally:
-        sys.setprofile(before)
-        gc.enable()
-    assert not isinstance(reply, Refused), reply
-    return calls
 
 
 def lease_singles(driver: Any) -> LeaseSingles:

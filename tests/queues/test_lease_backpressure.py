@@ -11,7 +11,7 @@ from raftq.queues.commands import Enqueue, EnqueuePart, Lease
 from raftq.queues.replicated_machine import LeaseBackpressure
 from raftq.replication.state_machine import NextEntry
 from tests.queues.conftest import QUEUE, Driver, blob
-from tests.replication.test_proposals import OWN, names, proposals
+from tests.replication.helpers import OWN, names, proposals
 
 MB = 1_000_000
 

@@ -21,8 +21,8 @@ from raftq.queues.replies import Leased, Refused
 from raftq.replication.commands import SetVersion
 from tests import machine_version
 from tests.queues.conftest import QUEUE
+from tests.queues.scaling_helpers import KINDS, OTHER, STEPS, Scene
 from tests.queues.swarm import limits
-from tests.queues.test_scaling import KINDS, OTHER, STEPS, Scene
 
 DIVISOR = int(os.environ.get("RAFTQ_BYTES_DIVISOR", "32"))
 BODY = bytes((1 << 20) // DIVISOR)

@@ -14,9 +14,9 @@ from raftq.cli.workers.worker import worker
 from raftq.client.worker.processes.child_process import CLOSE_SECONDS
 from raftq.common import units
 from tests.docs.blocks import ROOT
+from tests.release.helpers import COMPOSE
 
 UNIT = (ROOT / "deploy" / "workers" / "worker.service").read_text()
-COMPOSE = (ROOT / "deploy" / "workers" / "compose.yml").read_text()
 
 
 def grace_seconds(command: str) -> float:

@@ -9,7 +9,7 @@ import pytest
 
 from raftq.api.http import response_schemas as shown
 from raftq.api.monitoring import producers, restart_safety, workers
-from tests.client.test_models_match_api import PAIRS
+from tests.client.models_match_api_helpers import PAIRS
 from tests.released.client_models import kinds
 
 LINES = [line.split() for line in (Path(__file__).parent / "client_models.txt").read_text().splitlines()]

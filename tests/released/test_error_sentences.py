@@ -11,7 +11,7 @@ from raftq import AsyncClient, BatchCancelled, Refused
 from raftq.client.connection.transport import Exchange
 from raftq.client.errors import error_for_refusal
 from tests.api.conftest import serve  # noqa: F401 - a fixture
-from tests.api.routes.messages.test_batch_access import with_batch
+from tests.api.routes.messages.helpers import with_batch
 from tests.api.token_helpers import bearer
 from tests.client.memory_node import URL, MemoryNode
 

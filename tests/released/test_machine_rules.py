@@ -8,7 +8,7 @@ from pathlib import Path
 import raftq
 from raftq.queues import versions
 from tests.released import machine_rules
-from tests.released.test_upgrade import RELEASES
+from tests.released.upgrade_helpers import RELEASES
 
 ROOT = Path(__file__).parents[2]
 RELEASED = set(Path(__file__).with_name("machine_rules.txt").read_text().splitlines())

@@ -13,7 +13,7 @@ import urllib3
 
 from raftq import Client
 from raftq.node.local.polling import wait_until
-from tests.released.test_upgrade import NODES, ROOT, Installation, nodes, old  # noqa: F401 - fixtures
+from tests.released.upgrade_helpers import NODES, ROOT, Installation, nodes, old  # noqa: F401 - fixtures
 
 pytestmark = pytest.mark.long
 

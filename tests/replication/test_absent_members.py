@@ -12,7 +12,7 @@ from raftq.replication.absent_members import BYTES_MAX, SECONDS_MAX, AbsentMembe
 from raftq.replication.raft.progress import Flow
 from raftq.replication.snapshots.snapshot_receiver import SnapshotReceiver
 from tests.replication.replicas import enqueue, replicas
-from tests.replication.snapshots.test_snapshots import same
+from tests.replication.snapshots.helpers import same
 from tests.support.waiting import until
 
 MIB, GIB = 1 << 20, 1 << 30

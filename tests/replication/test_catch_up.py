@@ -8,7 +8,7 @@ import pytest
 
 from raftq.replication.catch_up import CatchUp, follower_lags
 from tests.replication.explorer.scripted_cluster import append
-from tests.replication.members.test_members import rig
+from tests.replication.members.members_helpers import rig
 from tests.replication.raft_harness import Network
 from tests.replication.replicas import replicas
 from tests.support.waiting import until

@@ -9,7 +9,7 @@ import pytest
 from raftq.replication.entries import Clocks
 from raftq.replication.raft.clock_jump import ClockJump
 from raftq.replication.raft.cluster_clock import ClusterClock
-from tests.replication.raft.test_cluster_clock import Hands, wall_ms
+from tests.replication.raft.helpers import Hands, wall_ms
 from tests.replication.replicas import enqueue, replicas, wall_time
 from tests.support.waiting import until
 

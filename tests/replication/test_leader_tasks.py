@@ -10,7 +10,7 @@ import pytest
 from raftq.replication.entries import Clocks
 from raftq.replication.leader_tasks import NEVER, LeaderTasks
 from raftq.replication.state_machine import DueWork, RewritePace, StateMachine
-from tests.replication.test_proposals import enter, proposals
+from tests.replication.helpers import enter, proposals
 
 
 class Step(msgspec.Struct, array_like=True, tag=1):

@@ -3,52 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
-from typing import Any
 
 import pytest
 
 from raftq.queues import commands
-from raftq.replication.proposals import ForwardedProposal, LocalProposal, Proposals
+from raftq.replication.proposals import ForwardedProposal, Proposals
 from raftq.replication.replica import NothingReady, Overloaded, ReplicaError
-from raftq.replication.replica_config import ReplicaConfig
-from raftq.replication.stage_metrics import Stages
 from raftq.replication.state_machine import NextEntry
+from tests.replication.helpers import OWN, enter, names, proposals
 
-#: A command of the replica itself.
-OWN = LocalProposal(None, None)
 #: One of a follower's client.
 ASKED = ForwardedProposal("n2", 1, lambda *_: None)
 
 
-def proposals(
-    clock: Callable[[], float] = lambda: 0.0, schedule: Callable[[], None] = lambda: None, **limits: Any
-) -> Proposals:
-    config = ReplicaConfig(
-        node_id="n1",
-        cluster_id="c",
-        node_uuid="u",
-        boot=1,
-        members={},
-        peer_listen="",
-        peer_address="",
-        api_url="",
-        version="0",
-        **limits,
-    )
-    return Proposals(config, clock, Stages(), schedule)
-
-
 def command(name: str, size: int = 0) -> bytes:
     return commands.encode(commands.Enqueue(name, [commands.EnqueuePart(0, None, bytes(size))], None, True))
-
-
-def enter(pending: Proposals, index: int) -> list[bytes]:
-    return pending.build_entry(NextEntry(1, index, 0))
-
-
-def names(batch: list[bytes]) -> list[str]:
-    return [commands.decode(one).queue for one in batch]  # type: ignore[union-attr]
 
 
 def test_an_entry_takes_all_when_it_fits_each_client_in_its_order() -> None:

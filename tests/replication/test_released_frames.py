@@ -8,7 +8,6 @@ frame, but not remove any.
 from __future__ import annotations
 
 import secrets
-from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -37,31 +36,11 @@ from raftq.replication.raft import membership
 from raftq.replication.raft.journal import CONFIGURATION, REGULAR
 from raftq.replication.replica import Halt
 from raftq.replication.verification_results import Verification
-from tests.replication.frames import (
-    wire_0_1_0,
-    wire_0_2_0,
-    wire_0_3_0,
-    wire_0_4_0,
-    wire_0_5_0,
-    wire_0_6_0,
-    wire_0_7_0,
-    wire_0_8_0,
-)
+from tests.replication.helpers import FRAMES, WIRES, payload, released, said
 from tests.storage.formats import views
 
-FRAMES = Path(__file__).parent / "frames"
 #: The folder of each released version below `frames/`, and how its nodes decode frames.
 FOLDERS = ["", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"]
-WIRES = [
-    wire_0_1_0,
-    wire_0_2_0,
-    wire_0_3_0,
-    wire_0_4_0,
-    wire_0_5_0,
-    wire_0_6_0,
-    wire_0_7_0,
-    wire_0_8_0,
-]
 OPENINGS = ["hello", "hello-answer", "hello-bulk", "refusal", *(f"{folder}/hello-work" for folder in FOLDERS[1:])]
 OPENINGS += [file.relative_to(FRAMES).as_posix() for file in sorted(FRAMES.glob("*/*-reseed*"))]
 #: Frames without a suffix, except for the proofs and seals.
@@ -70,26 +49,12 @@ _NAMES = {file.relative_to(FRAMES).as_posix() for file in _FILES if not file.suf
 MESSAGES = sorted(name for name in _NAMES - {*OPENINGS} if not name.startswith("secret-"))
 
 
-def released(name: str) -> bytes:
-    return (FRAMES / name).read_bytes()
-
-
-def payload(name: str) -> memoryview:
-    return memoryview(released(name))[wire.PREFIX_BYTES :]
-
-
-def said(name: str) -> dict[str, Any]:
-    """Decode a frame without its types."""
-    found: dict[str, Any] = msgspec.msgpack.decode(payload(name))
-    return found
-
-
 @pytest.mark.parametrize("name", OPENINGS)
 def test_openings_have_the_released_format(name: str) -> None:
     today = wire.frame(wire.opening(payload(name)))[wire.PREFIX_BYTES :]
     assert msgspec.msgpack.decode(today).items() >= said(name).items()
-    for released in WIRES[FOLDERS.index(name.rpartition("/")[0]) :]:
-        released.opening(memoryview(today))
+    for old_wire in WIRES[FOLDERS.index(name.rpartition("/")[0]) :]:
+        old_wire.opening(memoryview(today))
 
 
 def test_the_protocol_number_is_the_released_one() -> None:

@@ -23,9 +23,9 @@ from raftq.storage.database import u64
 from raftq.storage.environment import Environment
 from raftq.storage.errors import EnvironmentBusy, EnvironmentDamaged, EnvironmentUnusable, open_failure
 from tests.storage.data_folders import append, save
+from tests.storage.helpers import ENTRIES, READING
 
 TABLES = [(b"key%03d" % i, b"value %d " % i * 9) for i in range(300)]
-ENTRIES = [(i, 1 + i // 20, b"command %d " % i * (60 if i % 2 else 900)) for i in range(1, 60)]
 
 
 @pytest.fixture
@@ -273,25 +273,6 @@ def test_a_damaged_named_value_is_named(folder: Path) -> None:
     flip(folder, add_checksum(b"applied", u64(7)), at=7)
     with pytest.raises(EnvironmentDamaged, match=f"table 'meta' .* key {b'applied'.hex()} "):
         Environment(folder)
-
-
-#: Opens a folder and reads everything. Prints `damaged`, or a hash of everything read.
-READING = """
-import hashlib, sys
-from pathlib import Path
-from raftq.storage.environment import Environment
-from raftq.storage.errors import EnvironmentDamaged
-from raftq.chaos.simulation.reference.data_folder_check import read_log, verify
-for folder in sys.argv[1:]:
-    try:
-        environment = Environment(Path(folder))
-        verify(environment)
-        reader = environment.tables_reader()
-        read = [read_log(environment), environment.value("applied"), *reader.scan(b"", b"z")]
-        print(hashlib.sha256(repr(read).encode()).hexdigest(), flush=True)
-    except EnvironmentDamaged:
-        print("damaged", flush=True)
-"""
 
 
 @pytest.mark.long

@@ -28,10 +28,9 @@ from raftq.storage.write_overlay import Overlay
 from tests.queues.conftest import blob
 from tests.storage.data_folders import content
 from tests.storage.formats import views
+from tests.storage.helpers import FORMATS, MADE
 from tests.storage.replay import entries_of, replay
 
-FORMATS = Path(__file__).parent / "formats"
-MADE = sorted(FORMATS.glob("v[0-9]*"), key=lambda made: int(made.name[1:]))
 #: Folders with the log from its first entry on.
 LOGS = [*MADE, *sorted(FORMATS.glob("*/closed"))]
 #: Fields and options that no command has: the state machine sets them in messages that it keeps for later.

@@ -19,7 +19,7 @@ from raftq.storage.environment import Environment
 from raftq.storage.errors import EnvironmentDamaged
 from raftq.storage.lmdb_page_check import check_reachable
 from tests.storage.data_folders import append, save
-from tests.storage.test_environment import ENTRIES, READING
+from tests.storage.helpers import ENTRIES, READING
 
 PAGE_BYTES = mmap.PAGESIZE
 

@@ -35,26 +35,14 @@ from raftq.storage.errors import EnvironmentBusy, EnvironmentDamaged, Environmen
 from raftq.storage.snapshot import SnapshotDamaged, SnapshotForeign, SnapshotHead
 from raftq.storage.write_overlay import Overlay
 from tests.storage.data_folders import append, content, save
+from tests.storage.helpers import CLUSTER, OWN, Items, make
 
 pytestmark = pytest.mark.long
 
-Items = list[tuple[bytes, bytes]]
 
-CLUSTER = "cluster"
 ITEMS: Items = [(b"key%03d" % i, b"value %d " % i * 3) for i in range(20)]
 #: Several chunks, one of them a single item larger than a chunk.
 LARGE: Items = [(b"key%05d" % i, b"%d" % i * 40) for i in range(6_000)] + [(b"large", bytes(700_000)), (b"z", b"")]
-
-
-def make(
-    folder: Path, items: Items, *, applied: int = 7, term: int = 3, kind: type[Environment] = Environment
-) -> Environment:
-    environment = kind(folder)
-    entries = [(index, min(index, term), b"\x01") for index in range(1, applied + 3)]
-    append(environment, *entries, term=u64(9), vote=b"n1")
-    values = {"applied_term": u64(min(applied, term)), "clocks": bytes(range(16)), "membership": b"all"}
-    save(environment, items, applied=applied, **values)
-    return environment
 
 
 def tables(database: Database) -> Items:
@@ -408,7 +396,6 @@ def test_a_full_disk_leaves_nothing(tmp_path: Path, what: str) -> None:
 # Installing.
 
 BEFORE = [(b"old%02d" % i, b"x" * i) for i in range(50)]
-OWN = {"identity": b"me", "term": u64(12), "vote": b"n2", "roster": b"known"}
 
 
 def prepare(folder: Path) -> tuple[Environment, SnapshotHead]:

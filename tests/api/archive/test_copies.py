@@ -17,8 +17,9 @@ from raftq.client.errors import Refused
 from raftq.queues import commands, message_format
 from raftq.queues.features.replay_states import KEEP_MS
 from tests.api.archive.conftest import Cluster
-from tests.api.archive.test_purges import JOBS, PATH
-from tests.api.archive.test_replays import REPLAY, UNDO, bodies, bodies_of, library, live, purge  # noqa: F401
+from tests.api.archive.helpers import finish
+from tests.api.archive.purges_helpers import JOBS, PATH
+from tests.api.archive.replays_helpers import REPLAY, UNDO, bodies, bodies_of, library, live, purge  # noqa: F401
 from tests.api.token_helpers import bearer
 
 # ruff: noqa: F811 - `library` is a fixture
@@ -35,15 +36,6 @@ def store(cluster: Cluster, *messages: bytes, request_id: str | None = None) -> 
 
 async def remove_all(cluster: Cluster, path: str) -> None:
     await (purge(cluster) if path == UNDO else cluster.settle("ack", await cluster.client.lease(max=20)))
-
-
-async def finish(cluster: Cluster, path: str, **body: Any) -> Any:
-    for _ in range(50):
-        reply = await cluster.client("POST", path, body)
-        assert reply.status == 200, reply
-        if reply.json["done"]:
-            return reply.json
-    raise AssertionError(reply.json)
 
 
 @pytest.mark.parametrize("path", [REPLAY, UNDO])

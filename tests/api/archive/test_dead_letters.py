@@ -6,9 +6,9 @@ import pytest
 
 from raftq.node.archive import compression
 from raftq.queues.commands import Expire
-from tests.api.archive.test_copies import finish
-from tests.api.archive.test_purges import PATH
-from tests.api.archive.test_replays import REPLAY, UNDO
+from tests.api.archive.helpers import finish
+from tests.api.archive.purges_helpers import PATH
+from tests.api.archive.replays_helpers import REPLAY, UNDO
 
 CARDS = "/v1/queues/cards"
 

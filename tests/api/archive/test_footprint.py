@@ -14,10 +14,9 @@ from raftq.queues.archive.queries import Span
 from raftq.queues.archive.records import FINISHED, Messages, Series
 from raftq.queues.replicated_machine import QueueMachine
 from tests.api.archive.conftest import BUDGET
-from tests.api.archive.test_copies import finish
-from tests.api.archive.test_gaps import flip
-from tests.api.archive.test_purges import PATH, fill, rebuilt, states
-from tests.api.archive.test_replays import UNDO
+from tests.api.archive.helpers import finish, flip
+from tests.api.archive.purges_helpers import PATH, fill, rebuilt, states
+from tests.api.archive.replays_helpers import UNDO
 
 BODIES = [{"order": number, "address": "12 Example Street, Springfield"} for number in range(100)]
 

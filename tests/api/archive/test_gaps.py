@@ -22,6 +22,7 @@ from raftq.queues.blocks import BlockStore
 from raftq.queues.invariants import InvariantBroken
 from raftq.storage import damaged_files
 from tests.api.archive.conftest import BUDGET, Cluster
+from tests.api.archive.helpers import flip
 from tests.power.disk import File
 
 ALL = list(range(6))[::-1]
@@ -31,12 +32,6 @@ async def six_jobs(cluster: Cluster) -> None:
     for body in range(6):
         await cluster.run_jobs(body)
         await cluster.flush()
-
-
-def flip(path: Path, offset: int) -> None:
-    data = bytearray(path.read_bytes())
-    data[offset] ^= 1
-    path.write_bytes(data)
 
 
 FAULTS: dict[str, Callable[[Path], Any]] = {

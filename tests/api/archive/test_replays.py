@@ -1,9 +1,10 @@
 """A replay and an undo enqueue each message exactly once, wherever they are interrupted."""
 
+# ruff: noqa: F811 - imported fixtures
+
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
 from datetime import UTC, datetime, timedelta
 from random import Random
 from typing import Any
@@ -11,8 +12,6 @@ from typing import Any
 import pytest
 
 from raftq import AsyncClient, NewMessage
-from raftq.api import queue_copy
-from raftq.api.archive import replay
 from raftq.api.state.member_reports import MemberReport
 from raftq.client.errors import Refused
 from raftq.client.models import NextMessage
@@ -21,33 +20,17 @@ from raftq.replication.commands import Void
 from raftq.replication.network.wire import Recovery
 from raftq.replication.replica import OutcomeUnknown
 from tests.api.archive.conftest import Cluster
-from tests.api.archive.test_purges import JOBS, PATH, fill
+from tests.api.archive.purges_helpers import PATH, fill
+from tests.api.archive.replays_helpers import (  # noqa: F401 - fixtures
+    REPLAY,
+    UNDO,
+    bodies,
+    bodies_of,
+    library,
+    live,
+    purge,
+)
 from tests.api.token_helpers import bearer
-
-REPLAY, UNDO = f"{PATH}/archive/replay", f"{PATH}/archive/undo"
-
-
-@pytest.fixture
-async def library(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[AsyncClient]:
-    """Start a node with pages of 3 messages, and yield a client of it."""
-    monkeypatch.setattr(queue_copy, "PAGE_MESSAGES", 3)
-    monkeypatch.setattr(replay, "_COUNT_MESSAGES", 2)
-    async with AsyncClient((await cluster.start()).node.url) as client:
-        yield client
-
-
-def live(cluster: Cluster) -> list[Any]:
-    copy = cluster.client.replica.stale().copy(JOBS, 0)
-    return [] if copy is None else list(copy.messages)
-
-
-def bodies(cluster: Cluster) -> list[str]:
-    return [message_format.unpack_message(copy.message.data).body.decode().strip('"') for copy in live(cluster)]
-
-
-async def purge(cluster: Cluster, method: str = "POST") -> None:
-    assert (await cluster.client(method, f"{PATH}/purge" if method == "POST" else PATH)).status == 200
-    cluster.expire()
 
 
 async def test_a_replay_makes_new_messages_of_the_acked_ones(cluster: Cluster, library: AsyncClient) -> None:
@@ -72,10 +55,6 @@ async def test_a_replay_makes_new_messages_of_the_acked_ones(cluster: Cluster, l
     assert two.attributes == full.attributes
     await library.replay_archived("jobs", outcomes=["cancelled"])
     assert bodies_of(await library.lease("jobs")) == ["unwanted"]
-
-
-def bodies_of(messages: list[Any]) -> list[Any]:
-    return [message.body for message in messages]
 
 
 @pytest.mark.parametrize("since", [None, timedelta(hours=1)])

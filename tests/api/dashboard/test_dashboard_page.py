@@ -17,7 +17,7 @@ from raftq.api.monitoring.peer_handlers import NodeInfo
 from raftq.replication.replica import PeerStatus
 from tests.api.conftest import Client, Serve
 from tests.api.token_helpers import bearer, guarded, made
-from tests.replication.test_released_frames import said
+from tests.replication.helpers import said
 
 HTML = {"Accept": "text/html,application/xhtml+xml,*/*;q=0.8"}
 FOLDER = Path(dashboard_page.__file__).parent / "page"

@@ -2,22 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
 from raftq.api.diagnosis import cause_finder
 from raftq.queues.commands import Expire
 from tests.api.conftest import Client
+from tests.api.diagnosis.helpers import causes
 
 BATCH = "/v1/batches/import-7"
 JOBS = "/v1/queues/jobs"
-
-
-async def causes(client: Client) -> list[Any]:
-    client.node.forget_causes()
-    found = (await client("GET", "/v1/causes")).json["causes"]
-    return [one for one in found if one.get("batch") == "import-7"]
 
 
 async def test_a_batch_that_waits_for_dead_letters_names_them_and_is_stuck_once_all_others_are_done(

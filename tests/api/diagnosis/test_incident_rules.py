@@ -17,7 +17,7 @@ from raftq.queues.views import failure_shares, observer
 from raftq.queues.views.failure_shares import FailureShares
 from raftq.replication.replica import NotLeader
 from tests.api.conftest import Client, Serve
-from tests.api.diagnosis.test_node_rules import peer
+from tests.api.diagnosis.helpers import peer
 from tests.api.observed_machine import restart
 from tests.api.token_helpers import bearer
 

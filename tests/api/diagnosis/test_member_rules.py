@@ -9,14 +9,12 @@ from raftq.api.diagnosis import certificate_rules, node_rules, recovery_rules
 from raftq.api.diagnosis.older_nodes import ALL_TYPES, OLDER_TYPES
 from raftq.api.state import member_reports
 from raftq.api.state.member_reports import CertificateExpiry, MemberReport, OtherNode
-from raftq.replication.network.wire import Recovery
 from raftq.replication.replica import ChangeRefused
 from tests.api.conftest import Client
-from tests.api.diagnosis.test_node_rules import NOW_MS, peer, status
-from tests.api.test_standby import standby
+from tests.api.diagnosis.helpers import NOW_MS, RECOVERY, peer, status
+from tests.api.standby_helpers import standby
 
 DAY_MS = 86_400_000
-RECOVERY = Recovery(cluster_id="new", old_cluster_id="old", node="dr1", at_ms=9000, point_ms=5000, last_entry_ms=4000)
 THREE = status(peer("n2"), peer("n3"))
 
 

@@ -2,43 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any
-
-import msgspec
 import pytest
 
 from raftq.api.diagnosis import node_rules
-from raftq.replication.replica import MemberProblem, PeerStatus, ProblemKind, Status
+from raftq.replication.replica import MemberProblem, ProblemKind, Status
 from tests.api.conftest import Client
-
-NOW_MS = 1_700_000_000_000
-
-
-def peer(node: str, silent: float | None = None, **given: Any) -> PeerStatus:
-    return PeerStatus(node, f"http://{node}", f"{node}:1", "follower", True, silent is None, 1, 1, "0", silent, **given)
-
-
-def status(*peers: PeerStatus, leader: str | None = "n1", **given: Any) -> Status:
-    known = Status(
-        node_id="n1",
-        cluster_id="c1",
-        role="leader" if leader == "n1" else "follower",
-        leader=leader,
-        term=1,
-        commit_index=1,
-        applied_index=1,
-        last_index=1,
-        first_index=1,
-        log_bytes=1,
-        ready=leader is not None,
-        peers=[peer("n1"), *peers],
-        clock_offset_ms=0.0,
-    )
-    return msgspec.structs.replace(known, **given)
-
-
-def texts(seen: Status) -> list[str]:
-    return [found.cause.text for found in node_rules.find(seen, NOW_MS)]
+from tests.api.diagnosis.helpers import NOW_MS, peer, status, texts
 
 
 def test_a_node_that_is_silent_for_10_seconds_is_stuck() -> None:

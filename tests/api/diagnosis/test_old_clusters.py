@@ -5,14 +5,10 @@ from __future__ import annotations
 import pytest
 
 from raftq.queues.commands import Expire, RestartRetention
+from tests.api.diagnosis.old_clusters_helpers import causes
 from tests.api.token_helpers import ALL, bearer, guarded
 
 DAY = 86_400
-
-
-async def causes(client, kind, path="/v1/causes", **options):
-    client.node.forget_causes()
-    return [cause for cause in (await client("GET", path, **options)).json["causes"] if cause["type"] == kind]
 
 
 async def test_a_token_is_reported_while_it_is_in_use_and_expires_soon(serve):

@@ -11,8 +11,8 @@ from raftq.api.diagnosis.cause_types import Cause
 from raftq.replication.replica import COMPARING, CopyProblem, Reseed
 from raftq.replication.reseed.conditions import machine_obstacle
 from raftq.replication.verification_results import VerificationStatus
-from tests.api.diagnosis.test_node_rules import NOW_MS, peer, status
-from tests.node.test_old_site import RECOVERY
+from tests.api.diagnosis.helpers import NOW_MS, peer, status
+from tests.node.helpers import RECOVERY
 
 COMMAND = "raftq cluster replace n3 n3 --peer-address n3:8701"
 WAITING = Reseed("n3", "waiting", "checksum", 5.0, COMMAND, "n4 is a learner")

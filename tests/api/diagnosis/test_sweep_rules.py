@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from raftq.queues.commands import Expire
-from tests.api.diagnosis.test_old_clusters import causes
+from tests.api.diagnosis.old_clusters_helpers import causes
 
 
 async def test_forget_does_not_force_a_paused_sweep_which_is_reported_after_an_hour(client, monkeypatch):

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from raftq.api.diagnosis import verification_rules
 from raftq.replication.replica import Halt
 from raftq.replication.verification_results import Verification, VerificationStatus
-from tests.api.diagnosis.test_node_rules import peer, status
+from tests.api.diagnosis.helpers import peer, status
 
 DAY_MS = 86_400_000
 

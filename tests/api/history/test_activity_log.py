@@ -18,7 +18,7 @@ from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
 from raftq.queues.machine import Machine
 from raftq.replication.replica import PeerStatus
 from tests.api.conftest import Client, Serve
-from tests.api.request.test_auth import name_of
+from tests.api.request.auth_helpers import name_of
 from tests.api.token_helpers import ALL, guarded, header, made
 
 Done = list[tuple[str, str, str, dict[str, Any]]]

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from tests.api.conftest import Client
-from tests.api.http.test_problems import exchange
+from tests.api.http.helpers import exchange
 
 MESSAGES = "/v1/queues/jobs/messages"
 QUEUE = "/v1/queues/jobs"

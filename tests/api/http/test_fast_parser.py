@@ -23,7 +23,7 @@ from raftq.api.sqs import route as sqs
 from raftq.queues.commands import RevokeToken
 from tests.api.conftest import Client, Connect, Serve
 from tests.api.raw_http_client import GET
-from tests.api.request.test_connection import connection_of
+from tests.api.request.helpers import connection_of
 from tests.api.token_helpers import bearer, guarded, header, made
 from tests.support.waiting import until
 

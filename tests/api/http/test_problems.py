@@ -7,6 +7,7 @@ import pytest
 
 from raftq.api.interfaces import Limits
 from tests.api.conftest import Client, Serve
+from tests.api.http.helpers import exchange
 
 MESSAGES = "/v1/queues/jobs/messages"
 
@@ -89,15 +90,6 @@ async def test_a_compressed_body_is_refused(client: Client) -> None:
         data = gzip.compress(b'{"body":1}')
         reply = await client("POST", MESSAGES, data=data, headers={"Content-Encoding": encoding})
         assert reply.status == 415, reply
-
-
-async def exchange(client: Client, data: bytes, *, whole: bool = False) -> bytes:
-    """Send these bytes. Return the head of the response, or all of it if the node closes the connection."""
-    reader, writer = await asyncio.open_connection("127.0.0.1", client.node.port)
-    writer.write(data)
-    head = await (reader.read() if whole else reader.readuntil(b"\r\n\r\n"))
-    writer.close()
-    return head
 
 
 async def test_a_body_over_the_limit_is_refused_before_it_is_sent(client: Client) -> None:

@@ -9,7 +9,7 @@ from raftq.api.request.routing import Permission
 from raftq.api.route_table import ROUTES
 from raftq.queues.commands import ExpectNightlyBackups, RecordBackup
 from raftq.replication.commands import Incarnate, SetVersion
-from tests.api.request.test_auth import ask
+from tests.api.request.auth_helpers import ask
 from tests.api.token_helpers import bearer, guarded
 
 PATH = "/v1/cluster/backups"

@@ -21,7 +21,7 @@ from raftq.queues.message_format import pack, pack_message
 from raftq.replication.commands import Void
 from raftq.replication.replica import NotLeader, PeerStatus
 from tests.api.conftest import Client, Reply, Serve
-from tests.api.test_standby import standby
+from tests.api.standby_helpers import standby
 from tests.support.waiting import until
 
 DEPLOY = Path(__file__).parents[3] / "deploy"

@@ -9,7 +9,7 @@ from raftq.api.monitoring.restart_safety import restart_blocker
 from raftq.common.restart_safety import Lag
 from raftq.replication.replica import PeerStatus
 from tests.api.conftest import Client, Serve
-from tests.api.diagnosis.test_node_rules import peer, status
+from tests.api.diagnosis.helpers import peer, status
 
 
 def following(node: str, lacks: int = 0, silent: float | None = None, unapplied: int = 0, **given: bool) -> PeerStatus:

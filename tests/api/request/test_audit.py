@@ -16,8 +16,8 @@ from raftq.api.request import audit
 from raftq.api.request.routing import Permission
 from raftq.api.route_table import ROUTES
 from tests.api.conftest import Client, Serve
-from tests.api.request.test_auth import BODIES, ask, name_of, open_stream
-from tests.api.streams.test_stream_handler import put
+from tests.api.request.auth_helpers import BODIES, ask, name_of, open_stream
+from tests.api.streams.stream_handler_helpers import put
 from tests.api.token_helpers import ALL, bearer, guarded, header, made
 from tests.support.waiting import until
 

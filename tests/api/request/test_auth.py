@@ -16,23 +16,14 @@ from raftq.api.route_table import ROUTES
 from raftq.queues import commands
 from tests.api.conftest import Client, Reply, Serve
 from tests.api.fake_node import LocalBackup
-from tests.api.streams.test_stream_handler import Sent, put, settle, take
+from tests.api.request.auth_helpers import ask, name_of, open_stream
+from tests.api.streams.stream_handler_helpers import put, settle, take
 from tests.api.token_helpers import ALL, bearer, guarded, header, made
 from tests.support.waiting import until
 
 FORWARDED = {"Raftq-Forwarded": "n1"}
 each_route = pytest.mark.parametrize("route", ROUTES, ids=lambda route: f"{route.method} {route.pattern}")
 
-#: Bodies for routes that need one.
-BODIES: dict[str, Any] = {
-    "PUT /v1/schedules/{schedule}": {"queue": "jobs", "interval_seconds": 5, "message": {"body": 1}},
-    "POST /v1/queues/{queue}/messages": {"body": 1},
-    "POST /v1/queues/{queue}/copies": {"messages": [{"body": 1}]},
-    "POST /v1/queues/{queue}/move": {"to": "target"},
-    "POST /v1/topics/{topic}/messages": {"body": 1},
-    "POST /v1/transactions": {"operations": [{"enqueue": {"queue": "jobs", "messages": [{"body": 1}]}}]},
-    "POST /v1/tokens": {"name": "t", "grants": [{"scope": "admin", "names": "*"}]},
-}
 #: Grants that a route needs in addition to the permission in the route table.
 BESIDE = {
     "PUT /v1/topics/{topic}/subscriptions/{queue}": ["produce:jobs"],
@@ -88,20 +79,6 @@ LACKING: dict[Permission, list[tuple[tuple[str, ...], str]]] = {
 @pytest.fixture
 async def client(serve: Serve) -> Client:
     return await guarded(serve)
-
-
-def name_of(route: Route) -> str:
-    return f"{route.method} {route.pattern}"
-
-
-async def ask(client: Client, route: Route, headers: dict[str, str]) -> Reply:
-    path = route.pattern
-    for name in ("queue", "topic", "schedule", "batch"):
-        path = path.replace(f"{{{name}}}", "jobs")
-    asset = "main.js" if path.startswith("/dashboard") else "swagger-ui.css"
-    path = path.replace("{receipt}", "1.1.0").replace("{asset}", asset).replace("{node}", "n9")
-    path = path.replace("{id}", "0" * 12) + ("?queues=true" if route.needs is Permission.HEALTH else "")
-    return await client(route.method, path, BODIES.get(name_of(route)), headers=headers)
 
 
 def kind(reply: Reply) -> str:
@@ -480,10 +457,6 @@ async def test_a_token_that_expires_during_a_long_poll_is_called_expired(client:
 
 
 # Streams and events
-
-
-async def open_stream(client: Client, headers: dict[str, str]) -> Sent:
-    return Sent(await client.session.ws_connect(f"{client.node.url}/v1/stream", headers=headers))
 
 
 @pytest.mark.parametrize("path", ["/v1/stream", "/v1/events"])

@@ -25,6 +25,7 @@ from raftq.node.credentials.certificate_authority import CertificateAuthority
 from tests.api.conftest import Client, Connect, Serve
 from tests.api.fake_node import LocalNode
 from tests.api.raw_http_client import GET, Raw
+from tests.api.request.helpers import connection_of
 from tests.support.waiting import until
 
 HEALTH = b"GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -37,14 +38,6 @@ def met(client: Client) -> dict[str, int]:
 
 def opened(client: Client) -> int:
     return client.node.api.shared.counters.connections
-
-
-def connection_of(client: Client, raw: Raw) -> Connection:
-    """The node's side of the connection."""
-    own = raw.writer.get_extra_info("sockname")
-    connections = client.node.api.listener.open.all
-    [found] = [one for one in connections if one.transport and one.transport.get_extra_info("peername") == own]
-    return found
 
 
 def test_only_public_members_of_aiohttp_are_used() -> None:

@@ -8,7 +8,7 @@ import pytest
 from raftq.api.route_table import ROUTES
 from raftq.replication.replica import DiskReserve, NotLeader, OutcomeUnknown, Overloaded, ReplicaError, Stopping
 from tests.api.conftest import Client, Serve
-from tests.api.routes.messages.test_leases import Raw
+from tests.api.routes.messages.helpers import Raw
 from tests.support.waiting import until
 
 MESSAGES = "/v1/queues/jobs/messages"

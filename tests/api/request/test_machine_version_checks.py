@@ -6,7 +6,7 @@ import pytest
 
 from raftq.queues.commands import Nack
 from tests.api.conftest import Client
-from tests.api.streams.test_stream_handler import JSON, opener
+from tests.api.streams.stream_handler_helpers import JSON, opener
 
 
 @pytest.mark.parametrize("way", ["route", "stream", "transaction"])

@@ -12,7 +12,7 @@ from raftq.replication.commands import SetVersion
 from raftq.replication.replica import NotLeader
 from tests.api.conftest import Client, Serve
 from tests.api.lagging_follower import Lag
-from tests.api.streams.test_stream_handler import opener
+from tests.api.streams.stream_handler_helpers import opener
 from tests.api.token_helpers import ALL, bearer
 
 JOBS = "/v1/queues/jobs"

@@ -10,8 +10,8 @@ from raftq.api.route_table import ROUTES
 from raftq.api.routes import batch_cancellation
 from raftq.queues.commands import CancelBatch
 from tests.api.conftest import Client, Serve
-from tests.api.diagnosis.test_batch_rules import causes
-from tests.api.routes.test_quarantines import LIFT, quarantine
+from tests.api.diagnosis.helpers import causes
+from tests.api.routes.helpers import LIFT, quarantine
 from tests.api.token_helpers import ALL, bearer, guarded
 
 BATCH = "/v1/batches/import-7"

@@ -7,23 +7,12 @@ import pytest
 
 from raftq.replication.replica import DiskReserve
 from tests.api.conftest import Client, Serve
+from tests.api.routes.helpers import BATCH, JOBS, work
 from tests.api.token_helpers import guarded, header, made
-
-BATCH = "/v1/batches/import"
-JOBS = "/v1/queues/jobs"
 
 
 async def create(client: Client, **fields: Any) -> Any:
     return await client("PUT", BATCH, {"then": [{"queue": "publish", "body": 7}], **fields})
-
-
-async def work(client: Client, queue: str = "jobs", **fields: Any) -> list[dict[str, Any]]:
-    """Lease all messages, and ack them."""
-    leased = (await client("POST", f"/v1/queues/{queue}/lease", {"max": 100})).json["messages"]
-    receipts = [message["receipt"] for message in leased]
-    reply = await client("POST", f"/v1/queues/{queue}/ack", {"receipts": receipts, **fields})
-    assert reply.status == 200, reply.json
-    return leased
 
 
 def chain(length: int) -> list[dict[str, Any]]:

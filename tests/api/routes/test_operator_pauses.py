@@ -9,7 +9,7 @@ import pytest
 from raftq.queues.commands import PauseQueue, ResumeSchedule
 from raftq.queues.replies import Refused
 from tests.api.conftest import Client, Serve
-from tests.api.routes.test_schedules import GIVEN, SCHEDULE, put
+from tests.api.routes.helpers import GIVEN, SCHEDULE, put
 from tests.api.token_helpers import ALL, guarded, header, made
 
 QUEUE = "/v1/queues/jobs"

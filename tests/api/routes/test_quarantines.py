@@ -6,14 +6,8 @@ from typing import Any
 
 from raftq.api.http import problems
 from raftq.api.sqs import errors
-from raftq.replication.commands import Void
 from tests.api.conftest import Client
-
-LIFT = "/v1/quarantines/queue/jobs"
-
-
-def quarantine(client: Client, owner: str = "queue default/jobs") -> None:
-    client.replica.apply(Void(48, owner, "KeyError", "leases.py:7", "0.5.0"))
+from tests.api.routes.helpers import LIFT, quarantine
 
 
 async def causes(client: Client, path: str = "/v1/queues/jobs/causes") -> list[Any]:

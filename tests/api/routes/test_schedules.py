@@ -8,17 +8,9 @@ import pytest
 from raftq.queues.commands import DefineSchedule, DefineScheduleWithRepeat, EnqueuePart, Schedule
 from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client, Serve
+from tests.api.routes.helpers import GIVEN, SCHEDULE, put
 from tests.api.token_helpers import ALL, guarded, header, made
 from tests.queues.conftest import blob
-
-SCHEDULE = "/v1/schedules/minutely"
-GIVEN: dict[str, Any] = {"interval_seconds": 60, "queue": "jobs", "message": {"body": {"report": 1}, "priority": 3}}
-
-
-async def put(client: Client, **fields: Any) -> Any:
-    reply = await client("PUT", SCHEDULE, GIVEN | fields)
-    assert reply.status in (200, 201), reply.json
-    return reply.json
 
 
 async def test_a_schedule_is_defined_read_and_removed(client: Client) -> None:

@@ -8,33 +8,11 @@ import pytest
 
 from raftq.queues import commands, versions
 from tests.api.conftest import Client
-from tests.api.routes.messages.test_leases import Raw
+from tests.api.routes.messages.helpers import Raw
+from tests.api.sqs.helpers import call, fill, receive, request
 from tests.support.waiting import until
 
 QUEUES = pytest.mark.parametrize("name", ["jobs", "jobs.fifo"])
-
-
-def request(action, name, invocation=None, attempt=None, **fields):
-    headers = {"Content-Type": "application/x-amz-json-1.0", "X-Amz-Target": f"AmazonSQS.{action}"}
-    headers |= {"amz-sdk-invocation-id": invocation} if invocation else {}
-    headers |= {"amz-sdk-request": f"ttl=20260101T000000Z; attempt={attempt}; max=5"} if attempt else {}
-    return {"QueueUrl": f"http://x/000000000000/{name}", **fields}, headers
-
-
-async def call(client, *arguments, **fields):
-    body, headers = request(*arguments, **fields)
-    return await client("POST", "/", body, headers=headers)
-
-
-async def receive(client, name, *arguments):
-    return (await call(client, "ReceiveMessage", name, *arguments, VisibilityTimeout=60)).json.get("Messages", [])
-
-
-async def fill(client, name):
-    is_fifo = name.endswith(".fifo")
-    await call(client, "CreateQueue", name, QueueName=name, Attributes={"FifoQueue": "true"} if is_fifo else {})
-    group = {"MessageGroupId": "g", "MessageDeduplicationId": "1"} if is_fifo else {}
-    assert (await call(client, "SendMessage", name, MessageBody="a", **group)).status == 200
 
 
 def hold_back(client, monkeypatch, kind):

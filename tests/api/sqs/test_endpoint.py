@@ -19,9 +19,9 @@ from raftq.api.sqs import message_codec, query_protocol, shapes
 from raftq.api.sqs.endpoint import OPERATIONS
 from raftq.api.sqs.errors import ERRORS
 from tests.api.sqs.conftest import Served
+from tests.api.sqs.helpers import FORM
 
 MODEL = botocore.session.get_session().get_service_model("sqs")
-FORM = {"Content-Type": "application/x-www-form-urlencoded; charset=utf-8"}
 XMLNS = "{http://queue.amazonaws.com/doc/2012-11-05/}"
 #: AWS reserves these for later.
 RESERVED = {"StringListValues", "BinaryListValues"}

@@ -9,7 +9,7 @@ import pytest
 
 from raftq.node.local.polling import wait_until
 from tests.api.sqs.conftest import Served
-from tests.api.sqs.test_sending_and_receiving import bodies, receive
+from tests.api.sqs.sending_and_receiving_helpers import bodies, receive
 from tests.cluster.client import ask
 
 

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from raftq.api.sqs.endpoint import OPERATIONS, SNS_OPERATIONS
 from tests.api.sqs.conftest import Served
-from tests.api.sqs.test_endpoint import FORM
+from tests.api.sqs.helpers import FORM
 
 ARN = "arn:aws:sqs:us-east-1:000000000000:jobs"
 TOPIC = "arn:aws:sns:us-east-1:000000000000:news"

@@ -11,7 +11,7 @@ import pytest
 from raftq.api.sqs.queue_attributes import TAG_PREFIX
 from raftq.queues import commands, versions
 from tests.api.sqs.conftest import Served
-from tests.api.sqs.test_sending_and_receiving import refused
+from tests.api.sqs.sending_and_receiving_helpers import refused
 from tests.cluster.client import ask
 
 ALL = {

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
-from tests.api.routes.messages.test_receipt_checks import swap_leased_messages
+from tests.api.routes.messages.helpers import swap_leased_messages
 from tests.api.sqs.conftest import Served
 
 

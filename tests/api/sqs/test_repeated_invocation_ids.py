@@ -12,7 +12,7 @@ import pytest
 
 from raftq.queues import versions
 from raftq.replication.commands import SetVersion
-from tests.api.sqs.test_abandoned_attempts import call, fill, receive, request
+from tests.api.sqs.helpers import call, fill, receive, request
 
 BEFORE = pytest.mark.machine_version(versions.SDK_REQUESTS - 1)
 

@@ -14,16 +14,8 @@ from botocore.exceptions import ClientError
 
 from raftq.queues.commands import ExtendLate
 from tests.api.sqs.conftest import Served
+from tests.api.sqs.sending_and_receiving_helpers import ATTRIBUTES, bodies, receive, refused
 from tests.cluster.client import ask
-
-ATTRIBUTES = {
-    "text": {"DataType": "String", "StringValue": "é"},
-    "größe": {"DataType": "String", "StringValue": "x"},
-    "typed": {"DataType": "String.email", "StringValue": "a@b"},
-    "number": {"DataType": "Number", "StringValue": "1.50"},
-    "odd": {"DataType": "Number.int", "StringValue": "007"},
-    "bytes": {"DataType": "Binary", "BinaryValue": b"\0\xff"},
-}
 
 
 @pytest.fixture
@@ -35,23 +27,6 @@ def queue(sqs: Any) -> str:
 def fifo(sqs: Any) -> str:
     given = {"FifoQueue": "true", "ContentBasedDeduplication": "true"}
     return str(sqs.create_queue(QueueName="jobs.fifo", Attributes=given)["QueueUrl"])
-
-
-def receive(sqs: Any, queue: str, **options: Any) -> list[Any]:
-    options = {"MaxNumberOfMessages": 10, "AttributeNames": ["All"], "MessageAttributeNames": ["All"]} | options
-    return sqs.receive_message(QueueUrl=queue, **options).get("Messages", [])  # type: ignore[no-any-return]
-
-
-def bodies(found: list[Any]) -> list[str]:
-    return [one["Body"] for one in found]
-
-
-def refused(call: Any, **options: Any) -> str:
-    """The code of the error that the call ends with."""
-    with pytest.raises(ClientError) as refused:
-        call(**options)
-    assert refused.value.response["ResponseMetadata"]["HTTPStatusCode"] < 500
-    return str(refused.value.response["Error"]["Code"])
 
 
 def test_a_message_arrives_as_it_was_sent(sqs: Any, queue: str) -> None:

@@ -11,12 +11,10 @@ from botocore.auth import SigV4Auth, SigV4QueryAuth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
-from raftq.api.http import token_format
-from raftq.api.sqs import signature
 from raftq.queues import commands
-from raftq.queues.commands import Grant
 from tests.api.sqs.conftest import Served
-from tests.api.sqs.test_sending_and_receiving import refused
+from tests.api.sqs.helpers import keys
+from tests.api.sqs.sending_and_receiving_helpers import refused
 
 ALL = ("produce:*", "consume:*", "admin:*")
 
@@ -26,17 +24,6 @@ def guarded(served: Served) -> Iterator[Served]:
     """A node that requires tokens."""
     served.node.tokens_required = True
     return served
-
-
-def keys(served: Served, *grants: str, namespace: str = "default", expires_ms: int | None = None) -> tuple[str, str]:
-    """Create a token, and return its AWS access key id and secret key."""
-    made = token_format.new()
-    given = [Grant(*grant.split(":")) for grant in grants]  # type: ignore[arg-type]
-    command = commands.CreateToken(made.id, token_format.digest(made.secret), "tests", namespace, given, expires_ms)
-    served.do(lambda: served.node.replica.apply(command))
-    token = served.do(lambda: served.node.replica.stale().token(made.id))
-    assert served.node.secrets is not None
-    return made.id, signature.secret_key(served.node.secrets.aws_key, token)
 
 
 def test_a_signed_request_may_do_what_its_token_may(guarded: Served) -> None:

@@ -16,7 +16,8 @@ from raftq.queues.commands import DefineQueue, Enqueue, EnqueuePart, EnqueueSing
 from raftq.queues.replies import Refused
 from raftq.replication.replica import NotLeader, OutcomeUnknown, Overloaded, Quarantined, TokenRefused
 from tests.api.conftest import Client, Connect, Serve
-from tests.api.raw_http_client import GET, Answered, Raw
+from tests.api.raw_http_client import Answered
+from tests.api.state.helpers import accepted_connections, post, send_together
 from tests.queues.conftest import QUEUE, blob
 from tests.support.waiting import until
 
@@ -55,11 +56,6 @@ async def started(serve: Serve) -> Client:
     return client
 
 
-def post(path: str, headers: dict[str, str], body: bytes) -> bytes:
-    lines = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
-    return f"POST {path} HTTP/1.1\r\nHost: x\r\n{lines}Content-Length: {len(body)}\r\n\r\n".encode() + body
-
-
 def native_request(queue: str, message: dict[str, Any], headers: dict[str, str], **fields: Any) -> bytes:
     """Return an enqueue in the form that the Python client sends."""
     formats = {"Content-Type": "application/msgpack", "Accept": "application/msgpack"}
@@ -92,22 +88,6 @@ def random_requests(random: Random, prefix: str, *, has_tokens: bool) -> dict[st
             seconds = random.choice([None, None, None, 2]) if request_id else None
             requests[body] = native_request(queue, message, headers, request_id=request_id, request_seconds=seconds)
     return requests
-
-
-async def accepted_connections(client: Client, connect: Connect, count: int) -> list[Raw]:
-    """Return connections that the node has accepted, and on which no request is in progress."""
-    connections = [await connect(client) for _ in range(count)]
-    for raw in connections:
-        await raw.ask(GET)
-    client.node.api.shared.counters.responses.clear()
-    return connections
-
-
-async def send_together(connections: list[Raw], requests: list[bytes]) -> list[Answered]:
-    """Send all requests before the node, which shares the event loop, can read any of them."""
-    for raw, request in zip(connections, requests, strict=True):
-        raw.writer.write(request)
-    return [await raw.answer() for raw in connections]
 
 
 def record_order(client: Client) -> list[str]:

@@ -12,8 +12,8 @@ from raftq.queues import commands, versions
 from raftq.queues.commands import AckSingles, Grant, LeaseSingles
 from raftq.replication.replica import OutcomeUnknown
 from tests.api.conftest import Client, Connect
-from tests.api.routes.messages.test_leases import LEASE, proposed
-from tests.api.state.test_coalesced_enqueues import accepted_connections, post, send_together
+from tests.api.routes.messages.helpers import LEASE, proposed
+from tests.api.state.helpers import accepted_connections, post, send_together
 from tests.support.waiting import until
 
 ACK = "/v1/queues/jobs/ack"

@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterator
 from contextlib import nullcontext
 from functools import partial
 from itertools import chain, repeat
-from types import SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -21,6 +20,7 @@ from raftq.client.connection.request_retries import Patience
 from raftq.client.connection.transport import Exchange, Lost, NotSent, Response
 from raftq.client.errors import Busy, NotFound, OutcomeUnknown, Refused, Unavailable
 from raftq.client.models import NewMessage
+from tests.client.connection.helpers import Clock
 from tests.client.fake_nodes import IMPATIENT, Node, ScriptedTransport, answer, client_of, problem
 
 A, B, C = "http://a:1", "http://b:1", "http://c:1"
@@ -289,22 +289,6 @@ async def test_retry_after_has_jitter(monkeypatch: pytest.MonkeyPatch) -> None:
     assert len(told) == 100
     assert max(told) <= 2
     assert len({round(seconds, 1) for seconds in told}) > 5
-
-
-class Clock:
-    """A clock that advances only by sleeps, which return at once."""
-
-    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.now = 0.0
-        monkeypatch.setattr("raftq.client.connection.retry_state.loop_time", lambda: self.now)
-        # Only there: a node in this loop would never pause, and let no other task run.
-        timers = {"sleep": self.sleep, "timeout_at": lambda when: asyncio.timeout(when - self.now)}
-        monkeypatch.setattr(
-            "raftq.client.connection.request_retries.asyncio", SimpleNamespace(**vars(asyncio) | timers)
-        )
-
-    async def sleep(self, seconds: float) -> None:
-        self.now += seconds
 
 
 FULL = problem(429, "no", **{"Retry-After": "1"})

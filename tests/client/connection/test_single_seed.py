@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from raftq import AsyncClient
-from tests.client.connection.test_failure_detector import HELLO, NODES, A, Nodes, virtual
+from tests.client.connection.failure_detector_helpers import HELLO, NODES, A, Nodes, virtual
 
 
 @pytest.mark.parametrize("uses_stream", [False, True])

@@ -19,6 +19,7 @@ from raftq.client.errors import LeaseLost, NotFound, OutcomeUnknown, Refused, Un
 from raftq.client.models import LeasedMessage, NewMessage
 from raftq.client.transactions import Enqueue
 from raftq.queues import commands
+from tests.client.consuming.helpers import for_ever
 from tests.client.fake_nodes import Node, client_of
 from tests.support.waiting import until
 
@@ -39,10 +40,6 @@ async def during(delivery: Delivery, what: Awaitable[Any], ends_with: Exception 
         await what
         if ends_with is not None:
             raise ends_with
-
-
-async def for_ever() -> None:
-    await asyncio.Event().wait()
 
 
 async def passing(node: Node) -> None:

@@ -13,7 +13,7 @@ from raftq.client.sync import SyncDelivery
 from raftq.client.transactions import Release
 from raftq.client.worker.worker import Worker
 from tests.client.fake_nodes import Node
-from tests.client.worker.test_worker import QUEUE, at_work, enqueued
+from tests.client.worker.helpers import QUEUE, at_work, enqueued
 from tests.support.waiting import until
 
 

@@ -18,7 +18,7 @@ from raftq.client.worker.worker import Worker
 from raftq.queues import versions
 from raftq.requests import NackOperation, NackRequest
 from tests.client.fake_nodes import Node
-from tests.client.worker.test_worker import QUEUE, at_work, enqueued
+from tests.client.worker.helpers import QUEUE, at_work, enqueued
 from tests.support.waiting import until
 
 

@@ -13,8 +13,8 @@ import pytest
 from raftq import LeaseLost, Worker
 from raftq.client.consuming import leases, suspension
 from tests.client.memory_node import MemoryNode
+from tests.client.worker.helpers import QUEUE, enqueued
 from tests.client.worker.memory_worker import drain, with_memory_node
-from tests.client.worker.test_worker import QUEUE, enqueued
 from tests.client.worker.virtual_time import now
 
 

@@ -17,8 +17,8 @@ from raftq.queues.commands import RejectWithTraceback
 from raftq.requests import TRACEBACK_BYTES_MAX
 from raftq.testing import Recorder
 from tests.client.fake_nodes import Node
-from tests.client.worker.processes.test_pool import Load, load  # noqa: F401 - a fixture
-from tests.client.worker.test_worker import QUEUE, enqueued
+from tests.client.worker.helpers import QUEUE, enqueued
+from tests.client.worker.processes.pool_helpers import Load, load  # noqa: F401 - a fixture
 from tests.pairs.program import Cipher
 
 FRAMES = ["check", "parse", "decode"]

@@ -20,7 +20,7 @@ from raftq.client.transactions import Ack
 from raftq.client.worker.worker import Worker
 from raftq.requests import RESULT_BYTES_MAX
 from tests.client.fake_nodes import Node
-from tests.client.worker.test_worker import QUEUE, enqueued
+from tests.client.worker.helpers import QUEUE, enqueued
 
 
 @dataclass

@@ -20,7 +20,7 @@ from raftq.client.errors import Forbidden, NotApplied, RaftqError, Unauthorized,
 from raftq.client.models import Grant, MadeToken, NewMessage
 from raftq.client.validation import checked_token
 from raftq.node.credentials.certificate_authority import CertificateAuthority
-from tests.client.connection.test_request_retries import Clock
+from tests.client.connection.helpers import Clock
 from tests.client.fake_nodes import IMPATIENT, Node, ScriptedTransport, answer, problem, running
 
 SECRET = "s" * 43

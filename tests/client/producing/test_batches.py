@@ -17,7 +17,8 @@ from raftq.client.worker.failures import queue_setup
 from raftq.queues.commands import AckWithResults
 from raftq.replication.replica import DiskReserve
 from tests.client.fake_nodes import Node
-from tests.client.worker.arguments.test_json_round_trip import Salted
+from tests.client.producing.helpers import ack_all
+from tests.client.worker.arguments.helpers import Salted
 
 worker = Worker()
 
@@ -29,15 +30,6 @@ def resize(picture: str) -> int:
 
 @worker.handler("publish")
 async def publish(number: int) -> None: ...
-
-
-async def ack_all(client: AsyncClient, queue: str) -> list[object]:
-    """Ack the messages of the queue, with their bodies as the results, and return these."""
-    messages = await client.lease(queue, max=100)
-    bodies = [message.body for message in messages]
-    if messages:
-        await client.ack(queue, [message.receipt for message in messages], results=bodies)
-    return bodies
 
 
 async def test_a_batch_is_closed_at_the_end_of_the_block(client: AsyncClient) -> None:

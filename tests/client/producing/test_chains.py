@@ -8,7 +8,7 @@ import pytest
 
 from raftq import AsyncClient, Enqueue, NewMessage, Schedule, Worker
 from raftq.outbox.message_json import build_message, from_json, to_json
-from tests.client.producing.test_batches import ack_all
+from tests.client.producing.helpers import ack_all
 
 worker = Worker()
 

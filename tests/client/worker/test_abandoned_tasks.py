@@ -19,8 +19,7 @@ from raftq.client.worker.delivery import WorkerLoop
 from raftq.client.worker.threads import thread_pool
 from raftq.client.worker.worker import Worker
 from tests.client.fake_nodes import Node
-from tests.client.worker.test_signals import ended
-from tests.client.worker.test_worker import QUEUE, at_work, enqueued
+from tests.client.worker.helpers import QUEUE, at_work, ended, enqueued
 from tests.support.waiting import until
 
 

@@ -13,7 +13,7 @@ from raftq.client.models import NewMessage
 from raftq.client.worker import concurrency_limit
 from raftq.client.worker.concurrency_limit import ConcurrencyLimit
 from raftq.client.worker.worker import Worker
-from tests.client.worker.test_worker import QUEUE, at_work, enqueued
+from tests.client.worker.helpers import QUEUE, at_work, enqueued
 from tests.support.waiting import until
 
 QUEUES = ["a", "b", "c", "d"]

@@ -12,7 +12,7 @@ from raftq import AsyncClient, Delivery, NewMessage, SyncDelivery, Worker
 from raftq.client.lease_guard.guard import SharedLeases
 from raftq.client.producing import dropped_message_warnings
 from tests.client.fake_nodes import Node
-from tests.client.worker.test_worker import QUEUE, enqueued
+from tests.client.worker.helpers import QUEUE, enqueued
 
 
 @pytest.mark.parametrize("is_async", [False, True])

@@ -27,9 +27,9 @@ from raftq.client.transactions import Enqueue
 from raftq.client.worker import unawaited_coroutines
 from raftq.client.worker.failures import failure_log
 from raftq.client.worker.worker import Worker
-from tests.client.consuming.test_consumer import for_ever
+from tests.client.consuming.helpers import for_ever
 from tests.client.fake_nodes import Node
-from tests.client.worker.test_worker import QUEUE, at_work, enqueued
+from tests.client.worker.helpers import QUEUE, at_work, enqueued
 from tests.support.waiting import until
 
 

@@ -11,9 +11,9 @@ import pytest
 from raftq import AsyncClient, Delivery, Unavailable, Worker
 from raftq.client.worker import isolation
 from tests.client.memory_node import URL, MemoryNode
-from tests.client.worker.failures.test_poison import crash
+from tests.client.worker.failures.poison_helpers import crash
+from tests.client.worker.helpers import QUEUE, at_work, enqueued
 from tests.client.worker.memory_worker import dead_bodies, with_memory_node
-from tests.client.worker.test_worker import QUEUE, at_work, enqueued
 from tests.client.worker.virtual_time import now, until
 from tests.support.waiting import until as eventually
 

@@ -18,7 +18,7 @@ from raftq.client.worker import kind_routing as kinds_module
 from raftq.queues.commands import ReleaseLater
 from raftq.testing import Recorder
 from tests.client.fake_nodes import Node
-from tests.client.worker.test_worker import at_work
+from tests.client.worker.helpers import at_work
 from tests.support.waiting import until
 
 QUEUE = "payments"

@@ -10,8 +10,8 @@ import pytest
 from raftq.client.client import AsyncClient
 from raftq.client.worker.processes import child_process
 from tests.client.worker.conftest import Program
+from tests.client.worker.helpers import at_work
 from tests.client.worker.modes import MODES, QUEUE
-from tests.client.worker.test_worker import at_work
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from raftq import AsyncClient, Worker
-from tests.client.worker.test_worker import at_work
+from tests.client.worker.helpers import at_work
 from tests.support.waiting import until
 
 CELL = """

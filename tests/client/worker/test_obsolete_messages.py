@@ -7,8 +7,8 @@ import asyncio
 import pytest
 
 from raftq import NewMessage, Worker
+from tests.client.worker.helpers import QUEUE, at_work
 from tests.client.worker.memory_worker import with_memory_node
-from tests.client.worker.test_worker import QUEUE, at_work
 
 
 @pytest.mark.parametrize("is_bulk", [False, True])

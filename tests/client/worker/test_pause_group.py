@@ -11,8 +11,8 @@ from raftq.client import pauses
 from raftq.queues.commands import PauseGroup
 from raftq.testing import Recorder
 from tests.client.fake_nodes import Node
-from tests.client.worker.processes.test_pool import Load, load  # noqa: F401 - a fixture
-from tests.client.worker.test_worker import QUEUE, at_work
+from tests.client.worker.helpers import QUEUE, at_work
+from tests.client.worker.processes.pool_helpers import Load, load  # noqa: F401 - a fixture
 from tests.support.waiting import until
 
 

@@ -19,7 +19,7 @@ from sqlalchemy import text
 from sqlalchemy.orm import Session
 
 from raftq import AsyncClient, Delivery, Worker
-from tests.client.worker.test_worker import QUEUE, enqueued
+from tests.client.worker.helpers import QUEUE, enqueued
 
 
 async def test_the_rollback_of_one_job_leaves_the_row_of_another(client: AsyncClient, tmp_path: Path) -> None:

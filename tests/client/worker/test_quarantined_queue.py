@@ -7,7 +7,7 @@ import pytest
 from raftq import AsyncClient, Worker
 from raftq.replication.commands import Void
 from tests.client.fake_nodes import Node
-from tests.client.worker.test_worker import at_work
+from tests.client.worker.helpers import at_work
 from tests.support.waiting import until
 
 

@@ -25,7 +25,7 @@ from raftq.queues.commands import DefineQueue, DeleteQueue
 from raftq.queues.records import QueueSettings
 from raftq.testing import Recorder
 from tests.client.fake_nodes import Node
-from tests.client.worker.test_worker import at_work
+from tests.client.worker.helpers import at_work
 from tests.support.waiting import until
 
 

@@ -13,8 +13,8 @@ from raftq import Delivery, Worker
 from raftq.client.connection.transport import NotSent
 from raftq.client.worker.failures.settings_cache import SettingsCache
 from tests.client.memory_node import MemoryNode
+from tests.client.worker.helpers import QUEUE, enqueued
 from tests.client.worker.memory_worker import dead_bodies, drain, with_memory_node
-from tests.client.worker.test_worker import QUEUE, enqueued
 from tests.client.worker.virtual_time import now
 
 

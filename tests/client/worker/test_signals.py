@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import signal
-import subprocess
-import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -16,20 +14,7 @@ from raftq.client.client import AsyncClient
 from raftq.client.worker import signals
 from raftq.client.worker.signals import stopped_by_signals
 from tests.client.fake_nodes import Node
-from tests.client.worker.test_worker import enqueued
-
-PROGRAM = """
-import asyncio, multiprocessing, signal, time
-from raftq import Worker
-from raftq.client.worker import signals
-
-worker = Worker(concurrency=1)
-fork = multiprocessing.get_context("fork")
-
-@worker.handler("jobs")
-def work(body: str) -> None:
-    print("begun", flush=True)
-"""
+from tests.client.worker.helpers import ended, enqueued
 
 
 @pytest.fixture
@@ -39,24 +24,6 @@ def handlers() -> Iterator[None]:
     yield
     for number, handler in before.items():
         signal.signal(number, handler)
-
-
-async def ended(folder: Path, node: Node, program: str, number: signal.Signals | None = None) -> tuple[int | None, str]:
-    """Run a program, and return its exit code and output. Send it the signal when its handler has begun."""
-    await asyncio.to_thread((folder / "program.py").write_text, PROGRAM + program)
-    command, environment = (sys.executable, "-W", "ignore", "program.py"), {"RAFTQ_URL": node.url}
-    process = await asyncio.create_subprocess_exec(*command, cwd=folder, stdout=subprocess.PIPE, env=environment)
-    assert process.stdout is not None
-    try:
-        async with asyncio.timeout(90):
-            if number is not None:
-                assert await process.stdout.readline() == b"begun\n"
-                process.send_signal(number)
-            said, _ = await process.communicate()
-    except TimeoutError:
-        process.kill()
-        raise
-    return process.returncode, said.decode()
 
 
 @pytest.mark.long

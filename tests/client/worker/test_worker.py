@@ -7,8 +7,8 @@ import logging
 import sys
 import threading
 import traceback
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from types import ModuleType
 from typing import Any
@@ -30,11 +30,10 @@ from raftq.client.worker import run_loop
 from raftq.client.worker.failures.decision import Retries
 from raftq.client.worker.worker import Worker
 from raftq.queues import versions
-from tests.client.consuming.test_consumer import for_ever
+from tests.client.consuming.helpers import for_ever
 from tests.client.fake_nodes import Node, ScriptedTransport, client_of
+from tests.client.worker.helpers import QUEUE, at_work, enqueued
 from tests.support.waiting import until
-
-QUEUE = "jobs"
 
 
 @dataclass
@@ -45,21 +44,6 @@ class Job:
 
 class Order(msgspec.Struct):
     number: int
-
-
-@asynccontextmanager
-async def at_work(worker: Worker) -> AsyncIterator[asyncio.Task[None]]:
-    running = asyncio.create_task(worker.run(signals=False))
-    try:
-        yield running
-    finally:
-        if not worker.is_stopping:  # a second stop() would cancel handlers
-            worker.stop()
-        await running
-
-
-async def enqueued(client: AsyncClient, *bodies: Any) -> None:
-    await client.enqueue(QUEUE, [NewMessage(body=body) for body in bodies])
 
 
 async def test_a_handler_gets_the_annotated_types(client: AsyncClient) -> None:

@@ -26,7 +26,7 @@ from raftq.client.sync import SyncDelivery
 from raftq.client.testing.recorder import Recorder
 from raftq.client.worker.worker import Worker
 from tests.client.fake_nodes import Node
-from tests.client.worker.test_worker import QUEUE
+from tests.client.worker.helpers import QUEUE
 
 
 async def test_handlers_enqueue_for_each_other(client: AsyncClient) -> None:

@@ -26,10 +26,10 @@ from raftq.replication.entries import Clocks
 from raftq.storage.environment import Environment
 from raftq.storage.write_overlay import Overlay
 from tests.queues.conftest import QUEUE, Driver
-from tests.queues.features.test_ids_after_restore import copied, restored, send
+from tests.queues.features.helpers import copied, restored, send
 from tests.queues.swarm import queue_commands
 from tests.queues.swarm.run import Run
-from tests.storage.test_formats import MADE
+from tests.storage.helpers import MADE
 
 HOUR_MS, YEAR_MS = 3_600_000, 365 * 86_400_000
 NOW_MS = 1_800_000_000_000

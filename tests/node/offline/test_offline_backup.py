@@ -30,7 +30,7 @@ from raftq.storage.environment import Environment
 from raftq.storage.log_format import Record
 from tests.queues.conftest import QUEUE, blob
 from tests.storage.formats import views
-from tests.storage.test_formats import FORMATS, MADE
+from tests.storage.helpers import FORMATS, MADE
 
 THREE = CONFIGURATION + membership.bootstrap({"n1": "h:1", "n2": "h:2", "n3": "h:3"}).encode()
 #: The command that raises in tests with the fixture `defect`.

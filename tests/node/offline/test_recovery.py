@@ -10,46 +10,28 @@ import pytest
 
 from raftq.chaos.simulation.reference.data_folder_check import read_log
 from raftq.cli.main import run
-from raftq.node import bootstrap_record, identity
+from raftq.node import bootstrap_record
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.local.cluster_file import ClusterFile, LocalClusterState, LocalNode
 from raftq.node.offline import recovery
 from raftq.node.settings import config_sources
 from raftq.queues import commands
-from raftq.queues.commands import Expire
 from raftq.replication import entries
 from raftq.replication.commands import Incarnate, SetVersion
 from raftq.replication.entries import Clocks
 from raftq.replication.raft import membership
-from raftq.replication.raft.journal import CONFIGURATION, NO_OP, REGULAR
+from raftq.replication.raft.journal import CONFIGURATION, NO_OP
 from raftq.replication.raft.membership import Configuration, Member, Memberships
-from raftq.replication.raft.metadata_keys import CLOCKS, EXCLUDED, MEMBERSHIP, RECOVERY_POINT, ROSTER
+from raftq.replication.raft.metadata_keys import EXCLUDED, MEMBERSHIP, RECOVERY_POINT, ROSTER
 from raftq.storage import log_format
 from raftq.storage.database import u64
 from raftq.storage.environment import Environment
 from raftq.storage.log_format import Record
-from tests.storage.data_folders import save
+from tests.node.offline.helpers import folder_of, regular
 from tests.storage.formats import views
-from tests.storage.test_formats import MADE
+from tests.storage.helpers import MADE
 
 THREE = membership.bootstrap({"n1": "h:1", "n2": "h:2", "n3": "h:3"})
-EXPIRE = commands.encode(Expire())
-
-
-def folder_of(path: Path, *entries_: tuple[int, bytes], committed: int = 1, **values: bytes) -> Path:
-    """Return a folder of n1 with a log of (term, command) from index 2 on."""
-    environment = Environment(path)
-    owner = identity.record_start(environment, "c1", "n1")
-    assert owner.boot == 1
-    named = {"term": u64(3), "vote": b"n2"} | {name: values.pop(name) for name in (ROSTER, EXCLUDED) if name in values}
-    environment.log.append(Record(1, [(0, NO_OP), *entries_], named, committed))
-    save(environment, applied=1, clocks=CLOCKS.pack(5, 6), **values)
-    environment.close()
-    return path
-
-
-def regular(lease_ms: int, wall_ms: int) -> bytes:
-    return entries.encode(Clocks(lease_ms, wall_ms), [EXPIRE], REGULAR)
 
 
 def stored(path: Path) -> tuple[dict[str, bytes], list[tuple[bytes, int, int]]]:

@@ -24,33 +24,18 @@ from raftq.replication.commands import Incarnate, SetVersion
 from raftq.replication.entries import Clocks
 from raftq.replication.raft import membership
 from raftq.replication.raft.journal import NO_OP, REGULAR
-from raftq.replication.raft.membership import Memberships, decode_base
-from raftq.replication.raft.metadata_keys import BACKUP, CLOCKS, EXCLUDED, MEMBERSHIP, ROSTER
-from raftq.storage import snapshot
+from raftq.replication.raft.membership import decode_base
+from raftq.replication.raft.metadata_keys import BACKUP, MEMBERSHIP
 from raftq.storage.database import u64
 from raftq.storage.environment import Environment
-from tests.storage.data_folders import append, save
+from tests.node.offline.helpers import backup_in
 
-OLD = membership.bootstrap({"n1": "h:1", "n2": "h:2"})
 NEW = {"a": "h:7", "b": "h:8"}
 
 
 @pytest.fixture
 def file(tmp_path: Path) -> Path:
     return backup_in(tmp_path)
-
-
-def backup_in(folder: Path) -> Path:
-    """Make a backup of c1 at index 4, term 2."""
-    environment = Environment(folder / "old")
-    identity.record_start(environment, "c1", "n1")
-    log = [(index, term, NO_OP) for index, term in ((1, 0), (2, 1), (3, 1), (4, 2), (5, 2))]
-    append(environment, *log, term=u64(9), vote=b"n2", **{ROSTER: b"r", EXCLUDED: b"f"})
-    values = {"applied_term": u64(2), "clocks": CLOCKS.pack(50, 60), MEMBERSHIP: Memberships((3, OLD)).encode()}
-    save(environment, [(b"k", b"v")], applied=4, **values)
-    snapshot.write(environment, folder / "b.snapshot", "c1")
-    environment.close()
-    return folder / "b.snapshot"
 
 
 def make(file: Path, folder: Path, name: str = "a", cluster_id: str = "c2", wall_ms: int = 0) -> None:

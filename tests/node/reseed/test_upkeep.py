@@ -14,8 +14,8 @@ from raftq.node.reseed import upkeep
 from raftq.node.settings.config import Config
 from raftq.storage import damaged_files, reseed_marker
 from raftq.storage.errors import TablesDiffer
-from tests.api.diagnosis.test_node_rules import peer, status
-from tests.replication.reseed.test_conditions import halted_at_seven
+from tests.api.diagnosis.helpers import peer, status
+from tests.replication.reseed.helpers import halted_at_seven
 
 START = 1_800_000_000
 GIB = 1 << 30

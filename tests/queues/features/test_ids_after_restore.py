@@ -8,44 +8,17 @@ import pytest
 
 from raftq.api.http import identifiers
 from raftq.api.sqs.aws_identifiers import sequence_number
-from raftq.node.offline import restore
 from raftq.queues import commands
-from raftq.queues.commands import DefineQueue, DeleteQueue, Enqueue, EnqueuePart, PurgeQueue
+from raftq.queues.commands import DefineQueue, DeleteQueue, PurgeQueue
 from raftq.queues.features.ids_after_restore import SKIPPED_QUEUE_NUMBER_MAX
 from raftq.queues.records import QueueSettings
-from raftq.replication import entries
 from raftq.replication.commands import SetVersion
-from raftq.replication.entries import Clocks
 from raftq.storage import snapshot
 from raftq.storage.database import Database
 from raftq.storage.write_overlay import Overlay
-from tests.queues.conftest import QUEUE, Driver, blob
-from tests.storage.test_formats import MADE
-
-Id = tuple[int, int, int]
-
-
-def copied(source: Driver) -> Driver:
-    copy = Driver()
-    for key, value in source.txn.values.items():
-        copy.txn.put(key, value)
-    copy.index, copy.lease_ms, copy.wall_ms = source.index, source.lease_ms, source.wall_ms
-    copy.restart()
-    return copy
-
-
-def restored(backup: Driver, after_ms: int) -> Driver:
-    """Return a cluster that starts this long after the backup. The entry of the restore has the time of the backup."""
-    cluster = copied(backup)
-    _, encoded = entries.decode(restore.incarnation_entry(Clocks(backup.lease_ms, backup.wall_ms), 0), 1)
-    cluster.together(*map(commands.decode, encoded))
-    cluster.restart()
-    cluster.wall_ms += after_ms
-    return cluster
-
-
-def send(cluster: Driver, queue: str = QUEUE) -> list[Id]:
-    return [one[:3] for one in cluster.do(Enqueue(queue, [EnqueuePart(0, 0, blob(b"1", b"2"))])).messages()]
+from tests.queues.conftest import QUEUE, Driver
+from tests.queues.features.helpers import Id, copied, restored, send
+from tests.storage.helpers import MADE
 
 
 def work(cluster: Driver) -> list[Id]:

@@ -17,9 +17,9 @@ from raftq.queues.commands import (
     Waits,
 )
 from raftq.queues.features.signals import WAKE_COST
+from tests.queues.command_weights_helpers import GROUPED, PLAIN, enqueue, work
 from tests.queues.conftest import QUEUE, Driver
 from tests.queues.model.batch_rules import raw
-from tests.queues.test_command_weights import GROUPED, PLAIN, enqueue, work
 
 
 def waiting(count: int) -> EnqueueWithOptions:

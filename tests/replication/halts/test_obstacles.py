@@ -4,11 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from raftq.replication.halts.obstacles import Obstacles
 from raftq.replication.replica import Halt
-
-HALT = Halt("n1", 7, "KeyError", "", "jobs", promised=True)
-WITHOUT_N3 = Obstacles(HALT, ["n1", "n2"], [], ["n3"], [], [], [], [], 0, 1, "n1", ("n1", "n2", "n3"))
+from tests.replication.halts.helpers import WITHOUT_N3
 
 
 def summary(n3="down", **changes):

@@ -7,7 +7,7 @@ import pytest
 from raftq.replication import entries
 from raftq.replication.reseed import conditions
 from tests.replication.halts.faulty_machine import Put
-from tests.replication.halts.test_halts import BAD, cluster_in, voided
+from tests.replication.halts.halts_helpers import BAD, cluster_in, voided
 from tests.replication.replicas import steady
 from tests.support.waiting import until
 

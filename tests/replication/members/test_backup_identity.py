@@ -14,7 +14,7 @@ from raftq.replication.raft import metadata_keys
 from raftq.replication.replica import ChangeUnderway
 from raftq.storage.environment import Environment
 from tests.replication.replicas import Replicas, drain, enqueue, free_addresses, replicas
-from tests.replication.snapshots.test_snapshots import same
+from tests.replication.snapshots.helpers import same
 from tests.support.waiting import until
 
 

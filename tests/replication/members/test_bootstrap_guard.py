@@ -11,21 +11,16 @@ import msgspec
 import pytest
 import structlog.testing
 
-from raftq.replication.network.wire import Hello, Refusal
+from raftq.replication.network.wire import Refusal
 from raftq.replication.raft.journal import CONFIGURATION
 from raftq.replication.raft.membership import Configuration, Member
-from tests.replication.members.test_members import Rig, rig
+from tests.replication.members.bootstrap_guard_helpers import LONG, campaigns, grants, hello
+from tests.replication.members.members_helpers import Rig, rig
 from tests.replication.replicas import drain, enqueue, replicas, steady
 from tests.support.waiting import until
 
 OTHERS = ("n2", "n3", "n4", "n5")
-#: Longer than `bootstrap_wait` and the election timeout.
-LONG = 10.0
 ANOTHER_FOLDER = Refusal("node n1 has another data folder than before", final=True, config_index=3)
-
-
-def hello(node: Rig, name: str, last_index: int = 1) -> Hello:
-    return msgspec.structs.replace(node.hello(name, f"u{name[1]}", 0), last_index=last_index)
 
 
 @asynccontextmanager
@@ -36,22 +31,6 @@ async def empty_node(folder: Path, *connected: str, **settings: bool) -> AsyncIt
             assert node.peers.connect(hello(node, name)) is None
         await node.taken_in()
         yield node
-
-
-async def campaigns(node: Rig, after_seconds: float) -> bool:
-    node.peers.sent.clear()
-    node.now += after_seconds
-    await until(lambda: node.replica._raft.election_at > node.now)
-    await node.taken_in()
-    return bool(node.peers.asked("prevote"))
-
-
-async def grants(node: Rig, kind: str, last_index: int = 1) -> bool:
-    node.peers.sent.clear()
-    log = {"last_index": last_index, "last_term": int(last_index > 1)}
-    node.peers.say("n2", {"type": kind, "term": node.replica._raft.term + 2, "transfer": False, **log})
-    await until(lambda: bool(node.peers.asked(f"{kind}_answer")))
-    return next(message["granted"] for _, message in node.peers.sent if message["type"] == f"{kind}_answer")
 
 
 async def test_empty_nodes_that_all_reach_each_other_do_not_wait(tmp_path: Path) -> None:

@@ -6,8 +6,8 @@ import pytest
 
 from raftq.replication.raft import membership
 from raftq.replication.raft.journal import CONFIGURATION, NO_OP
-from tests.replication.members.test_bootstrap_guard import LONG, campaigns, grants, hello
-from tests.replication.members.test_members import FIVE, rig
+from tests.replication.members.bootstrap_guard_helpers import LONG, campaigns, grants, hello
+from tests.replication.members.members_helpers import FIVE, rig
 from tests.support.waiting import until
 
 WITHOUT_UUIDS = CONFIGURATION + membership.bootstrap(FIVE.addresses()).encode()

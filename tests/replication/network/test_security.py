@@ -27,7 +27,7 @@ from raftq.replication.network.wire import Hello, Refusal
 from tests.replication.certificates import Authority
 from tests.replication.peer_nodes import Cluster, Node, chunk, mark
 from tests.replication.replicas import replicas
-from tests.replication.snapshots.test_snapshots import SHORT, same, write_until_cut
+from tests.replication.snapshots.helpers import SHORT, same, write_until_cut
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.long

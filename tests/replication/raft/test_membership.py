@@ -14,7 +14,7 @@ from raftq.replication.raft.journal import CONFIGURATION, NO_OP
 from raftq.replication.raft.membership import Configuration, Member, bootstrap
 from raftq.replication.raft.progress import Flow
 from raftq.replication.replica import ChangeUnderway
-from tests.replication.raft.test_raft import Faults
+from tests.replication.raft.raft_helpers import Faults
 from tests.replication.raft_harness import SEEDS, Message, Network, Snapshot
 
 Maker = Callable[..., Network]

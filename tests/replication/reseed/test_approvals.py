@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import shutil
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -13,18 +12,16 @@ import pytest
 from msgspec.structs import replace
 
 from raftq.replication.network import peers
-from raftq.replication.network.wire import ReseedRequest
 from raftq.replication.replica import EmptyFolderRefused
 from raftq.replication.replica_config import ReplicaConfig
 from raftq.replication.reseed import conditions
-from raftq.replication.reseed.damaged_node import DamagedNode, ReseedRefused
+from raftq.replication.reseed.damaged_node import ReseedRefused
 from raftq.storage.checksums import add_checksum
 from tests.replication.halts.faulty_machine import Put
-from tests.replication.halts.test_halts import BAD, cluster_in
+from tests.replication.halts.halts_helpers import BAD, cluster_in
 from tests.replication.replicas import Replicas, drain, enqueue, free_addresses, replicas
+from tests.replication.reseed.helpers import DAMAGED, ask
 from tests.support.waiting import until
-
-DAMAGED = ReseedRequest("checksum", "a flipped bit", uuid="uuid-n3", boot=1, spare_bytes=1 << 40)
 
 
 @pytest.fixture(autouse=True)
@@ -40,11 +37,6 @@ async def without_n3(folder: Path) -> AsyncIterator[tuple[Replicas, ReplicaConfi
         config = cluster.running["n3"].config
         await cluster.kill("n3")
         yield cluster, config
-
-
-def ask(config: ReplicaConfig, reasons: list[str], **request: Any) -> asyncio.Task[None]:
-    node = DamagedNode(config, {}, lambda: replace(DAMAGED, **request), reasons.append)
-    return asyncio.create_task(asyncio.wait_for(node.wait_for_approval(), 60))
 
 
 async def start_empty(cluster: Replicas, **settings: Any) -> None:

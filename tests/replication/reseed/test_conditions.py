@@ -9,11 +9,12 @@ from msgspec.structs import replace
 
 from raftq.replication.network.wire import ReseedDecision, ReseedRequest
 from raftq.replication.raft.membership import Configuration, Member
-from raftq.replication.replica import Halt, HaltSummary, Status
+from raftq.replication.replica import Halt, Status
 from raftq.replication.reseed import conditions
 from raftq.replication.reseed.conditions import Applicant, ClusterFacts
 from raftq.replication.verification_results import Verification, VerificationStatus
-from tests.api.diagnosis.test_node_rules import peer, status
+from tests.api.diagnosis.helpers import peer, status
+from tests.replication.reseed.helpers import halted_at_seven
 
 MIB = 1 << 20
 THREE = Configuration({node: Member(f"{node}:8701", uuid=f"uuid-{node}") for node in ("n1", "n2", "n3")})
@@ -137,12 +138,6 @@ def test_only_the_replacement_of_this_very_folder_approves() -> None:
     assert not conditions.is_approved(applicant(uuid="another"), replaced)
     assert not conditions.is_approved(applicant("other:8701"), replaced)
     assert not conditions.is_approved(applicant(), with_member("n3", voter=False, uuid="new")["configuration"])
-
-
-def halted_at_seven(seen: Status, *nodes: str) -> Status:
-    """Return the status with a halt of `nodes` at an entry that n1 has passed."""
-    summary = HaltSummary(7, "KeyError", "", None, list(nodes), ["n1"], [], "", "", "", "") if nodes else None
-    return replace(seen, halt=summary, halts=[Halt(node, 7, "KeyError", "", None) for node in nodes])
 
 
 def test_a_halt_counts_as_damage_only_if_all_others_run_the_same_release_and_go_on() -> None:

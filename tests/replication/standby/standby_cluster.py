@@ -10,7 +10,7 @@ from typing import Any
 from raftq.replication.raft_replica import RaftReplica
 from raftq.replication.replica import NotLeader, PeerStatus
 from tests.replication.halts.faulty_machine import Put
-from tests.replication.halts.test_halts import Cluster
+from tests.replication.halts.halts_helpers import Cluster
 from tests.replication.replicas import free_addresses
 from tests.support.waiting import until
 

@@ -16,7 +16,7 @@ from raftq.replication.raft.membership import Configuration, Member
 from raftq.replication.replica import NotLeader, OutcomeUnknown
 from raftq.replication.reseed import conditions
 from tests.replication.halts.faulty_machine import Put
-from tests.replication.halts.test_halts import BAD, voided
+from tests.replication.halts.halts_helpers import BAD, voided
 from tests.replication.standby.standby_cluster import StandbyCluster, cluster_with_standby, peer
 from tests.storage.data_folders import SmallSegments, append
 from tests.support.waiting import until

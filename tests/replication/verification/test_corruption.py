@@ -10,8 +10,8 @@ from raftq.replication.network import peers
 from raftq.storage.errors import EnvironmentDamaged
 from raftq.storage.snapshot import SnapshotError
 from tests.replication.replicas import enqueue, replicas
-from tests.replication.reseed.test_approvals import ask
-from tests.replication.verification.test_verifier import enqueue_everywhere, restart_changed, with_wrong_checksum
+from tests.replication.reseed.helpers import ask
+from tests.replication.verification.helpers import enqueue_everywhere, restart_changed, with_wrong_checksum
 from tests.support.waiting import until
 
 

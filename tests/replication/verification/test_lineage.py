@@ -11,9 +11,9 @@ from raftq.replication.reseed import conditions
 from raftq.replication.verification_results import Report, Verification, disputed_copies, outcome_of
 from raftq.storage.errors import TablesDiffer
 from tests.replication.halts.faulty_machine import Put
-from tests.replication.halts.test_halts import BAD, cluster_in
+from tests.replication.halts.halts_helpers import BAD, cluster_in
 from tests.replication.replicas import enqueue, replicas
-from tests.replication.verification.test_verifier import (
+from tests.replication.verification.helpers import (
     enqueue_everywhere,
     restart_changed,
     result_after,

@@ -9,7 +9,7 @@ from raftq.api.interfaces import Limits
 from raftq.queues import commands, versions
 from raftq.replication.replica import OutcomeUnknown, Overloaded
 from tests.api.conftest import Client, Serve
-from tests.api.routes.messages.test_leases import LEASE, proposed
+from tests.api.routes.messages.helpers import LEASE, proposed
 from tests.support.waiting import until
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any
 
 import pytest
 
@@ -14,22 +13,11 @@ from raftq.queues import versions
 from raftq.queues.commands import VERSION_MAX
 from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client, Serve
-from tests.api.streams.test_stream_handler import opener
-from tests.api.token_helpers import ALL, bearer, guarded, made
+from tests.api.routes.messages.helpers import BATCH, PART, with_batch
+from tests.api.streams.stream_handler_helpers import opener
+from tests.api.token_helpers import ALL, bearer, made
 
-BATCH = "/v1/batches/pay"
-PART = {"body": 1, "batch": "pay"}
 ROUTES = ["enqueue", "bulk", "then", "nested then", "then of a batch", "transaction", "stream"]
-
-
-async def with_batch(serve: Serve, **part: Any) -> Client:
-    """Start a node with the batch `pay`, which has a part in the queue `sums`."""
-    client = await guarded(serve)
-    owner = bearer(client, *ALL)
-    await client("PUT", "/v1/queues/sums", {"dead_letter_queue": "dead"}, headers=owner)
-    await client("PUT", BATCH, {}, headers=owner)
-    assert (await client("POST", "/v1/queues/sums/messages", PART | part, headers=owner)).status == 201
-    return client
 
 
 async def add(client: Client, route: str, *grants: str) -> int:

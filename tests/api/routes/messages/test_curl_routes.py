@@ -8,7 +8,7 @@ import pytest
 from raftq.api.interfaces import Limits
 from raftq.queues.views.view import View
 from tests.api.conftest import Client, Serve
-from tests.api.routes.messages.test_leases import Raw
+from tests.api.routes.messages.helpers import Raw
 from tests.support.waiting import until
 
 JSON = {"Content-Type": "application/json"}

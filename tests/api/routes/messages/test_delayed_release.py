@@ -7,7 +7,7 @@ import pytest
 from raftq.queues import versions
 from raftq.queues.commands import Release
 from tests.api.conftest import Client, Serve
-from tests.api.routes.messages.test_nack_reasons import JOBS, each_way, nack
+from tests.api.routes.messages.nack_reasons_helpers import JOBS, each_way, nack
 
 
 @each_way

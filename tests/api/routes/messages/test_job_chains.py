@@ -9,7 +9,7 @@ import pytest
 from raftq.queues.commands import VERSION_MAX
 from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client
-from tests.api.routes.test_batches import BATCH, JOBS, work
+from tests.api.routes.helpers import BATCH, JOBS, work
 
 THEN = [{"queue": "next", "body": "ship", "then": [{"queue": "next", "body": "apologize", "when": "failed"}]}]
 STEP = {"body": 1, "then": THEN}

@@ -14,7 +14,7 @@ from raftq.queues import versions
 from raftq.queues.commands import CancelMessage, DefineQueueWithOptions, RevokeToken
 from raftq.replication.replica import DiskReserve
 from tests.api.conftest import Client, Serve
-from tests.api.streams.test_stream_handler import JSON, opener
+from tests.api.streams.stream_handler_helpers import JSON, opener
 from tests.api.token_helpers import bearer
 
 JOBS = "/v1/queues/jobs"

@@ -13,16 +13,7 @@ from hypothesis import strategies as st
 from raftq.api.routes.messages import large_json
 from raftq.api.state.loop_throttle import run_at_once
 from raftq.queues import message_format
-
-TEXTS = st.text(st.sampled_from('a"\\\\[]{},: \né'), max_size=12)
-SCALARS = (
-    st.none()
-    | st.booleans()
-    | st.integers(-(1 << 63), (1 << 64) - 1)
-    | st.floats(allow_nan=False, allow_infinity=False)
-    | TEXTS
-)
-VALUES = st.recursive(SCALARS, lambda some: st.lists(some) | st.dictionaries(TEXTS, some), max_leaves=60)
+from tests.api.routes.messages.helpers import SCALARS, VALUES
 
 
 def converted(text: bytes) -> bytes:

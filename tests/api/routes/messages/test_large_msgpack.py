@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from raftq.api.routes.messages import large_msgpack
 from raftq.api.routes.messages.large_msgpack import UnstorableValue
 from raftq.api.state.loop_throttle import run_at_once
-from tests.api.routes.messages.test_large_json import SCALARS, TEXTS, VALUES
+from tests.api.routes.messages.helpers import SCALARS, TEXTS, VALUES
 
 KEYS = TEXTS | st.integers(-10, 10)
 

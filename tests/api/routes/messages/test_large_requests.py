@@ -13,7 +13,7 @@ from raftq.api.routes.messages import message_content
 from raftq.api.state.admission import LARGE_BYTES
 from raftq.queues import commands
 from tests.api.conftest import Client
-from tests.api.routes.messages.test_leases import Raw, proposed
+from tests.api.routes.messages.helpers import Raw, proposed
 from tests.support.waiting import until
 
 MESSAGES = "/v1/queues/jobs/messages"

@@ -15,7 +15,7 @@ from raftq.queues.commands import VERSION_MAX, Ack, PurgeQueue
 from raftq.queues.features.queue_options import OPTIONS
 from raftq.queues.replies import QueueReady
 from tests.api.conftest import Client, Serve
-from tests.api.routes.messages.test_leases import LEASE
+from tests.api.routes.messages.helpers import LEASE
 from tests.support.waiting import until
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from raftq.queues import commands
 from tests.api.conftest import Client
-from tests.api.routes.messages.test_leases import proposed
+from tests.api.routes.messages.helpers import proposed
 from tests.support.waiting import until
 
 JOBS = "/v1/queues/jobs"

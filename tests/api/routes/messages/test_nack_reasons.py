@@ -11,24 +11,9 @@ from raftq.api.http.responses import MSGPACK
 from raftq.queues import versions
 from raftq.queues.commands import NackWithReason
 from tests.api.conftest import Client, Serve
-from tests.api.streams.test_stream_handler import JSON, opener
+from tests.api.routes.messages.nack_reasons_helpers import JOBS, each_way, nack
 
-JOBS = "/v1/queues/jobs"
 REASON = 'TimeoutError: "x" took 100 %, länger'
-
-each_way = pytest.mark.parametrize("way", ["route", "stream", "transaction"])
-
-
-async def nack(client: Client, way: str, *messages: Any, verb: str = "nack", **fields: Any) -> Any:
-    """Nack the messages, and return the response or the problem."""
-    given = {"queue": "jobs", "receipts": [message["receipt"] for message in messages], **fields}
-    if way == "stream":
-        async with opener(JSON) as connect:
-            return (await (await connect(client)).ask({"op": verb, **given}))[0]
-    if way == "transaction":
-        return (await client("POST", "/v1/transactions", {"operations": [{verb: given}]})).json
-    del given["queue"]
-    return (await client("POST", f"{JOBS}/{verb}", given)).json
 
 
 async def shown(client: Client, path: str) -> list[Any]:

@@ -9,15 +9,14 @@ import msgspec
 import pytest
 
 from raftq.api.http import identifiers
-from raftq.queues import commands, keys, records, versions
+from raftq.queues import commands, keys, versions
 from raftq.queues.replies import Leased, LeasedRange
 from raftq.replication.commands import SetVersion
 from raftq.requests import RECEIPT_PATTERN
 from tests.api.conftest import Client, Serve
-from tests.api.fake_node import LocalReplica
 from tests.api.lagging_follower import Lag
-from tests.api.routes.messages.test_leases import proposed
-from tests.api.streams.test_stream_handler import opener
+from tests.api.routes.messages.helpers import proposed, swap_leased_messages
+from tests.api.streams.stream_handler_helpers import opener
 from tests.support.waiting import until
 
 JOBS = "/v1/queues/jobs"
@@ -28,16 +27,6 @@ async def client(serve: Serve) -> Client:
     client = await serve()
     await client.enqueue("a", "b")
     return client
-
-
-def swap_leased_messages(replica: LocalReplica) -> None:
-    """Swap the messages of the first two leases, as if the workers had received theirs from a damaged replica."""
-    txn = replica.machine._state.txn
-    (first_key, first), (second_key, second) = list(txn.scan(keys.LEASE, keys.LEASE + b"\xff"))
-    leases = records.decode_lease(first), records.decode_lease(second)
-    leases[0].ranges, leases[1].ranges = leases[1].ranges, leases[0].ranges
-    txn.put(first_key, records.encode(leases[0]))
-    txn.put(second_key, records.encode(leases[1]))
 
 
 async def lease_by(client: Client, way: str) -> str:

@@ -17,7 +17,7 @@ from raftq.api.state.loop_throttle import Steps, run_at_once
 from raftq.common.encoding import as_msgpack_string
 from raftq.queues.message_format import pack_message
 from tests.api.conftest import Client
-from tests.api.streams.test_stream_handler import JSON, MSGPACK, opener, put, settle
+from tests.api.streams.stream_handler_helpers import JSON, MSGPACK, opener, put, settle
 
 PADDING = "x" * (STEP_BYTES + 1)
 DEEP = msgspec.json.decode("[" * (DEPTH_MAX + 1) + "]" * (DEPTH_MAX + 1))

@@ -10,7 +10,7 @@ from raftq.api.http import token_format
 from raftq.api.interfaces import Limits
 from raftq.queues import commands
 from tests.api.conftest import Client, Serve
-from tests.api.routes.messages.test_leases import Raw
+from tests.api.routes.messages.helpers import Raw
 from tests.support.waiting import until
 
 TAKE = "/q/jobs/take?wait=30&wait_for_queue=true"

@@ -16,17 +16,10 @@ from raftq.queues.features.topics.topics import SUBSCRIPTIONS_MAX
 from raftq.queues.replies import Refused
 from raftq.replication.commands import SetVersion
 from tests.api.sqs.conftest import Served
-from tests.api.sqs.test_endpoint import FORM
-from tests.api.sqs.test_sending_and_receiving import ATTRIBUTES, bodies, receive, refused
-from tests.api.sqs.test_signature import keys
+from tests.api.sqs.helpers import FORM, keys
+from tests.api.sqs.sending_and_receiving_helpers import ATTRIBUTES, bodies, receive, refused
+from tests.api.sqs.sns.helpers import subscribed
 from tests.cluster.client import ask
-
-
-def subscribed(sqs: Any, sns: Any, topic: str, name: str, **attributes: str) -> tuple[str, str]:
-    """Return the URL of a new queue, and the ARN of its subscription."""
-    url = sqs.create_queue(QueueName=name)["QueueUrl"]
-    arn = sqs.get_queue_attributes(QueueUrl=url, AttributeNames=["QueueArn"])["Attributes"]["QueueArn"]
-    return url, sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=arn, Attributes=attributes)["SubscriptionArn"]
 
 
 def test_every_subscribed_queue_gets_the_message(served: Served, sqs: Any, sns: Any, topic: str) -> None:

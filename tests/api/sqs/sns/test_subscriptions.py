@@ -13,8 +13,8 @@ from botocore.exceptions import ClientError
 from raftq.queues.commands import PublishWithOptions, Subscribe, SubscribeDurable
 from raftq.replication.commands import SetVersion
 from tests.api.sqs.conftest import Served
-from tests.api.sqs.sns.test_publishing import subscribed
-from tests.api.sqs.test_sending_and_receiving import bodies, receive
+from tests.api.sqs.sending_and_receiving_helpers import bodies, receive
+from tests.api.sqs.sns.helpers import subscribed
 from tests.docs import blocks
 
 ARN = "arn:aws:sqs:eu-west-1:000000000000:"

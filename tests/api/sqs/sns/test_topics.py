@@ -10,8 +10,8 @@ import pytest
 import urllib3
 
 from tests.api.sqs.conftest import Served
-from tests.api.sqs.sns.test_publishing import subscribed
-from tests.api.sqs.test_sending_and_receiving import refused
+from tests.api.sqs.sending_and_receiving_helpers import refused
+from tests.api.sqs.sns.helpers import subscribed
 
 
 def tags(sns: Any, topic: str) -> dict[str, str]:

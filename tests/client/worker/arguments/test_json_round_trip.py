@@ -29,17 +29,8 @@ from raftq.client.worker.arguments.parameters import BodyConverter
 from raftq.client.worker.arguments.type_conversion import result_reader
 from tests.client.fake_nodes import Node
 from tests.client.worker import pydantic_features
+from tests.client.worker.arguments.helpers import Salted
 from tests.client.worker.pydantic_features import FIELDS, FRAGILE_FIELDS, MODELS
-
-
-class Salted:
-    """A codec that, like real encryption, returns other bytes each time."""
-
-    def encode(self, data: bytes) -> bytes:
-        return os.urandom(4) + data[::-1]
-
-    def decode(self, data: bytes) -> bytes:
-        return data[4:][::-1]
 
 
 class Color(enum.Enum):

@@ -15,9 +15,9 @@ from raftq.client.consuming.current_delivery import current_delivery, in_bulk_ca
 from raftq.client.worker.bulk import queue_run
 from tests.client.fake_nodes import Node
 from tests.client.worker import virtual_time
+from tests.client.worker.helpers import QUEUE, at_work, enqueued
 from tests.client.worker.memory_worker import with_memory_node
-from tests.client.worker.processes.test_pool import Load, load  # noqa: F401 - a fixture
-from tests.client.worker.test_worker import QUEUE, at_work, enqueued
+from tests.client.worker.processes.pool_helpers import Load, load  # noqa: F401 - a fixture
 from tests.client.worker.virtual_time import MemoryClient, now
 from tests.support.waiting import until
 

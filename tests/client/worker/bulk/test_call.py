@@ -11,9 +11,10 @@ import pytest
 
 from raftq import BulkResult, Client, Delivery, NewMessage, PauseQueue, SyncDelivery, Worker
 from raftq.testing import Recorder
+from tests.client.worker.bulk.helpers import failing
+from tests.client.worker.helpers import QUEUE, at_work, enqueued
 from tests.client.worker.memory_worker import dead_bodies, drain, with_memory_node
-from tests.client.worker.processes.test_pool import load  # noqa: F401 - a fixture
-from tests.client.worker.test_worker import QUEUE, at_work, enqueued
+from tests.client.worker.processes.pool_helpers import load  # noqa: F401 - a fixture
 from tests.support.waiting import until as eventually
 
 
@@ -90,13 +91,6 @@ async def tasks(rows: list[int]):
 
 async def waits(rows: list[int]):
     return await asyncio.wait(await tasks(rows))
-
-
-def failing(*messages):
-    result = BulkResult()
-    for message in messages:
-        result.fail(message, ValueError("bad row"))
-    return result
 
 
 def names_after_sorting(rows: list[int]):

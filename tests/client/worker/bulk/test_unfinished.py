@@ -16,10 +16,10 @@ from raftq import BulkResult, Client, NewMessage, PauseQueue, Worker
 from raftq.client.worker.bulk.call import BulkCall
 from raftq.client.worker.bulk.unfinished import Unfinished
 from raftq.testing import Recorder
-from tests.client.worker.bulk.test_call import failing
+from tests.client.worker.bulk.helpers import failing
+from tests.client.worker.helpers import QUEUE, enqueued
 from tests.client.worker.memory_worker import dead_bodies, drain, with_memory_node
-from tests.client.worker.processes.test_pool import load  # noqa: F401 - a fixture
-from tests.client.worker.test_worker import QUEUE, enqueued
+from tests.client.worker.processes.pool_helpers import load  # noqa: F401 - a fixture
 
 
 class RandomProgram:

@@ -13,8 +13,8 @@ from raftq.queues.commands import VERSION_MAX, ReleaseLater, ReleaseWithReason
 from raftq.replication.commands import SetVersion
 from raftq.testing import Recorder
 from tests.client.fake_nodes import Node
-from tests.client.worker.processes.test_pool import Load, load  # noqa: F401 - a fixture
-from tests.client.worker.test_worker import QUEUE, at_work, enqueued
+from tests.client.worker.helpers import QUEUE, at_work, enqueued
+from tests.client.worker.processes.pool_helpers import Load, load  # noqa: F401 - a fixture
 from tests.support.waiting import until
 
 

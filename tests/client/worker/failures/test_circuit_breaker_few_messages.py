@@ -7,8 +7,8 @@ import asyncio
 import pytest
 
 from raftq import NewMessage, Worker
+from tests.client.worker.helpers import QUEUE, at_work, enqueued
 from tests.client.worker.memory_worker import dead_bodies, drain, with_memory_node
-from tests.client.worker.test_worker import QUEUE, at_work, enqueued
 from tests.client.worker.virtual_time import now
 
 

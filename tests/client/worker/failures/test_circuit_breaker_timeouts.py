@@ -8,8 +8,8 @@ import threading
 import pytest
 
 from raftq import Worker
+from tests.client.worker.helpers import QUEUE, at_work, enqueued
 from tests.client.worker.memory_worker import dead_bodies, drain, with_memory_node
-from tests.client.worker.test_worker import QUEUE, at_work, enqueued
 from tests.support.waiting import until as eventually
 
 OPTIONS = {"retries": 1, "dead_letter_queue": "dead", "circuit_breaker_seconds": 3600}

@@ -9,8 +9,8 @@ import pytest
 from raftq import PauseQueue, Worker
 from raftq.client import pauses
 from raftq.client.log import Log, RateLimitedLog
-from tests.client.worker.failures.test_circuit_breaker_scenarios import Scenario, in_virtual_time
-from tests.client.worker.test_worker import QUEUE
+from tests.client.worker.failures.circuit_breaker_scenarios_helpers import Scenario, in_virtual_time
+from tests.client.worker.helpers import QUEUE
 from tests.client.worker.virtual_time import now
 
 

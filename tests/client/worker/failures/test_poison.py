@@ -11,14 +11,9 @@ from raftq.client.worker.failures.settings_cache import SettingsCache
 from raftq.queues.commands import VERSION_MAX, ExtendWithReason
 from raftq.requests import DIED_ALONE
 from tests.client.memory_node import MemoryNode
+from tests.client.worker.failures.poison_helpers import crash
+from tests.client.worker.helpers import QUEUE, enqueued
 from tests.client.worker.memory_worker import dead_bodies, drain, with_memory_node
-from tests.client.worker.test_worker import QUEUE, enqueued
-
-
-async def crash(client, times):
-    for _ in range(times):
-        await client.lease(QUEUE, lease_seconds=1)
-        await asyncio.sleep(1.1)
 
 
 @pytest.mark.parametrize(("version", "dead"), [(VERSION_MAX, []), (ExtendWithReason.since - 1, [1])])

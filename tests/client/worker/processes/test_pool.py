@@ -1,18 +1,16 @@
 """Handlers in processes: `Worker(processes=...)`. Each process imports the program from a file."""
 
+# ruff: noqa: F811 - imported fixtures
+
 from __future__ import annotations
 
 import asyncio
-import importlib
 import logging
 import os
 import signal
 import sys
-from collections.abc import Callable
 from contextlib import nullcontext
 from pathlib import Path
-from types import ModuleType
-from typing import Any
 
 import pytest
 
@@ -21,69 +19,11 @@ from raftq.client.consuming.delivery import Delivery
 from raftq.client.worker import handler, shared_timer
 from raftq.client.worker.worker import Worker
 from tests.client.fake_nodes import Node
-from tests.client.worker.test_worker import QUEUE, at_work, enqueued
+from tests.client.worker.helpers import QUEUE, at_work, enqueued
+from tests.client.worker.processes.pool_helpers import Load, load, reasons  # noqa: F401 - fixtures
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.long
-
-PROGRAM = """
-import logging, os, subprocess, sys, time
-from contextlib import suppress
-from pathlib import Path
-from raftq import Delivery, Rejected, SyncDelivery, Worker
-
-worker = Worker(processes=1)
-pool = []
-other = Worker()
-
-@other.handler("others")
-def others(body: str) -> None: ...
-
-@worker.on_start
-def connect() -> None:
-    pool.append(os.getpid())
-    logging.getLogger("app").warning("connected %d", os.getpid())
-
-@worker.on_stop
-def disconnect() -> None:
-    logging.getLogger("app").warning("disconnected %d", os.getpid())
-
-@worker.on_start
-async def connect_the_loop() -> None:
-    pool.append("loop")
-
-class Odd(Exception):
-    def __init__(self, text: str, more: str) -> None:
-        super().__init__(text + more)
-
-def wait_for(name: str) -> None:
-    while not Path(name).exists():
-        time.sleep(0.001)
-"""
-
-Load = Callable[[str], ModuleType]
-
-
-@pytest.fixture
-def load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, node: Node) -> Load:
-    """Write PROGRAM with more lines into a file, and import it."""
-
-    def write(lines: str) -> ModuleType:
-        (tmp_path / "raftq_program.py").write_text(PROGRAM + lines)
-        return importlib.import_module("raftq_program")
-
-    monkeypatch.syspath_prepend(tmp_path)
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("RAFTQ_URL", node.url)
-    monkeypatch.setitem(sys.modules, "raftq_program", ModuleType("raftq_program"))
-    del sys.modules["raftq_program"]
-    return write
-
-
-async def reasons(client: AsyncClient) -> dict[Any, str]:
-    """Return why each message was rejected."""
-    letters = (await client.peek("dead")).messages
-    return {letter.body: letter.dead_letter.reason for letter in letters if letter.dead_letter}
 
 
 @pytest.mark.long  # starts a handler process

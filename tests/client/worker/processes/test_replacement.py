@@ -17,8 +17,8 @@ from raftq.client.connection.worker_identity import APPLICATION_HEADER
 from raftq.client.worker.processes import pool
 from raftq.client.worker.worker import Worker
 from tests.client.worker.conftest import Program
+from tests.client.worker.helpers import at_work
 from tests.client.worker.modes import QUEUE
-from tests.client.worker.test_worker import at_work
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.long

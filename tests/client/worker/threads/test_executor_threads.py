@@ -12,7 +12,7 @@ from raftq.client.client import AsyncClient
 from raftq.client.worker.threads.thread_pool import call_in_own_thread
 from raftq.client.worker.worker import Worker
 from tests.client.fake_nodes import Node
-from tests.client.worker.test_worker import QUEUE, at_work, enqueued
+from tests.client.worker.helpers import QUEUE, at_work, enqueued
 from tests.support.waiting import until
 
 

@@ -9,8 +9,8 @@ import pytest
 
 from raftq.client.client import AsyncClient
 from tests.client.fake_nodes import Node
-from tests.client.worker.processes.test_pool import reasons
-from tests.client.worker.test_signals import ended
+from tests.client.worker.helpers import ended
+from tests.client.worker.processes.pool_helpers import reasons
 
 pytestmark = pytest.mark.skipif(not hasattr(os, "fork"), reason="this system does not fork")
 

@@ -6,7 +6,7 @@ import pytest
 
 from raftq import AsyncClient, Worker
 from tests.client.fake_nodes import Node
-from tests.client.worker.test_worker import QUEUE, at_work, enqueued
+from tests.client.worker.helpers import QUEUE, at_work, enqueued
 from tests.support.waiting import until
 
 

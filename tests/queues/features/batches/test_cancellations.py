@@ -13,7 +13,7 @@ from raftq.queues.features.batches.follow_ups import SendCondition
 from raftq.queues.replies import Refused
 from raftq.replication.commands import SetVersion
 from tests.queues.conftest import QUEUE, Driver
-from tests.queues.features.batches.test_batches import HOUR_MS, NAME, ack, close, create, enqueue, later, sent, state
+from tests.queues.features.batches.batches_helpers import HOUR_MS, NAME, ack, close, create, enqueue, later, sent, state
 
 CALLBACKS = [later(when.encode(), SendCondition(when)) for when in ("succeeded", "failed", "always")]  # type: ignore[arg-type]
 

@@ -14,8 +14,8 @@ from raftq.queues.replies import QueueReady
 from raftq.replication.commands import SetVersion
 from raftq.replication.entries import Clocks
 from tests.queues.conftest import QUEUE, Driver, blob
-from tests.queues.features.batches.test_batches import NAME, NEXT, ack, close, create, enqueue, later, raw, state
-from tests.queues.features.quarantine.test_quarantines import OWNER, quarantine, wait
+from tests.queues.features.batches.batches_helpers import NAME, NEXT, ack, close, create, enqueue, later, raw, state
+from tests.queues.features.quarantine.helpers import OWNER, quarantine, wait
 
 CANCEL = c.CancelBatch(NAME, "web")
 

@@ -23,8 +23,8 @@ from raftq.queues.commands import (
 from raftq.queues.features.batches import follow_up_backlog
 from raftq.queues.features.batches.batches import PART_RESULTS
 from tests.queues.conftest import QUEUE, Driver
-from tests.queues.features.batches.test_batches import NAME, ack, close, counts, create, enqueue, later, sent
-from tests.queues.features.batches.test_follow_ups import ALWAYS, DEAD, FAILED, chain
+from tests.queues.features.batches.batches_helpers import NAME, ack, close, counts, create, enqueue, later, sent
+from tests.queues.features.batches.follow_ups_helpers import ALWAYS, DEAD, FAILED, chain
 
 
 def settle(driver: Driver, kind: Any, reason: str, count: int = 1) -> None:

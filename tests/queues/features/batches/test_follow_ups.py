@@ -16,7 +16,6 @@ from raftq.queues.commands import (
     DeleteMessage,
     DeleteQueue,
     Expire,
-    FollowUp,
     InBatch,
     Lease,
     PurgeQueue,
@@ -31,7 +30,7 @@ from raftq.queues.features.batches.follow_ups import SendCondition
 from raftq.replication.commands import SetVersion
 from raftq.requests import FAILURE_ATTRIBUTE
 from tests.queues.conftest import QUEUE, Driver
-from tests.queues.features.batches.test_batches import (
+from tests.queues.features.batches.batches_helpers import (
     HOUR_MS,
     NAME,
     NEXT,
@@ -44,16 +43,10 @@ from tests.queues.features.batches.test_batches import (
     sent,
     state,
 )
+from tests.queues.features.batches.follow_ups_helpers import ALWAYS, DEAD, FAILED, SUCCEEDED, chain
 
-DEAD = "default/dead"
-SUCCEEDED, FAILED, ALWAYS = SendCondition("succeeded"), SendCondition("failed"), SendCondition("always")
 #: The bodies 1 and 2 are sent after a success, 3 after a failure, and 4 after both.
 ALL_KINDS = [later(b"1"), later(b"2", SUCCEEDED), later(b"3", FAILED), later(b"4", ALWAYS)]
-
-
-def chain(driver: Driver, *then: FollowUp, batch: str | None = None) -> tuple[int, int, int]:
-    """Enqueue a step, and return its position."""
-    return enqueue(driver, b"0", option=InBatch(batch, list(then))).messages()[0][:3]
 
 
 def bodies(driver: Driver) -> list[int]:

@@ -12,11 +12,11 @@ from raftq.queues.features.quarantine.parked_timers import PARKED, RESTORE
 from raftq.queues.features.quarantine.quarantines import holding_queue
 from raftq.queues.replicated_machine import QueueMachine
 from raftq.queues.replies import QueueReady, Refused, Ticked
-from raftq.replication.commands import Incarnate, Void
+from raftq.replication.commands import Incarnate
 from raftq.replication.replica import Quarantined
 from tests.queues.conftest import QUEUE, Driver, blob
+from tests.queues.features.quarantine.helpers import OTHER, OWNER, SCHEDULE, TOPIC, quarantine, wait
 
-OWNER, OTHER, TOPIC, SCHEDULE = f"queue {QUEUE}", "default/other", "default/news", "default/often"
 HELD = holding_queue(QUEUE)
 REFUSED = Refused("quarantined", OWNER)
 
@@ -30,17 +30,6 @@ def driver() -> Driver:
 
 def parts(body: bytes = b"1") -> list[c.EnqueuePart]:
     return [c.EnqueuePart(0, None, blob(body))]
-
-
-def quarantine(driver: Driver, owner: str | None = OWNER) -> Any:
-    return driver.do(Void(driver.index, owner, "KeyError", "leases.py:7", "0.5.0"))
-
-
-def wait(driver: Driver, ms: int) -> None:
-    driver.lease_ms += ms
-    driver.wall_ms += ms
-    while driver.do(c.Expire()).more:
-        pass
 
 
 def tick(driver: Driver) -> Any:

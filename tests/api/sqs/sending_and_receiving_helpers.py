@@ -1,0 +1,32 @@
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from botocore.exceptions import ClientError
+
+ATTRIBUTES = {
+    "text": {"DataType": "String", "StringValue": "é"},
+    "größe": {"DataType": "String", "StringValue": "x"},
+    "typed": {"DataType": "String.email", "StringValue": "a@b"},
+    "number": {"DataType": "Number", "StringValue": "1.50"},
+    "odd": {"DataType": "Number.int", "StringValue": "007"},
+    "bytes": {"DataType": "Binary", "BinaryValue": b"\0\xff"},
+}
+
+
+def receive(sqs: Any, queue: str, **options: Any) -> list[Any]:
+    options = {"MaxNumberOfMessages": 10, "AttributeNames": ["All"], "MessageAttributeNames": ["All"]} | options
+    return sqs.receive_message(QueueUrl=queue, **options).get("Messages", [])  # type: ignore[no-any-return]
+
+
+def bodies(found: list[Any]) -> list[str]:
+    return [one["Body"] for one in found]
+
+
+def refused(call: Any, **options: Any) -> str:
+    """The code of the error that the call ends with."""
+    with pytest.raises(ClientError) as refused:
+        call(**options)
+    assert refused.value.response["ResponseMetadata"]["HTTPStatusCode"] < 500
+    return str(refused.value.response["Error"]["Code"])

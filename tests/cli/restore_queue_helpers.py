@@ -1,0 +1,5 @@
+from __future__ import annotations
+
+from tests.storage.helpers import MADE
+
+BACKUP = MADE[-1] / "backup.raftq"

@@ -1,0 +1,7 @@
+from __future__ import annotations
+
+import asyncio
+
+
+async def for_ever() -> None:
+    await asyncio.Event().wait()

@@ -1,0 +1,10 @@
+from __future__ import annotations
+
+from raftq import BulkResult
+
+
+def failing(*messages):
+    result = BulkResult()
+    for message in messages:
+        result.fail(message, ValueError("bad row"))
+    return result

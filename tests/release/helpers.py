@@ -1,0 +1,5 @@
+from __future__ import annotations
+
+from tests.docs.blocks import ROOT
+
+COMPOSE = (ROOT / "deploy" / "workers" / "compose.yml").read_text()

@@ -1,0 +1,80 @@
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from raftq.queues import commands
+from raftq.replication.network import wire
+from raftq.replication.proposals import LocalProposal, Proposals
+from raftq.replication.replica_config import ReplicaConfig
+from raftq.replication.stage_metrics import Stages
+from raftq.replication.state_machine import NextEntry
+from tests.replication.frames import (
+    wire_0_1_0,
+    wire_0_2_0,
+    wire_0_3_0,
+    wire_0_4_0,
+    wire_0_5_0,
+    wire_0_6_0,
+    wire_0_7_0,
+    wire_0_8_0,
+)
+
+#: A command of the replica itself.
+OWN = LocalProposal(None, None)
+
+
+def proposals(
+    clock: Callable[[], float] = lambda: 0.0, schedule: Callable[[], None] = lambda: None, **limits: Any
+) -> Proposals:
+    config = ReplicaConfig(
+        node_id="n1",
+        cluster_id="c",
+        node_uuid="u",
+        boot=1,
+        members={},
+        peer_listen="",
+        peer_address="",
+        api_url="",
+        version="0",
+        **limits,
+    )
+    return Proposals(config, clock, Stages(), schedule)
+
+
+def enter(pending: Proposals, index: int) -> list[bytes]:
+    return pending.build_entry(NextEntry(1, index, 0))
+
+
+def names(batch: list[bytes]) -> list[str]:
+    return [commands.decode(one).queue for one in batch]  # type: ignore[union-attr]
+
+
+FRAMES = Path(__file__).parent / "frames"
+WIRES = [
+    wire_0_1_0,
+    wire_0_2_0,
+    wire_0_3_0,
+    wire_0_4_0,
+    wire_0_5_0,
+    wire_0_6_0,
+    wire_0_7_0,
+    wire_0_8_0,
+]
+
+
+def released(name: str) -> bytes:
+    return (FRAMES / name).read_bytes()
+
+
+def payload(name: str) -> memoryview:
+    return memoryview(released(name))[wire.PREFIX_BYTES :]
+
+
+def said(name: str) -> dict[str, Any]:
+    """Decode a frame without its types."""
+    found: dict[str, Any] = msgspec.msgpack.decode(payload(name))
+    return found
