@@ -8,6 +8,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any, Final
 from zlib import crc32
 
@@ -117,6 +118,13 @@ def with_subject(state: State, subject: object, reply: Reply) -> Reply:
         return reply
     # A CRC suffices to notice a mistake. The reply is encoded with the record, and only decoded as `Raw`.
     return ReplyWithSubject(crc32(records.encode(subject)), reply)  # type: ignore[arg-type]
+
+
+def with_subjects(state: State, subjects: Iterable[object], replies: Iterable[Reply]) -> Iterable[Reply]:
+    """Like `with_subject` for each reply, but faster. No subject may be None."""
+    if state.cluster.version < versions.REQUEST_SUBJECTS:
+        return replies
+    return map(ReplyWithSubject, map(crc32, map(records.encode, subjects)), replies)  # type: ignore[arg-type]
 
 
 def new_keys(state: State, prefix: bytes, ids: list[str]) -> list[bytes] | None:

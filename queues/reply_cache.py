@@ -11,7 +11,7 @@ Invariant: an expired reply has no effect, whether or not an `Expire` command ha
 from __future__ import annotations
 
 from collections.abc import Iterable
-from itertools import islice
+from itertools import islice, repeat
 from typing import Final
 
 import msgspec
@@ -146,14 +146,16 @@ class ReplyCache:
 
     def put_all(self, request_keys: list[bytes], keep_ms: int, replies: Iterable[msgspec.Struct]) -> None:
         """Write the same records as a `put` of each reply, but faster. The keys must be distinct."""
-        pending = zip(request_keys, replies, strict=True)
-        for key, reply in pending:
+        keys_left = iter(request_keys)
+        replies_left = iter(replies)
+        for key, reply in zip(keys_left, replies_left, strict=True):
             self.put(key, keep_ms, reply)
             if self._has_unshared is False:  # `put` has used a shared record, and has no other records to replace
                 room = _SHARED_MAX - len(self._last_replies)
-                more = {key: msgspec.Raw(records.encode(reply)) for key, reply in islice(pending, room)}
-                self._last_replies.update(more)
-                self._last_bucket.update(dict.fromkeys(more, self._last_record_key))
+                more = list(islice(keys_left, room))
+                encoded = map(msgspec.Raw, map(records.encode, islice(replies_left, room)))
+                self._last_replies.update(zip(more, encoded, strict=True))
+                self._last_bucket.update(zip(more, repeat(self._last_record_key)))
 
     def flush(self) -> None:
         """Write the cached replies that the current log entry has buffered in `open`, and set timers to delete them."""

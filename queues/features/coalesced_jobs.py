@@ -9,12 +9,13 @@ client can tell that it was coalesced.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from itertools import compress
 from operator import attrgetter
 from typing import ClassVar
 
 from raftq.queues import keys, leases, records, repeated_requests, versions
-from raftq.queues.command_base import Effect, Refused, handles, unknown_queue
+from raftq.queues.command_base import Effect, Refused, Reply, handles, unknown_queue
 from raftq.queues.delivery import LeasedRange
 from raftq.queues.features import partitions
 from raftq.queues.features.coalesced_enqueues import RETRY, new_request_keys
@@ -24,6 +25,7 @@ from raftq.queues.state import LastLease, State
 from raftq.replication.state_machine import Meta
 
 _DONE = bytes((DONE,))
+_DONE_REPLY = Settled([_DONE])
 
 
 class LeaseSingles(Lease, tag=180):
@@ -128,12 +130,23 @@ def ack_singles(state: State, meta: Meta, command: AckSingles) -> tuple[Settled 
         assert isinstance(reply, Settled), reply
     else:
         reply = Settled(_ack_together(state, meta, queue, command))
-    cached = [
-        repeated_requests.with_subject(state, leases.subject_of(command.queue_number, [lease], one), Settled([one]))
-        for lease, one in compress(zip(command.leases, reply.results, strict=True), ids)
-    ]
-    state.reply_cache.put_all(request_keys, command.keep_ms, cached)
+    state.reply_cache.put_all(request_keys, command.keep_ms, _cached_replies(state, command, reply.results))
     return reply, effects
+
+
+def _cached_replies(state: State, command: AckSingles, results: list[bytes]) -> Iterable[Reply]:
+    """Return what an `Ack` of its own would cache, for each request that has an id."""
+    number = command.queue_number
+    subjects: list[object] = []
+    replies = []
+    for lease, result in compress(zip(command.leases, results, strict=True), command.request_ids):
+        if result == _DONE:  # fast path
+            subjects.append((number, lease.lease_id, lease.slots[0]))
+            replies.append(_DONE_REPLY)
+        else:
+            subjects.append(leases.subject_of(number, [lease], result))
+            replies.append(Settled([result]))
+    return repeated_requests.with_subjects(state, subjects, replies)
 
 
 def _ack_together(state: State, meta: Meta, queue: QueueRecord, command: AckSingles) -> list[bytes]:

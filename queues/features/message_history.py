@@ -119,7 +119,7 @@ class MessageHistory(Feature):
     def __init__(self, state: State) -> None:
         self._state, self._txn = state, state.txn
         #: Numbers of the queues that may have records in HISTORY. Lookups for other queues are skipped.
-        self._queues = set(queues_in(state.txn, HISTORY))
+        self.queues = set(queues_in(state.txn, HISTORY))
         #: The history entry of the `CancelMessageBy` command that is being applied, if any.
         self.cancel: Cancel | None = None
         #: Cache of the last lookup of a lease: ((log index, command index, queue number, lease id), worker, start time
@@ -129,22 +129,22 @@ class MessageHistory(Feature):
 
     @override
     def applies_to(self, queue: QueueRecord) -> bool:
-        return queue.number in self._queues
+        return queue.number in self.queues
 
     @override
     def after_cleanup(self, queue_number: int) -> None:
-        self._queues.discard(queue_number)
+        self.queues.discard(queue_number)
 
     # Live messages
 
     def find(self, position: MessagePosition) -> HistoryRecord | None:
-        value = self._txn.get(keys.position_key(HISTORY, *position)) if position[0] in self._queues else None
+        value = self._txn.get(keys.position_key(HISTORY, *position)) if position[0] in self.queues else None
         return None if value is None else decode_history(value)
 
     def _put(self, position: MessagePosition, value: bytes) -> None:
         self._txn.put(keys.position_key(HISTORY, *position), value)
-        if position[0] not in self._queues:
-            self._queues.add(position[0])
+        if position[0] not in self.queues:
+            self.queues.add(position[0])
             self._state.hooks.by_queue.pop(position[0], None)
 
     @override
@@ -187,7 +187,7 @@ class MessageHistory(Feature):
 
     def _records_of_range(self, queue: int, message_range: MessageRange) -> dict[int, bytes]:
         """Return the encoded history records of the range's messages, by sequence number."""
-        if queue not in self._queues:
+        if queue not in self.queues:
             return {}
         low = keys.position_key(HISTORY, queue, message_range.priority, message_range.first)
         if message_range.count == 1:
@@ -221,7 +221,7 @@ class MessageHistory(Feature):
             low, high = keys.queue_prefix(HISTORY, queue.number), keys.queue_prefix(HISTORY, queue.number + 1)
             # no history is left in the queue, so it can skip this feature's hooks again
             if next(iter(self._txn.keys(low, high)), None) is None:
-                self._queues.discard(queue.number)
+                self.queues.discard(queue.number)
                 self._state.hooks.by_queue.pop(queue.number, None)
 
     def remove_forwarding(self, key: bytes, value: bytes) -> None:

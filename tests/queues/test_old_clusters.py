@@ -18,7 +18,7 @@ from tests.queues.conftest import QUEUE, Driver, blob
 def test_no_feature_keeps_the_number_of_a_purged_or_deleted_queue(driver: Driver, command: c.Command) -> None:
     driver.enqueue(b"1")
     state, number = driver.machine._state, driver.info().number
-    sets = state.component(Results).queues, state.component(MessageHistory)._queues, state.component(Subqueues).queues
+    sets = state.component(Results).queues, state.component(MessageHistory).queues, state.component(Subqueues).queues
     for numbers in sets:
         numbers.add(number)
     driver.do(command)
