@@ -25,9 +25,6 @@ _CLOSED = "the node stops, or installs a snapshot: try again"
 #: A checkpoint writes dozens of pages, however little has changed. So a node waits longer while a restart would replay
 #: fewer entries and bytes than this, which takes a fraction of a second.
 QUIET_ENTRIES, QUIET_BYTES = 1000, 2 * 1024 * 1024
-#: Values that were deleted again, such as acked bodies, take no memory. Including them, the changes since a checkpoint
-#: may reach this multiple of `checkpoint_bytes`, unless the disk needs the space of their log entries.
-REPLAY_FACTOR = 4
 
 
 class Checkpoints:
@@ -69,19 +66,12 @@ class Checkpoints:
         if applied == self.index and not self._segments:
             idle = self._monotonic() - self._started_at >= self._config.checkpoint_pause
             return idle and self._environment.bytes_to_reclaim(self._config.disk_reserve_bytes) > 0
-        if immediately or self._waiters or self._exceeds(self._config.checkpoint_bytes):
+        if immediately or self._waiters or self._overlay.pending_bytes > self._config.checkpoint_bytes:
             return True
         elapsed, pause = self._monotonic() - self._started_at, self._config.checkpoint_pause
         return elapsed >= pause and (
             elapsed >= self._config.checkpoint_quiet_factor * pause or not self._can_wait(applied)
         )
-
-    def _exceeds(self, limit: int) -> bool:
-        """Return whether the buffered changes take over `limit` bytes of memory, or would take too long to replay."""
-        changed = self._overlay.pending_bytes
-        if changed <= limit:
-            return False
-        return changed - self._overlay.dropped_bytes > limit or changed > REPLAY_FACTOR * limit or not self._has_space()
 
     def _can_wait(self, applied: int) -> bool:
         """Return whether little has changed, and the disk does not need the space that a checkpoint frees."""
@@ -111,7 +101,7 @@ class Checkpoints:
         """Whether applying must pause until the running checkpoint finishes, because too many changes are buffered
         (backpressure).
         """
-        return self._running_index is not None and self._exceeds(2 * self._config.checkpoint_bytes)
+        return self._running_index is not None and self._overlay.pending_bytes > 2 * self._config.checkpoint_bytes
 
     def begin(self, applied: int, values: dict[str, bytes]) -> None:
         """Start writing all changes up to the index `applied`, together with the metadata `values`."""

@@ -24,18 +24,16 @@ _UNKNOWN: Final[Any] = object()
 class Layer:
     """One layer of changes: a dict of key to value (None: deleted), and the sorted keys that have a value."""
 
-    __slots__ = ("_order", "changes", "dropped_bytes", "unsorted")
+    __slots__ = ("_order", "changes", "unsorted")
 
     def __init__(self) -> None:
         self.changes: dict[bytes, bytes | None] = {}
         self._order: list[bytes] = []
         #: New keys that are not in `_order` yet. Many of them are deleted before a scan needs the sort order.
         self.unsorted: dict[bytes, None] = {}
-        self.dropped_bytes = 0
 
     def delete(self, key: bytes) -> None:
-        if (value := self.changes.get(key)) is not None:
-            self.dropped_bytes += len(value)
+        if self.changes.get(key) is not None:
             if key in self.unsorted:
                 del self.unsorted[key]
             else:
@@ -115,11 +113,6 @@ class Overlay:
         self._flushing_gaps = Gaps()
         #: Bytes of the keys and values changed since the last `begin_flush`. A key that changed twice counts twice.
         self.pending_bytes = 0
-
-    @property
-    def dropped_bytes(self) -> int:
-        """The part of `pending_bytes` in values that were deleted again. They take no memory, and are never written."""
-        return self._current.dropped_bytes
 
     def close(self) -> None:
         self._committed.close()

@@ -7,18 +7,17 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftq.replication.checkpoints import QUIET_BYTES, QUIET_ENTRIES, REPLAY_FACTOR, Checkpoints
+from raftq.replication.checkpoints import QUIET_BYTES, QUIET_ENTRIES, Checkpoints
 
 
-def first_due(
-    *, entries: int = 1, pending_bytes: int = 1, dropped_bytes: int = 0, missing_bytes: int = 0, segments: int = 0
-) -> float:
+def first_due(*, entries: int = 1, pending_bytes: int = 1, missing_bytes: int = 0, segments: int = 0) -> float:
     """Return how many seconds after a checkpoint the next one is due."""
     config = Mock(checkpoint_pause=0.5, checkpoint_bytes=8 << 20, checkpoint_quiet_factor=20)
     environment = Mock(**{"applied.return_value": 0, "missing_bytes.return_value": missing_bytes})
     clock = Mock()
-    overlay = Mock(pending_bytes=pending_bytes, dropped_bytes=dropped_bytes)
-    checkpoints = Checkpoints(config, environment, overlay, clock, on_written=Mock(), on_failure=Mock())
+    checkpoints = Checkpoints(
+        config, environment, Mock(pending_bytes=pending_bytes), clock, on_written=Mock(), on_failure=Mock()
+    )
     checkpoints._started_at = 0.0
     checkpoints.delete_segments_later([Path("segment")] * segments)
     for tenths in range(1000):
@@ -37,14 +36,6 @@ def test_few_changes_wait_for_ten_seconds() -> None:
 )
 def test_a_long_replay_or_space_to_free_ends_the_wait(state: dict[str, int]) -> None:
     assert first_due(**state) == 0.5
-
-
-def test_acked_bodies_hasten_a_checkpoint_only_for_a_long_replay_or_a_full_disk() -> None:
-    most = REPLAY_FACTOR * 8 << 20
-    assert first_due(pending_bytes=most, dropped_bytes=most - (8 << 20)) == 0.5
-    assert first_due(pending_bytes=most, dropped_bytes=most - (9 << 20)) == 0
-    assert first_due(pending_bytes=most + 1, dropped_bytes=most) == 0
-    assert first_due(pending_bytes=most, dropped_bytes=most, missing_bytes=1) == 0
 
 
 def test_a_quiet_node_measures_its_disk_once_an_interval_and_notices_that_it_fills() -> None:

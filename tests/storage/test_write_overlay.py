@@ -92,14 +92,6 @@ def test_a_scan_goes_on_over_a_commit(store: Store) -> None:
     assert list(items) == [(b"b", b"1"), (b"c", b"1")]
 
 
-def test_only_deleted_values_of_the_current_changes_count_as_dropped(overlay: Overlay) -> None:
-    for key in (b"a", b"b", b"c", b"d", b"e", b"e"):
-        overlay.delete(key)
-    assert overlay.dropped_bytes == len(b"current")
-    overlay.discard()
-    assert overlay.dropped_bytes == 0
-
-
 def test_take_gives_the_changes(overlay: Overlay) -> None:
     overlay.end_flush()
     overlay.put(b"0", b"")
