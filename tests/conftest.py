@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import math
 import os
 from collections.abc import Generator
 from pathlib import Path
@@ -11,6 +12,7 @@ import pytest
 from hypothesis import HealthCheck, find, settings, strategies
 from hypothesis.internal.conjecture import providers
 
+from raftq.common.cpu_cores import usable_cores
 from tests import machine_version
 from tests.defects import no_defects, take_defects  # noqa: F401 - fixtures of every test
 from tests.support import ports
@@ -42,6 +44,11 @@ _SLOWEST = (
 _ON_CLUSTERS = ("bench", "chaos", "cli", "cluster", "hostile", "power")
 #: The tests of these files share a fixture that takes seconds.
 _SHARING = ("api/test_event_loop_blocking.py", "pairs/test_copies.py")
+
+
+def pytest_xdist_auto_num_workers() -> int:
+    """Tests often wait for elections and timeouts, so two cores need a third worker. Each worker collects all tests."""
+    return min(math.ceil(1.5 * usable_cores()), 12)
 
 
 def pytest_configure(config: pytest.Config) -> None:

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 SECONDS_MAX = 1.0
+_LISTED_MAX = 5
 
 
 class Stopwatch:
@@ -75,6 +76,6 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     reports = [report for report in terminalreporter.stats.get("", []) if "essential" not in report.keywords]
     measured = [(getattr(report, "cpu_seconds", 0.0), report.nodeid) for report in reports]
     if slow := sorted((each for each in measured if each[0] > SECONDS_MAX), reverse=True):
-        terminalreporter.section(f"above {SECONDS_MAX:g} s of CPU time: make these cheaper, or mark them as long")
-        for seconds, name in slow:
+        terminalreporter.section(f"{len(slow)} tests used over {SECONDS_MAX:g} s of CPU time. The costliest:")
+        for seconds, name in slow[:_LISTED_MAX]:
             terminalreporter.line(f"{seconds:5.1f} s  {name}")
