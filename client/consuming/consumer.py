@@ -100,6 +100,7 @@ class Consumer:
         prefetch: int | None = None,
         lease_seconds: float = 30.0,
         groups: Sequence[str] | None = None,
+        wait_for_queue: bool = False,
     ) -> None:
         check_seconds(lease_seconds=lease_seconds)
         check_list("groups", groups, '["ada"]')
@@ -107,7 +108,7 @@ class Consumer:
             raise TypeError(f"prefetch is a number of messages, not {prefetch!r}")
         if (prefetch or 0) < 0 or lease_seconds <= 0:
             raise ValueError("prefetch must be 0 or more, and lease_seconds more than 0")
-        self._prefetcher = _Prefetcher(client, queue_name(queue), prefetch, lease_seconds, groups)
+        self._prefetcher = _Prefetcher(client, queue_name(queue), prefetch, lease_seconds, groups, wait_for_queue)
         self._loop: asyncio.AbstractEventLoop | None = None
 
     def __aiter__(self) -> Consumer:
@@ -237,9 +238,11 @@ class _Prefetcher:
         prefetch: int | None,
         lease_seconds: float,
         groups: Sequence[str] | None,
+        wait_for_queue: bool,
     ) -> None:
         self._client, self._queue = client, queue
         self._lease_seconds, self._groups = lease_seconds, groups
+        self._wait_for_queue = wait_for_queue
         self.work, self.is_shared = WorkSpec(f"the work on {queue}"), False
         #: Configured number of messages to prefetch. None: adapt to the consumption rate.
         self._prefetch = prefetch
@@ -424,6 +427,8 @@ class _Prefetcher:
             "request_id": unique_id(),
             "request_seconds": REQUEST_SECONDS,
         }
+        if self._wait_for_queue:  # older nodes refuse the field
+            arguments["wait_for_queue"] = True
         suspended_seconds = self._client.leases.check_suspension()
         request = self._request = _Request(arguments, asyncio.get_running_loop().time(), suspended_seconds, acks)
         wait_seconds = min(WAIT_SECONDS, self._lease_seconds * WAIT_FRACTION)

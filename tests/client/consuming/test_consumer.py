@@ -519,6 +519,33 @@ async def test_a_message_in_hand_is_released_when_the_client_closes(node: Node, 
     assert await totals(client, "ready", "leased", "released") == [1, 0, 1]
 
 
+async def test_a_consumer_can_wait_for_a_queue_that_is_missing_or_deleted(
+    client: AsyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    has_polled = asyncio.Event()
+    lease = client.lease
+
+    async def lease_and_report(*arguments, **options):
+        try:
+            return await lease(*arguments, **options)
+        finally:
+            has_polled.set()
+
+    monkeypatch.setattr(client, "lease", lease_and_report)
+    monkeypatch.setattr(consumer_module, "WAIT_SECONDS", 0.01)
+    queue = client.queue(QUEUE)
+    async with queue.consume(prefetch=0, wait_for_queue=True) as consumer:
+        for body in ("missing", "deleted"):
+            has_polled.clear()
+            waiting = asyncio.ensure_future(anext(consumer))
+            await has_polled.wait()
+            assert await client.queues() == []
+            await queue.enqueue(body)
+            async with await waiting as delivery:
+                assert delivery.body == body
+            await queue.delete()
+
+
 async def test_a_refused_request_ends_the_iteration(client: AsyncClient) -> None:
     consumer = Consumer(client, "nothing-here")
     for _ in range(2):
