@@ -12,6 +12,7 @@ import threading
 from collections.abc import Awaitable, Callable, Collection
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -255,10 +256,12 @@ async def test_an_unused_client_works_after_a_fork(node: Node) -> None:
 
 @pytest.mark.long
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="this system does not fork")
-async def test_a_used_client_works_only_in_its_own_process_after_a_fork(node: Node) -> None:
-    code, out, errors = await run(f"{BEGIN}{FORKED}\nchild()\nfork()\nchild()", node.url)
-    assert (code, out.splitlines()) == (
-        0,
-        ["0", "the client was used before this process was forked: create one in each process", "0"],
-    )
-    assert "Error" not in errors
+async def test_a_used_client_reconnects_after_a_fork_and_leaves_its_parent_alone(
+    node: Node, client: AsyncClient
+) -> None:
+    program = Path(__file__).with_name("forking_program.py").read_text()
+    assert await run(program, node.url) == (0, "", "")
+    bodies = [message.body for message in (await client.peek("sent")).messages]
+    assert bodies == ["before", *["child"] * 4, "grandchild", "pending", "after"]
+    totals = (await client.stats("held"))["totals"]
+    assert (totals["delivered"], totals["acked"], totals["released"]) == (2, 2, 0)
