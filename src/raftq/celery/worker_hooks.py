@@ -7,11 +7,15 @@ import sys
 from importlib import import_module
 from typing import Any
 
+from celery import signals
 from celery.app import utils
 from celery.worker.consumer import Connection, Mingle
 from kombu.utils.url import maybe_sanitize_url
 
 from raftq.celery import unsent_tasks
+from raftq.client.log import Log
+
+_log = Log("raftq.celery")
 
 
 def install() -> None:
@@ -21,9 +25,33 @@ def install() -> None:
         _hide_tokens_from_stats()
         _hide_tokens_from_settings()
         unsent_tasks.install()
+        signals.worker_ready.connect(_warn_of_unsafe_settings)
     if "celery.apps.worker" in sys.modules:  # producers do without these, and a worker's processes inherit them
         import_module("aiohttp")
         import_module("raftq.celery.suspects")
+
+
+def _warn_of_unsafe_settings(sender: Any, **_: Any) -> None:
+    """With Celery's defaults, a crash loses tasks on any broker. `sender` is the worker's consumer."""
+    if sender.connection.transport.driver_type != "raftq":
+        return
+    options = ["acks_late"]
+    if type(sender.pool).__module__ == "celery.concurrency.prefork":  # other pools have no child processes
+        options.append("reject_on_worker_lost")
+    missing = [f"task_{option} = True" for option in options if _lacks_option(sender.app, option)]
+    if missing:
+        _log.warning(
+            "if this worker or one of its processes dies, its running tasks can be lost. To run them again instead, "
+            "make them idempotent, and set %s",
+            " and ".join(missing),
+        )
+
+
+def _lacks_option(app: Any, option: str) -> bool:
+    """A task that switches the application's setting off does so on purpose, and is no reason for a warning."""
+    if app.conf[f"task_{option}"]:
+        return False
+    return any(not getattr(task, option) for name, task in app.tasks.items() if not name.startswith("celery."))
 
 
 def _hide_tokens_from_stats() -> None:
