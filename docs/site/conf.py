@@ -18,7 +18,7 @@ import python_api  # noqa: E402 - it is next to this file
 
 #: The reader's questions, and the pages that answer them. A page that does not exist is left out.
 MENU = {
-    "Where do I start?": ("docs/README",),
+    "Where do I start?": ("docs/README", "docs/concepts"),
     "How do I write a program?": (
         "docs/install",
         "docs/tutorial",
