@@ -21,7 +21,7 @@ from pydantic import BaseModel
 from raftq import AsyncClient, NotApplied, OutcomeUnknown, Patience, Worker
 
 DATABASE = os.environ.get("ORDERS", "orders.db")
-worker = Worker()
+worker = Worker(dead_letter_queue="confirmations.dead")
 
 
 class Order(BaseModel):

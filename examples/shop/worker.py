@@ -37,7 +37,7 @@ async def define() -> None:
 outbox.relay(worker, settings.DATABASE_URL)
 
 
-@worker.handler("payments", lease_seconds=10)
+@worker.handler("payments", lease_seconds=10, dead_letter_queue="payments.dead")
 def pay(pk: int) -> None:
     """Pay an order, whose message commits together with it.
 
@@ -102,7 +102,7 @@ def store(rows: list[dict[str, str]]) -> int:
     return len(products)
 
 
-@worker.handler("summaries", lease_seconds=10)
+@worker.handler("summaries", lease_seconds=10, dead_letter_queue="summaries.dead")
 def summarize(delivery: SyncDelivery, name: str) -> None:
     """Write how many products all parts of a catalogue had together. A failed part has no result."""
     results = delivery.results()

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import re
+import sqlite3
 import sys
+from contextlib import closing
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -17,10 +19,10 @@ from tests.client.fake_nodes import running
 PAGE = Path(__file__).parents[2] / "docs/signals.md"
 
 
-def example(number: int, monkeypatch: pytest.MonkeyPatch) -> Any:
+def example(name: str, monkeypatch: pytest.MonkeyPatch) -> Any:
     module = ModuleType("example")
     monkeypatch.setitem(sys.modules, "example", module)
-    source = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)[number]
+    [source] = re.findall(rf"```python\n# {name}.py\n(.*?)```", PAGE.read_text(), re.DOTALL)
     exec(compile(source, PAGE, "exec", dont_inherit=True), vars(module))  # noqa: S102 - the example of the manual
     return module
 
@@ -28,15 +30,22 @@ def example(number: int, monkeypatch: pytest.MonkeyPatch) -> Any:
 @pytest.mark.parametrize(
     ("events", "printed"),
     [
-        ("paid checkout", ["shipped"]),
-        ("checkout failed paid paid", ["shipped"]),
+        ("paid checkout", ["to ship"]),
+        ("checkout failed paid paid", ["to ship"]),
         ("checkout cancelled", ["cancelled"]),
         ("checkout failed", ["cancelled"]),
-        ("checkout timeout paid", ["cancelled", "late payment returned"]),
+        ("checkout timeout paid", ["cancelled", "to refund"]),
+        ("checkout checkout paid", ["to ship"]),
+        ("checkout paid checkout", ["to ship"]),
+        ("checkout paid timeout timeout checkout", ["to ship"]),
+        ("checkout timeout checkout paid", ["cancelled", "to refund"]),
     ],
 )
-def test_the_payment_of_the_manual_handles_every_outcome(events, printed, capsys, monkeypatch) -> None:
-    shop = example(0, monkeypatch)
+def test_the_payment_of_the_manual_handles_every_outcome(events, printed, capsys, monkeypatch, tmp_path) -> None:
+    monkeypatch.chdir(tmp_path)
+    with closing(sqlite3.connect("shop.db")) as db:
+        db.execute("CREATE TABLE orders AS SELECT 7 AS id, 'open' AS state")
+    shop = example("payments", monkeypatch)
     with Recorder() as recorder:
         for event in events.split():
             if event == "checkout":
@@ -46,14 +55,14 @@ def test_the_payment_of_the_manual_handles_every_outcome(events, printed, capsys
             recorder.work(shop.worker, seconds=4 * shop.DAY if event == "timeout" else 0)
         recorder.work(shop.worker)
         shop.on_checkout(8)
-        shop.ship.signal("payment-8")
+        shop.settle.signal("payment-8")
         with pytest.raises(Rejected, match="unknown payment status True"):
             recorder.work(shop.worker)
     assert capsys.readouterr().out.splitlines() == [f"order 7: {text}" for text in printed]
 
 
 def test_the_approval_of_the_manual_pays_only_after_a_timely_yes(capsys, monkeypatch) -> None:
-    shop = example(1, monkeypatch)
+    shop = example("approvals", monkeypatch)
 
     def ask() -> str:
         shop.request_refund(7)

@@ -1,4 +1,4 @@
-"""The programs of docs/celery.md, as one module: a call of the old task reaches the new handler."""
+"""The programs and commands of docs/celery.md: a call of the old task reaches the new handler."""
 
 from __future__ import annotations
 
@@ -10,26 +10,31 @@ from pathlib import Path
 import pytest
 
 from raftq.testing import Server
-from tests.docs import blocks
+from tests.docs.programs import module_name, programs_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
 
 def test_an_old_task_passes_its_calls_on(raftq_server: Server, tmp_path: Path) -> None:
-    found = blocks.of(blocks.ROOT / "docs" / "celery.md")
-    page = "".join(block.text for block in found if block.language == "python")
-    (tmp_path / "shop.py").write_text(page.replace("127.0.0.1:7701", raftq_server.url.removeprefix("http://")))
-    environ = os.environ | {"RAFTQ_URL": raftq_server.url, "PYTHONWARNINGS": "ignore"}
+    page = programs_of("docs/celery.md")
+    module = "".join(each.text for each in page if module_name(each.text))
+    [declare] = [each.text for each in page if each.heading == "Tokens"]
+    old_worker, *commands, new_worker = [each.text for each in page if each.language == "sh"]
+    (tmp_path / "shop.py").write_text(module.replace("127.0.0.1:7701", raftq_server.url.removeprefix("http://")))
+    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+    environ = os.environ | {"RAFTQ_URL": raftq_server.url, "PYTHONWARNINGS": "ignore", "PATH": path}
 
-    def start(*command: str) -> subprocess.Popen[str]:
-        program = [sys.executable, "-m", *command]
-        return subprocess.Popen(program, cwd=tmp_path, env=environ, stdout=subprocess.PIPE, text=True)
+    def run(*command: str) -> None:
+        subprocess.run(command, cwd=tmp_path, env=environ, check=True)
 
-    subprocess.run(
-        [sys.executable, "-c", "import shop; shop.resize.delay('cat.png', 100)"], cwd=tmp_path, env=environ, check=True
-    )
-    old = start("celery", "--app", "shop", "worker", "--concurrency=1", "--loglevel=ERROR")
-    new = start("raftq.cli", "worker", "shop:worker")
+    def start(command: str) -> subprocess.Popen[str]:
+        return subprocess.Popen(command.split(), cwd=tmp_path, env=environ, stdout=subprocess.PIPE, text=True)
+
+    run(sys.executable, "-c", declare)
+    run("/bin/sh", "-ec", "".join(commands))
+    run(sys.executable, "-c", "import shop; shop.resize.delay('cat.png', 100)")
+    old = start(f"{old_worker} --concurrency=1 --loglevel=ERROR")
+    new = start(new_worker)
     try:
         assert new.stdout is not None
         assert new.stdout.readline() == "shrinking cat.png to 100\n"

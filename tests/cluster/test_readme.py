@@ -15,14 +15,21 @@ from tests.docs.blocks import NOT_RUN, ROOT, of
 
 pytestmark = pytest.mark.cluster
 
+#: The manual says that an undo works in a cluster of `raftq up`, without any setting.
+UNDO = """\
+raftq enqueue mails carol
+raftq queues purge mails --yes
+raftq queues undelete mails --yes
+"""
+
 
 @pytest.mark.usefixtures("lasting_leader")
 def test_the_worker_gets_the_messages_of_the_program_of_curl_and_of_an_undone_purge(
     up: Callable[..., Up], tmp_path: Path
 ) -> None:
     blocks = [block for block in of(ROOT / "README.md") if block.name not in NOT_RUN and block.language != "text"]
-    program, commands, undo = [block.text for block in blocks]
-    commands += f"{undo}raftq worker tasks:worker\n"
+    program, commands = [block.text for block in blocks]
+    commands += f"{UNDO}raftq worker tasks:worker\n"
     running = up()
     running.wait_for(READY)
     for node, port in zip(running.nodes(), (7701, 7702, 7703), strict=True):

@@ -30,10 +30,11 @@ def of(page: Path) -> list[Block]:
     return [Block(page.relative_to(ROOT).as_posix(), language, text) for language, text in found]
 
 
-#: The pages whose Python blocks are complete programs.
+#: The pages that tests/docs/reader.py follows.
 PROGRAM_PAGES = (
     "docs/bodies.md",
     "docs/bulk-handlers.md",
+    "docs/celery-equivalents.md",
     "docs/checkpoints.md",
     "docs/client.md",
     "docs/encryption.md",
@@ -41,9 +42,11 @@ PROGRAM_PAGES = (
     "docs/idempotency.md",
     "docs/outbox.md",
     "docs/queues.md",
+    "docs/rabbitmq.md",
     "docs/results.md",
     "docs/retries.md",
     "docs/schedules.md",
+    "docs/signals.md",
     "docs/testing.md",
     "docs/topics.md",
     "docs/transactions.md",
@@ -66,7 +69,6 @@ RUN_BY = {
     "docs/django.md": "tests/django/test_documented.py",
     "docs/erasure.md": "tests/docs/test_erasure.py",
     "docs/growth.md": "tests/docs/test_growth.py",
-    "docs/signals.md": "tests/client/test_signals.py",
     "docs/kubernetes.md": "tests/drill/kubernetes/test_kubernetes_drill.py",
     "docs/machines.md": "tests/docker/test_machines.py",
     "docs/monitoring.md": "tests/docker/test_machines.py",
@@ -81,12 +83,14 @@ RUN_BY = {
 #: Pages whose commands need an incident, Docker or systemd. tests/docs/test_runbooks.py parses them instead.
 PARSED = (
     "docs/archive.md",
+    "docs/concepts.md",
     "docs/disaster-recovery.md",
     "docs/docker.md",
     "docs/halts.md",
     "docs/kubernetes-recovery.md",
     "docs/old-site.md",
     "docs/operations.md",
+    "docs/problems.md",
     "docs/runbooks.md",
     "docs/standby.md",
 )
@@ -95,10 +99,11 @@ NOT_RUN = {
     "README.md: make run": "tests/cluster/test_up.py runs its tour",
     "README.md: make test": "this test suite",
     "README.md: pip install 'raftq[server] @ g": "tests/release",
-    "README.md: docker build -t raftq URL#main": "tests/docker/test_trial.py",
+    "README.md: docker compose -f cluster.yml": "tests/docker/test_cluster_yml.py",
+    "README.md: raftq chaos run": "make chaos, and tests/chaos/test_run.py",
     "CONTRIBUTING.md: make check                   #": "this test suite",
     "CONTRIBUTING.md: make cost ONLY='client enqueue": "takes minutes, and needs valgrind",
-    "docs/workers.md: raftq worker tasks:worker": "tests/cli/test_worker.py",
+    "docs/celery.md: celery --app shop migrate redi": "needs Redis",
     "docs/worker-monitoring.md: raftq worker tasks:worker --he": "needs a fixed port. See tests/client/worker",
     "docs/machines.md: sudo python3 -m venv /opt/raft": "the image is built like this: tests/docker",
     "docs/machines.md: age-keygen -o backup.key": "make drill",

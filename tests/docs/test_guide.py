@@ -1,7 +1,8 @@
-"""Every program of the guide runs as it is, except for the address of the node, and prints what is shown."""
+"""The examples of the guides run against a real node, and print what is shown. `reader.py` supplies their frame."""
 
 from __future__ import annotations
 
+import os
 import re
 import subprocess
 import sys
@@ -10,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from raftq.testing import Server
-from tests.docs.blocks import PROGRAM_PAGES
-from tests.docs.programs import Program, programs_of
+from tests.docs.blocks import PROGRAM_PAGES, ROOT
+from tests.docs.programs import programs_of
 
 pytestmark = pytest.mark.cluster
 
@@ -24,20 +25,30 @@ def run(folder: Path, *arguments: str | Path) -> subprocess.CompletedProcess[str
     return subprocess.run([sys.executable, "-P", *arguments], capture_output=True, text=True, check=False, cwd=folder)
 
 
-@pytest.mark.parametrize(
-    "program", [each for each in PROGRAMS if each.heading not in TEST_FILES], ids=lambda program: program.heading
-)
-def test_a_program_prints_what_is_shown(program: Program, raftq_server: Server, tmp_path: Path) -> None:
-    ended = run(tmp_path, "-c", program.for_node(raftq_server.url))
+@pytest.fixture
+def terminal(raftq_server: Server, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setenv("PYTHONPATH", f"{tmp_path}{os.pathsep}{ROOT}")
+    monkeypatch.setenv("PYTHONUNBUFFERED", "1")
+    monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
+
+
+@pytest.mark.usefixtures("terminal")
+@pytest.mark.parametrize("page", PROGRAM_PAGES)
+def test_the_examples_of_a_page_print_what_is_shown(page: str, tmp_path: Path) -> None:
+    ended = run(tmp_path, "-m", "tests.docs.reader", page)
     # On a busy machine, a client may have to wait for an answer, and says so.
     errors = re.sub(r"^waiting for the cluster until .*\n", "", ended.stderr, flags=re.MULTILINE)
-    assert (ended.returncode, errors, ended.stdout) == (0, "", program.output or "")
+    assert (ended.returncode, errors) == (0, ""), errors
+    assert ended.stdout == "".join(each.output for each in programs_of(page) if each.heading not in TEST_FILES)
 
 
-def test_a_retry_of_a_debounced_job_does_not_overwrite_newer_text(raftq_server: Server, tmp_path: Path) -> None:
-    [program] = [each for each in PROGRAMS if each.heading == "Debounce events"]
-    text = program.text.replace("    print(", "    if errors:\n        raise errors.pop()\n    print(")
-    ended = run(tmp_path, "-c", f"errors = [OSError('the index is down')]\n{text}")
+@pytest.mark.usefixtures("terminal")
+def test_a_retry_of_a_debounced_job_does_not_overwrite_newer_text(tmp_path: Path) -> None:
+    module, program = [each for each in PROGRAMS if each.heading == "Debounce events"]
+    text = module.text.replace("    print(", "    if errors:\n        raise errors.pop()\n    print(")
+    (tmp_path / "reindexes.py").write_text(f"errors = [OSError('the index is down')]\n{text}")
+    run(tmp_path, "-c", program.text)
+    ended = run(tmp_path, "-m", "raftq.cli", "worker", "reindexes:worker", "--until-empty")
     assert "the index is down" in ended.stderr
     assert ended.stdout == program.output
 

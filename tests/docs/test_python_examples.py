@@ -1,4 +1,4 @@
-"""The Python examples of the manual pass `mypy --strict`, and all connect and enqueue in the same way."""
+"""The Python examples of the manual pass `mypy --strict`, are safe to copy, and connect and enqueue in one way."""
 
 from __future__ import annotations
 
@@ -14,15 +14,14 @@ from typing import NamedTuple
 import pytest
 
 from tests.docs.blocks import ROOT, Block
+from tests.docs.programs import is_continuation, module_name
 
 _EXAMPLE = re.compile(r"^ *```python\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
-#: A first line such as `# tasks.py`. Other examples of the page can import that module, or continue it.
-_FILE_NAME = re.compile(r"# (\w+)\.py\b")
 #: Django and Celery have no type annotations, so neither have their decorators.
 _UNTYPED_DECORATOR = "# mypy: allow-untyped-decorators"
 #: Name of a block -> the lines that it needs before it, because it is a part of a file, or uses an untyped package.
 PREAMBLES = {
-    "docs/celery.md: from dataclasses import datacl": f"{_UNTYPED_DECORATOR}\nimport celery\napp = celery.Celery()",
+    "docs/celery.md: # shop.py": _UNTYPED_DECORATOR,
     'docs/django.md: INSTALLED_APPS += ["raftq.djan': "INSTALLED_APPS: list[str] = []",
     "docs/django.md: from django.tasks import task": _UNTYPED_DECORATOR,
     "docs/django.md: from raftq.django import task_": f"{_UNTYPED_DECORATOR}\nfrom django.tasks import task",
@@ -58,16 +57,23 @@ EXAMPLES = {
 }
 
 
-def write_package(examples: list[Example], folder: Path) -> None:
-    """Write the examples of one page as the modules of a package. Each line keeps its number in the page."""
+def modules_of(examples: list[Example]) -> dict[str, str]:
+    """Join the examples of one page with their continuations. Each line keeps its number in the page."""
     modules: dict[str, str] = {}
+    program = None
     for block, line in examples:
-        named = _FILE_NAME.match(block.text)
-        name = named[1] if named else MODULES.get(block.name)
-        if name is None or (name in modules and "continued" not in block.text.partition("\n")[0]):
-            name = f"line_{line}"
+        name = module_name(block.text) or MODULES.get(block.name)
+        if name is None and is_continuation(block.text):
+            name = program
+        if name is None or (name in modules and not is_continuation(block.text)):
+            name = program = f"line_{line}"
         before = modules.get(name, PREAMBLES.get(block.name, ""))
         modules[name] = before + "\n" * (line - 1 - before.count("\n")) + block.text
+    return modules
+
+
+def write_package(examples: list[Example], folder: Path) -> None:
+    modules = modules_of(examples)
     own = "|".join(map(re.escape, modules))
     for name, text in modules.items():
         file = folder / f"{name.replace('.', '/')}.py"
@@ -141,3 +147,36 @@ def test_examples_connect_and_enqueue_in_one_way() -> None:
 )
 def test_another_way_is_noticed(text: str, advice: str) -> None:
     assert list(deviations(text, "def send(): ...")) == [(1, advice)]
+
+
+def handlers_without_dead_letter_queue(text: str) -> list[int]:
+    """Return their lines. Every handler retries, and without a dead-letter queue it never stops."""
+    lacking = [
+        (ast.unparse(call.func).rpartition(".")[2], call.lineno)
+        for call, _ in calls(ast.parse(text))
+        if "dead_letter_queue" not in {each.arg for each in call.keywords}
+    ]
+    if "Worker" not in dict(lacking):
+        return []
+    return [line for name, line in lacking if name in ("handler", "bulk_handler")]
+
+
+def test_every_handler_of_an_example_has_a_dead_letter_queue() -> None:
+    sources = [(page, text) for page, examples in EXAMPLES.items() for text in modules_of(examples).values()]
+    sources += [(file, file.read_text(encoding="utf-8")) for file in ROOT.glob("examples/**/*.py")]
+    found = [
+        f"{file.relative_to(ROOT)}:{line}"
+        for file, text in sources
+        if "def test_" not in text or "retries" in text  # a test's worker only stands in for the application's
+        for line in handlers_without_dead_letter_queue(text)
+    ]
+    assert found == []
+
+
+@pytest.mark.parametrize(
+    ("worker", "handler", "lines"),
+    [("", "", [2]), ("retries=3", "", [2]), ("dead_letter_queue='d'", "", []), ("", "dead_letter_queue='d'", [])],
+)
+def test_a_missing_dead_letter_queue_is_noticed(worker: str, handler: str, lines: list[int]) -> None:
+    text = f"worker = Worker({worker})\n@worker.handler('q', {handler})\ndef send(): ..."
+    assert handlers_without_dead_letter_queue(text) == lines

@@ -91,7 +91,7 @@ def calls(page: str) -> Iterator[tuple[str, bool]]:
 
 @pytest.mark.parametrize(
     "page",
-    [*PARSED, "docs/by-hand.md", "docs/kubernetes.md", "docs/machines.md", "docs/monitoring.md", "docs/problems.md"],
+    [*PARSED, "docs/by-hand.md", "docs/kubernetes.md", "docs/machines.md", "docs/monitoring.md"],
 )
 def test_raftq_accepts_the_commands_of_the_page(page: str) -> None:
     found = list(calls(page))
