@@ -21,6 +21,9 @@ WORKER = "Raftq-Worker"
 #: queue's only handler (percent-encoded), the worker's start time, and the version of its application. Each part is
 #: optional. The header's prefix has the same reason as that of ATTEMPT.
 APPLICATION = "Rq-Application"
+#: Request header of a lease, next to APPLICATION: `KIND=FUNCTION&KIND=FUNCTION`, encoded like a query string. It names
+#: the function that handles each value of the message attribute `kind`.
+KINDS = "Rq-Kinds"
 #: Request header of a write that the client may repeat, see `api/request/attempts.py`. It has another prefix, because
 #: older nodes leave their fast path for an unknown `Raftq-` header.
 ATTEMPT = "Rq-Attempt"

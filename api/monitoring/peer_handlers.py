@@ -87,6 +87,8 @@ async def handle_peer_request(shared: MonitoringState, name: str, data: bytes) -
             return msgspec.msgpack.encode(shared.consumers.starts(msgspec.msgpack.decode(data, type=str)))
         case consumer_records.HANDLERS_CALL:
             return msgspec.msgpack.encode(shared.consumers.handlers(msgspec.msgpack.decode(data, type=str)))
+        case consumer_records.KINDS_CALL:
+            return msgspec.msgpack.encode(shared.consumers.kinds(msgspec.msgpack.decode(data, type=str)))
         case "producers":
             return msgspec.msgpack.encode(producers.local_producers(shared, msgspec.msgpack.decode(data, type=str)))
         case "node":

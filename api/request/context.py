@@ -19,7 +19,7 @@ from aiohttp.web_request import BaseRequest
 
 from raftq.api.http import content_types, decode_errors, identifiers, list_length_check, problems
 from raftq.api.http.fast_parser import BufferedRequest, Request
-from raftq.api.http.headers import APPLICATION, WORKER
+from raftq.api.http.headers import APPLICATION, KINDS, WORKER
 from raftq.api.http.problems import Problem
 from raftq.api.http.request_schemas import Schema
 from raftq.api.http.responses import JSON, MSGPACK, SMALL_BYTES, Response
@@ -127,6 +127,10 @@ class RequestContext:
     @property
     def application(self) -> str:
         return self.request.headers.get(APPLICATION, "")
+
+    @property
+    def kinds(self) -> str:
+        return self.request.headers.get(KINDS, "")
 
     @property
     def has_body(self) -> bool:

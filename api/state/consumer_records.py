@@ -19,6 +19,8 @@ from raftq.queues.views.view import Delivery
 
 #: The peer request for `ConsumerTracker.handlers`.
 HANDLERS_CALL = "queue-handlers"
+#: The peer request for `ConsumerTracker.kinds`.
+KINDS_CALL = "queue-kinds"
 #: Maximum number of consumers tracked over all queues, and of queues restored after a restart.
 _TRACKED_MAX = 10_000
 #: A consumer that has sent no lease request for this long is no longer listed.
@@ -28,6 +30,7 @@ GAP_SECONDS = 300.0
 _PERIODS_MAX = 8
 _USER_AGENT_CHARACTERS_MAX = 40
 _APPLICATION_CHARACTERS_MAX = 400
+_KINDS_CHARACTERS_MAX = 2048
 #: Number of queues that are read before yielding to the event loop.
 _QUEUES_PER_STEP = 500
 #: Interval at which the active periods are saved to disk.
@@ -60,7 +63,7 @@ class ActivePeriod(msgspec.Struct, array_like=True, gc=False):
 
 
 class _QueueConsumers:
-    __slots__ = ("consumers", "handler", "periods", "starts")
+    __slots__ = ("consumers", "handler", "kinds", "periods", "starts")
 
     def __init__(self, periods: Iterable[ActivePeriod] = (), starts: Sequence[WorkerStart] = ()) -> None:
         #: Worker name -> consumer, in LRU order: the most recently active consumer is last.
@@ -70,6 +73,8 @@ class _QueueConsumers:
         self.starts = starts
         #: The queue's only handler, as the worker that appeared last has named it.
         self.handler: str | None = None
+        #: The `Rq-Kinds` header of the last worker that sent one.
+        self.kinds = ""
 
 
 class SavedConsumers(msgspec.Struct):
@@ -122,7 +127,7 @@ class ConsumerTracker:
             await self._write(self._file)
 
     def record_request(
-        self, queue: str, worker: str, wall_ms: int, user_agent: str = "", application: str = ""
+        self, queue: str, worker: str, wall_ms: int, user_agent: str = "", application: str = "", kinds: str = ""
     ) -> Consumer:
         """Record a lease request of this worker at `wall_ms`, and return its consumer record."""
         tracked = self._queues.get(queue)
@@ -141,6 +146,8 @@ class ConsumerTracker:
         consumer.user_agent = user_agent[:_USER_AGENT_CHARACTERS_MAX] if user_agent.isascii() else ""
         if application and application != consumer.application:
             _record_application(tracked, consumer, application, wall_ms)
+        if kinds and kinds.isascii():
+            tracked.kinds = kinds[:_KINDS_CHARACTERS_MAX]
         now = consumer.asked_at = wall_ms / 1000
         periods = tracked.periods
         if periods and now - periods[-1].ended <= GAP_SECONDS:
@@ -168,9 +175,10 @@ class ConsumerTracker:
         messages: list[Delivery | None],
         user_agent: str = "",
         application: str = "",
+        kinds: str = "",
     ) -> None:
         """Record that the worker has leased these messages at `wall_ms`."""
-        self.record_request(queue, worker, wall_ms, user_agent, application).leased += len(messages)
+        self.record_request(queue, worker, wall_ms, user_agent, application, kinds).leased += len(messages)
         period = self._queues[queue].periods[-1]
         if period.waited is None and messages and (first := messages[0]) is not None:
             period.waited = max(wall_ms - first.enqueued_at_ms, 0) / 1000
@@ -210,6 +218,10 @@ class ConsumerTracker:
     def handlers(self, prefix: str) -> dict[str, str]:
         """Return queue key -> the name of its only handler, for each queue whose key has the prefix."""
         return {key: queue.handler for key, queue in self._queues.items() if queue.handler and key.startswith(prefix)}
+
+    def kinds(self, prefix: str) -> dict[str, str]:
+        """Return queue key -> the `Rq-Kinds` header of its workers, for each queue whose key has the prefix."""
+        return {key: queue.kinds for key, queue in self._queues.items() if queue.kinds and key.startswith(prefix)}
 
     def last_request_times(self, queue: str) -> dict[str, float]:
         """Return worker name -> time of its last lease request for the queue.

@@ -82,7 +82,7 @@ class _Listing(NamedTuple):
 @click.command()
 @click.argument("state", type=click.Choice(list(STATES)), default="running", metavar="[STATE]")
 @queue_option("--queue", help="Only jobs of this queue, including its dead letters.")
-@click.option("--handler", metavar="TEXT", help="Only jobs with this text in the name of their handler or task.")
+@click.option("--handler", metavar="TEXT", help="Only jobs with this text in the name of their function, kind or task.")
 @click.option("--timed-out", is_flag=True, help="Only jobs whose wait for a signal has timed out.")
 @click.option("--limit", type=Number(1), default=100, help="Stop after this many jobs.  [100]")
 @queue_options

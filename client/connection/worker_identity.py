@@ -10,16 +10,19 @@ import socket
 import time
 from collections.abc import Mapping
 from typing import Final
-from urllib.parse import quote
+from urllib.parse import quote, urlencode
 
 from raftq.client.connection import environment
 
 WORKER_HEADER: Final = "Raftq-Worker"
 APPLICATION_HEADER: Final = "Rq-Application"
+_KINDS_HEADER: Final = "Rq-Kinds"
 #: With a host name of 64 characters and a process id, a name stays within the 128 characters that a node keeps.
 _NAME_CHARACTERS_MAX: Final = 48
 _VERSION_CHARACTERS_MAX: Final = 64
 _HANDLER_CHARACTERS_MAX: Final = 64
+#: Proxies refuse large headers.
+_KINDS_CHARACTERS_MAX: Final = 2048
 
 
 def process_name() -> str:
@@ -59,6 +62,12 @@ def with_handler(headers: Mapping[str, str], handler: str) -> dict[str, str]:
     """Return a worker's headers for the leases of a queue that has only this handler."""
     encoded = quote(handler[-_HANDLER_CHARACTERS_MAX:], errors="replace")
     return {**headers, APPLICATION_HEADER: f"handler={encoded}; {headers[APPLICATION_HEADER]}"}
+
+
+def with_kinds(headers: Mapping[str, str], handlers: Mapping[str, str]) -> dict[str, str]:
+    """Return a worker's headers for the leases of a queue. `handlers` maps each kind to the name of its function."""
+    names = {kind: name[-_HANDLER_CHARACTERS_MAX:] for kind, name in handlers.items()}
+    return {**headers, _KINDS_HEADER: urlencode(names, errors="replace")[:_KINDS_CHARACTERS_MAX]}
 
 
 def with_changed_code(headers: Mapping[str, str]) -> dict[str, str]:

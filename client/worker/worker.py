@@ -63,7 +63,7 @@ _log = Log("raftq.worker")
 
 
 def _identify(client: AsyncClient, bindings: list[QueueBinding], headers: dict[str, str]) -> None:
-    client._caller.identify(headers, _only_handlers(bindings))
+    client._caller.identify(headers, _only_handlers(bindings), _handlers_by_kind(bindings))
     for binding in bindings:
         if binding.client is not None:
             binding.client._caller.identify(headers)
@@ -73,6 +73,16 @@ def _only_handlers(bindings: Sequence[QueueBinding]) -> dict[str, str]:
     """Return queue -> the name of its handler, for the queues that have only one."""
     counts = Counter(binding.queue for binding in bindings for _ in binding.handlers)
     return {binding.queue: binding.work.name for binding in bindings if counts[binding.queue] == 1}
+
+
+def _handlers_by_kind(bindings: Sequence[QueueBinding]) -> dict[str, dict[str, str]]:
+    """Return queue -> kind -> the name of its handler, for the handlers that a message's `kind` selects."""
+    names: dict[str, dict[str, str]] = {}
+    for binding in bindings:
+        for handler in binding.handlers:
+            if handler.kind is not None and (handler.has_own_kind or len(binding.handlers) > 1):
+                names.setdefault(binding.queue, {})[handler.kind] = handler.name
+    return names
 
 
 class Worker:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Generator, Iterator
 from typing import Final, cast
+from urllib.parse import parse_qsl
 
 from raftq.api.archive.routes import parse_position, position_text
 from raftq.api.http import identifiers, problems
@@ -20,6 +21,7 @@ from raftq.api.inspection.jobs.job_reader import (
     dead_letter_keys,
     partition_keys,
     query_handlers,
+    query_kinds,
     records_of,
     scan_dead_letter_settings,
 )
@@ -114,6 +116,9 @@ class _Page:
         self._dead_letter_queues: set[str | None] = set()
         #: Queue key -> its only handler, for messages that do not name one.
         self._handlers: dict[str, str] = {}
+        #: Queue key -> its `Rq-Kinds` header, and the cache of `_matching_kinds`.
+        self._kind_headers: dict[str, str] = {}
+        self._kinds: dict[str, set[str]] = {}
         #: The queues whose archive is read after the scan.
         self._archived: list[str] = []
         self.reader = JobReader(ctx)
@@ -133,6 +138,8 @@ class _Page:
         if self._state.read is None and not self.reader.has_archive():
             return
         self._handlers = await query_handlers(self._ctx)
+        if self._handler:
+            self._kind_headers = await query_kinds(self._ctx)
         await run_scan(self._ctx, self._scan_queues())
         with self._ctx.shared.scanner.permit(self._ctx):
             for key in self._archived:
@@ -235,8 +242,11 @@ class _Page:
         bounds: dict[str, object] = {} if self._position is None else {"high": parse_position(self._position)}
         if self._timed_out:
             bounds["timed_out"] = True
-        text = "" if self._handler in (self._only_handler(key) or "").lower() else self._handler
-        jobs, cursor = await self.reader.finished(key, limit=limit, texts=tuple(search_forms(text)), **bounds)
+        texts: set[bytes] = set()
+        if self._handler not in (self._only_handler(key) or "").lower():
+            for text in (self._handler, *self._matching_kinds(key)):
+                texts |= search_forms(text)
+        jobs, cursor = await self.reader.finished(key, limit=limit, texts=tuple(texts), **bounds)
         self._add(jobs)
         if cursor is not None:
             self._add_rest(key, position_text(cursor))
@@ -252,15 +262,32 @@ class _Page:
     def _only_handler(self, key: str) -> str | None:
         return next(filter(None, map(self._handlers.get, self._view().names(key))), None)
 
+    def _matching_kinds(self, key: str) -> set[str]:
+        """Return the queue's kinds whose function has the requested text in its name."""
+        if key not in self._kinds:
+            header = next(filter(None, map(self._kind_headers.get, self._view().names(key))), "")
+            self._kinds[key] = {
+                kind[:HANDLER_CHARACTERS_MAX] for kind, name in parse_qsl(header) if self._handler in name.lower()
+            }
+        return self._kinds[key]
+
+    def _handling_queue(self, job: ListedJob) -> str:
+        queue = job.origin if job.state == "dead" else job.queue
+        return f"{self._namespace}/{queue}"
+
+    def _has_handler(self, job: ListedJob) -> bool:
+        if self._handler in (job.handler or "").lower():
+            return True
+        return job.handler in self._matching_kinds(self._handling_queue(job))
+
     def _add(self, jobs: list[ListedJob]) -> None:
         """Add the jobs that match the request's filters."""
         for job in jobs:
-            queue = job.origin if job.state == "dead" else job.queue
-            job.handler = job.handler or self._only_handler(f"{self._namespace}/{queue}")
+            job.handler = job.handler or self._only_handler(self._handling_queue(job))
         self.jobs += filter(self._matches, jobs)
 
     def _matches(self, job: ListedJob) -> bool:
-        if self._handler not in (job.handler or "").lower():
+        if not self._has_handler(job):
             return False
         if self._timed_out and not job.timed_out:
             return False

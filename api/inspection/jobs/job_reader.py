@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -16,7 +16,7 @@ from raftq.api.inspection.jobs.job_rows import ListedJob, finished_job
 from raftq.api.request import grants
 from raftq.api.request.context import RequestContext
 from raftq.api.request.peer_client import query_peers
-from raftq.api.state.consumer_records import HANDLERS_CALL
+from raftq.api.state.consumer_records import HANDLERS_CALL, KINDS_CALL
 from raftq.api.state.incremental_scans import RECORDS_PER_STEP
 from raftq.queues.archive.queries import Position, Query
 from raftq.queues.archive.records import FINISHED
@@ -92,12 +92,22 @@ class JobReader:
 
 async def query_handlers(ctx: RequestContext) -> dict[str, str]:
     """Return queue key -> the name of its only handler, as workers have told any node. Older nodes know none."""
-    prefix, handlers = f"{identifiers.namespace()}/", dict[str, str]()
+    return await _query_all_nodes(ctx, HANDLERS_CALL, ctx.shared.consumers.handlers)
+
+
+async def query_kinds(ctx: RequestContext) -> dict[str, str]:
+    """Return queue key -> the `Rq-Kinds` header that its workers have sent to any node. Older nodes know none."""
+    return await _query_all_nodes(ctx, KINDS_CALL, ctx.shared.consumers.kinds)
+
+
+async def _query_all_nodes(ctx: RequestContext, call: str, local: Callable[[str], dict[str, str]]) -> dict[str, str]:
+    prefix = f"{identifiers.namespace()}/"
+    found: dict[str, str] = {}
     with suppress(TimeoutError):
         async with asyncio.timeout(_HANDLERS_SECONDS):
-            for data in (await query_peers(ctx.node, HANDLERS_CALL, msgspec.msgpack.encode(prefix))).payloads:
-                handlers |= msgspec.msgpack.decode(data, type=dict[str, str])
-    return handlers | ctx.shared.consumers.handlers(prefix)
+            for data in (await query_peers(ctx.node, call, msgspec.msgpack.encode(prefix))).payloads:
+                found |= msgspec.msgpack.decode(data, type=dict[str, str])
+    return found | local(prefix)
 
 
 def scan_dead_letter_settings(ctx: RequestContext, found: dict[str, str | None]) -> Iterator[int]:

@@ -63,7 +63,13 @@ class PendingLease(Struct):
             release_undelivered(ctx, command, committed.reply)
             raise ConnectionResetError("the client closed the connection")
         ctx.shared.consumers.record_lease(
-            command.queue, command.worker, committed.wall_ms, committed.details or [], ctx.user_agent, ctx.application
+            command.queue,
+            command.worker,
+            committed.wall_ms,
+            committed.details or [],
+            ctx.user_agent,
+            ctx.application,
+            ctx.kinds,
         )
         committed.reply.deadline_ms -= ctx.node.replica.ahead_ms()
         return committed

@@ -107,6 +107,25 @@ async def test_a_job_without_a_kind_has_the_handler_that_a_worker_has_named_to_a
     assert await bodies(client, "finished", handler="Bill") == ["done"]
 
 
+async def test_a_job_with_a_kind_is_also_found_by_the_function_that_a_worker_has_named_to_any_node(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(job_reader, "_HANDLERS_SECONDS", 120.0)
+    client = await cluster.start(2)
+    await client("PUT", "/v1/queues/jobs", {"dead_letter_queue": "dead"})
+    for kind in ("Notice", "Bill") * 3:
+        await client("POST", "/v1/queues/jobs/messages", {"body": kind, "attributes": {"kind": kind}})
+    await cluster.settle("ack", await client.lease(max=2))
+    await cluster.settle("reject", await client.lease(max=2))
+    await client("POST", "/v1/queues/mail/messages", {"body": "elsewhere", "attributes": {"kind": "Notice"}})
+    consumers = cluster.members[1].client.node.api.shared.consumers
+    consumers.record_request("default/jobs", "w1", 1, kinds="Notice=send_reminder&Bill=charge")
+    assert await bodies(client, "ready", handler="Reminder") == ["Notice"]
+    assert await bodies(client, "dead", handler="Reminder") == ["Notice"]
+    assert await bodies(client, "finished", handler="Reminder") == ["Notice", "Notice"]
+    assert await bodies(client, "ready", handler="bill") == ["Bill"]
+
+
 async def test_a_token_sees_only_the_jobs_that_it_may_read(cluster: Cluster) -> None:
     client = await cluster.start()
     for queue in ("jobs", "mail"):

@@ -215,6 +215,25 @@ async def test_a_worker_is_listed_with_its_name_version_and_start(
     assert listed.started_at_ms
 
 
+async def test_jobs_are_listed_by_the_function_of_their_kind(client: AsyncClient) -> None:
+    worker = Worker(client)
+
+    @worker.handler(QUEUE, kind="fällig & more")
+    async def send_reminder(_: Delivery) -> None: ...
+
+    @worker.handler(QUEUE, kind="bill")
+    async def charge(_: Delivery) -> None: ...
+
+    queue = client.queue(QUEUE)
+    await queue.enqueue(1, attributes={"kind": "bill"})
+    async with at_work(worker):
+        await until(lambda: worker.counts.ended[QUEUE, "acked"])
+    for kind in "fällig & more", "bill":
+        await queue.enqueue(2, attributes={"kind": kind})
+    [job] = (await client.list_jobs("ready", handler="send_reminder")).jobs
+    assert job.handler == "fällig & more"
+
+
 @pytest.mark.parametrize("text", ["a\r\nX: 1", "x" * 65, "zürich", " a"])
 @pytest.mark.parametrize("option", ["name", "app_version"])
 def test_a_name_or_version_that_does_not_fit_into_a_header_is_refused(option: str, text: str) -> None:
