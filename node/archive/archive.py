@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import suppress
 from pathlib import Path
@@ -99,6 +99,19 @@ class Archive:
                 for series, chunk in segment.walk(file.fileno()):
                     if series.kind == EVENTS and (payload := segment.read(series, chunk, file.fileno())):
                         yield from ((series.queue, event) for event in decode(payload))
+
+    def purged_blocks(self, queues: Collection[str], since_index: int) -> Iterator[Messages]:
+        decode = msgspec.msgpack.Decoder(list[Messages]).decode
+        wanted = {Series(PURGED, queue) for queue in queues}
+        for segment in [each for each in self._store.segments[PURGED] if each.span.last >= since_index]:
+            with suppress(OSError), segment.path.open("rb") as file:
+                if (cached := segment.chunks) is None:
+                    chunks = [(series, chunk) for series, chunk in segment.walk(file.fileno()) if series in wanted]
+                else:  # the writer may be appending, which a walk would take for damage
+                    chunks = [(series, chunk) for series in wanted for chunk in cached.get(series, ())]
+                for series, chunk in chunks:
+                    if chunk.last_index >= since_index and (payload := segment.read(series, chunk, file.fileno())):
+                        yield from decode(payload)
 
     # Writing
 

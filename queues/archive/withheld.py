@@ -60,6 +60,20 @@ def withhold(state: State, record: Messages) -> dict[int, ArchiveMode]:
     return modes
 
 
+def placeholders(record: Messages) -> dict[int, ArchiveMode]:
+    """Return what `withhold` has returned for an archived record."""
+    messages = enumerate(Block(record.block).messages(0, record.count), record.first)
+    return {number: mode for number, data in messages if data and (mode := mode_of(data)) != "on"}
+
+
+def has_details(state: State, queue_number: int) -> bool:
+    """Return whether the queue has a record in one of the tables `DETAILS`."""
+    for table in DETAILS:
+        if any(state.txn.keys(keys.queue_prefix(table, queue_number), keys.queue_prefix(table, queue_number + 1))):
+            return True
+    return False
+
+
 def mode_by_history(state: State, position: MessagePosition) -> ArchiveMode:
     """Return the mode of a dead letter whose block is gone. The cleanup of a purge removes histories later."""
     moves = _moves(state, position)

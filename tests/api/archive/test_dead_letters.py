@@ -110,6 +110,32 @@ async def test_a_purge_keeps_no_detail_of_an_excluded_dead_letter(cluster, setti
     assert not await client.lease()
 
 
+@pytest.mark.parametrize("mode", ["no-bodies", "off"])
+@pytest.mark.parametrize("route", ["move", "redrive"])
+async def test_a_restart_during_a_purge_withholds_the_details_of_moved_but_not_of_redriven_jobs(cluster, route, mode):
+    client = await cluster.start()
+    await client("PUT", CARDS, {})
+    await client("PUT", f"{CARDS}/archive", {"mode": mode})
+    await reject(cluster, "cards", "secret", dead_letter_queue="dead")
+    await reject(cluster, "mails", "public", dead_letter_queue="dead")
+    await client("PUT", PATH, {})
+    assert (await client("POST", f"/v1/queues/dead/{route}", {"to": "jobs"})).status < 300
+    cluster.expire()
+    for message in await client.lease(max=2):
+        await cluster.settle("extend", [message], progress=f"{message['body']} checkpoint")
+        await cluster.settle("nack", [message], reason=f"{message['body']} reason", delay_seconds=0)
+    await client("POST", f"{PATH}/purge")
+    for _ in range(2):  # one step for each block
+        cluster.apply(Expire(1))
+    await cluster.members[0].restart()
+    cluster.expire()
+    await cluster.flush()
+    content = cluster.members[0].content()
+    assert b"public checkpoint" in content
+    assert (b"secret checkpoint" in content) == (route == "redrive")
+    assert (b"secret" in content) == (route == "redrive" or mode == "no-bodies")
+
+
 async def test_a_new_queue_does_not_inherit_the_mode_of_a_deleted_one(cluster):
     client = await cluster.start()
     await reject(cluster, "cards", "old")

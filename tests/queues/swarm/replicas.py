@@ -48,6 +48,9 @@ class _Archive:
     def add(self, _after: tuple[int, int], _entry: tuple[int, int], found: list[tuple[Series, Record]]) -> None:
         commands.encode(found)
 
+    def purged_blocks(self, *_: object) -> tuple[()]:
+        return ()
+
     def lose(self, kind: int) -> None:
         raise AssertionError(f"the archive lacks records of kind {kind}")
 
