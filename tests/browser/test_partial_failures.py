@@ -101,6 +101,18 @@ def test_deleting_a_reason_announces_its_retries_and_keeps_every_other_job(page:
     assert set(before) - set(ids()) == set(failed)
 
 
+@pytest.mark.parametrize("count", [2, 60])
+def test_deleting_all_found_counts_the_jobs_that_may_still_succeed(
+    page: Any, url: str, client: Client, count: int
+) -> None:
+    client.nack("mails", leased(client, count), reason="no template")
+    client.release("mails", [message.receipt for message in client.lease("mails", lease_seconds=3600, wait_seconds=30)])
+    page.goto(f"{url}/#prints/queues/mails?state=any&reason=no+template")
+    press(page, "Delete all found")
+    see(page, f"The matches include jobs that have not failed for good: {count - 1} job")
+    see(page, "1 job that a worker has released.")
+
+
 def test_dead_letters_are_listed_newest_first_and_redriven_oldest_first(page: Any, url: str, client: Client) -> None:
     client.reject("mails", leased(client, 60), reason="an old error")
     client.reject("mails", leased(client, 1), reason="the new error")

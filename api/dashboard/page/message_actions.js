@@ -68,15 +68,17 @@ const kindOf = (message) => {
 
 const isFailed = (message) => kindOf(message).isFailed;
 
-/** Say which of the messages a deletion of the failed ones takes, and which it keeps. */
-const deletionSummary = (messages) => {
-  const line = (label, members) => {
-    const counts = Object.values(KINDS).map((kind) => [kind, members.filter((message) => kindOf(message) === kind).length]);
-    const parts = counts.filter(([, number]) => number > 0).map(([kind, number]) => pluralize(number, kind.one, kind.many));
-    return parts.length > 0 && h("p", {}, h("strong", {}, label), ` ${parts.join(", ")}.`);
-  };
-  return [line("Deletes:", messages.filter(isFailed)), line("Keeps:", messages.filter((message) => !isFailed(message)))];
+const kindCounts = (label, messages) => {
+  const counts = Object.values(KINDS).map((kind) => [kind, messages.filter((message) => kindOf(message) === kind).length]);
+  const parts = counts.filter(([, number]) => number > 0).map(([kind, number]) => pluralize(number, kind.one, kind.many));
+  return parts.length > 0 && h("p", {}, h("strong", {}, label), ` ${parts.join(", ")}.`);
 };
+
+/** Say which of the messages a deletion of the failed ones takes, and which it keeps. */
+const deletionSummary = (messages) => [kindCounts("Deletes:", messages.filter(isFailed)), kindCounts("Keeps:", messages.filter((message) => !isFailed(message)))];
+
+/** Count the jobs that are listed with an error, but may still succeed. */
+const liveJobsWarning = (messages) => kindCounts("The matches include jobs that have not failed for good:", messages.filter((message) => message.nack_reason && !message.dead_letter));
 
 /**
  * After confirmation, apply the action to the `messages`. If `cursor` is not null, also include the matches of the search `by` from that cursor
@@ -92,7 +94,8 @@ export const runBulkAction = async (queue, action, { messages: listed, cursor, b
     return search.newest ? ids.sort((a, b) => a.split("-")[2] - b.split("-")[2]) : ids;
   };
   let targets = idsOf(listed);
-  const errors = h("div", {}, danger && cursor === null && errorList(listed));
+  const preview = (messages) => danger && [onlyFailed ? deletionSummary(messages) : liveJobsWarning(messages), errorList(messages.filter(isTarget))];
+  const errors = h("div", {}, cursor === null && preview(listed));
   const headline = () => `${title} ${pluralize(targets.length, "message")}?`;
   const findRest = async (progress) => {
     const onProgress = (messages) => {
@@ -102,7 +105,7 @@ export const runBulkAction = async (queue, action, { messages: listed, cursor, b
     const rest = await findMessages(queue, search, { cursor, limit: Infinity, onProgress });
     const all = [...listed, ...rest.messages];
     targets = idsOf(all);
-    render(errors, [onlyFailed && deletionSummary(all), danger && errorList(all.filter(isTarget))]);
+    render(errors, preview(all));
     return headline();
   };
   /** Return the ids that may still be changed. Retries keep running while the dialog is open. */
