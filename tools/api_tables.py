@@ -106,6 +106,16 @@ def parameters(*names: str) -> str:
     return _table(("Parameter", "Meaning"), [(f"`{name}`", QUERY[name]["description"]) for name in names])
 
 
+def request_id_routes() -> str:
+    """List the routes whose body can have a `request_id`."""
+    return "\n".join(
+        f"- `{route.method} {route.pattern}`"
+        for route in ROUTES
+        if isinstance(route.request_schema, req.Schema)
+        and "request_id" in route.request_schema.struct.__struct_fields__
+    )
+
+
 def problem_types() -> str:
     rows = [(str(status), f"`{kind}`", problem_description(kind)) for kind, (status, _) in KINDS.items()]
     return _table(("Status", "Type", "Meaning"), sorted(rows))
@@ -121,12 +131,13 @@ _TABLES_BY_PAGE: dict[str, dict[str, Callable[[], str]]] = {
         "settlement routes": partial(routes, "/(ack|nack|release|reject|extend)$"),
         "settlement fields": settlement_fields,
         "curl routes": partial(routes, "^/q/"),
-        "job routes": partial(routes, "/messages/{id}|/jobs$"),
+        "job routes": partial(routes, "/messages/{id}(?!/edit)|/jobs$"),
         "job fields": partial(fields, "a job", resp.JobState, ["id"]),
         "batch routes": partial(routes, "^/v1/batches"),
         "batch fields": partial(fields, "the definition", req.BatchRequest),
         "batch status fields": partial(fields, "a batch", resp.Batch, ["name"]),
         "follow-up fields": partial(fields, "a follow-up", req.FollowUpRequest, req.MessageRequest.__struct_fields__),
+        "routes with request ids": request_id_routes,
         "problem fields": partial(fields, "an error", resp.ProblemResponse, ["type", "title", "status"]),
         "problem types": problem_types,
     },

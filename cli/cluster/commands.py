@@ -1,4 +1,4 @@
-"""The commands `raftq cluster` (cluster status) and `raftq activity` (audit log).
+"""The commands `raftq cluster` (cluster status) and `raftq activity` (activity log).
 
 The subcommands that change the membership are in `cluster_members`.
 """

@@ -10,9 +10,12 @@ _DETAILS_MAX = 20
 
 
 def left_out_lines(left_out: dict[str, dict[str, Any]]) -> Iterator[str]:
-    if left_out:
+    if "identity" in left_out:
+        yield "The messages have new ids and enqueue times, so their retention starts again."
+    entries = [entry for kind, entry in left_out.items() if kind != "identity"]
+    if entries:
         yield "Left out:"
-    for entry in left_out.values():
+    for entry in entries:
         details = entry["details"]
         yield f"  {entry['text']}:" + ("" if details else f" {entry['count']:,}")
         yield from (f"    {detail}" for detail in details[:_DETAILS_MAX])

@@ -1,4 +1,4 @@
-"""The client's methods for statistics, the causes of stuck work, and the audit log."""
+"""The client's methods for statistics, the causes of stuck work, and the activity log."""
 
 from __future__ import annotations
 
@@ -172,7 +172,7 @@ class MonitoringOperations(BaseOperations):
         nodes: bool = False,
         causes: bool = False,
     ) -> Activity:
-        """Return the audit log of all nodes: who recently deleted, purged, paused or changed what.
+        """Return the activity log of all nodes: who recently deleted, purged, paused or changed what.
 
         Args:
             queue: Only actions on this queue.
