@@ -2,8 +2,8 @@
 
 The route table provides paths, request bodies and responses. The docstrings of the handlers, without method and path,
 provide the summaries. Structs provide the schemas, and their `#:` comments the descriptions of fields. `problems.py`
-provides the error responses. `route_metadata.py` adds the rest: path and query parameters, the problems of individual
-routes, and links, which say how the response of one operation is used in the next.
+provides the error responses. `route_metadata.py` adds the rest: path and query parameters, and the problems of
+individual routes.
 """
 
 from __future__ import annotations
@@ -19,22 +19,16 @@ from typing import Any
 
 import msgspec
 
-from raftq.api.http import headers, identifiers, problems, static_files
+from raftq.api.http import headers, problems, static_files
 from raftq.api.http.headers import FORWARD
 from raftq.api.http.request_schemas import Schema
 from raftq.api.http.response_schemas import MediaBody, ProblemResponse
 from raftq.api.http.responses import JSON, MSGPACK, Response
 from raftq.api.interfaces import Limits
 from raftq.api.openapi.published_names import REF_PREFIX, with_published_names
-from raftq.api.openapi.route_metadata import LINKS, NAME, PATH, PROBLEM_NOTES, PROBLEMS, QUERY
+from raftq.api.openapi.route_metadata import NAME, PATH, PROBLEM_NOTES, PROBLEMS, QUERY
 from raftq.api.request.context import RequestContext
 from raftq.api.request.routing import Handler, Permission, Route
-
-#: JSON Schema rule for every request struct with `request_seconds`: that field requires a `request_id`.
-_NEEDS_REQUEST_ID = {
-    "if": {"required": ["request_seconds"], "properties": {"request_seconds": {"type": "number"}}},
-    "then": {"required": ["request_id"], "properties": {"request_id": {"type": "string"}}},
-}
 
 #: Fragment of a route's path -> the problem type that is returned if the named resource does not exist.
 _UNKNOWN = {
@@ -144,12 +138,14 @@ def operation_ids(routes: Iterable[Route]) -> dict[Route, str]:
 
 def _operation(route: Route, ids: dict[Route, str], schemas: _Schemas, responses: dict[str, Any]) -> dict[str, Any]:
     summary, description = summary_and_description(route.handler)
+    is_head = route.method == "HEAD"
+    successes = {str(status): schemas.response(body, head=is_head) for status, body in route.responses.items()}
     operation = {
         "operationId": ids[route],
         "tags": [route.tag],
         "summary": summary,
         "parameters": _parameters(route),
-        "responses": _successes(route, ids, schemas) | _failures(route, responses),
+        "responses": successes | _failures(route, responses),
     }
     if description:
         operation["description"] = description
@@ -171,11 +167,8 @@ def _parameters(route: Route) -> list[dict[str, Any]]:
     result = [_parameter("path", name, PATH.get(name, NAME)) | {"required": True} for name in path_names]
     result += [_parameter("query", name, QUERY.get(name, {"type": "string"})) for name in sorted(route.query)]
     if route.pattern.startswith(_NAMESPACED):
-        about = {
-            "default": identifiers.NAMESPACE,
-            "description": "Namespace of the request. It cannot see other namespaces.",
-        }
-        result.append(_parameter("header", headers.NAMESPACE, NAME | about))
+        text = "Namespace of the request. The default is the token's namespace if it has one, and otherwise `default`."
+        result.append(_parameter("header", headers.NAMESPACE, NAME | {"description": text}))
     if may_need_leader(route) and not route.proxied:
         text = "proxy: a node that does not lead passes the request on, instead of redirecting it."
         result.append(_parameter("header", FORWARD, {"enum": ["proxy"], "description": text}))
@@ -264,22 +257,6 @@ def _failure(status: int, types: list[str]) -> dict[str, Any]:
     return result
 
 
-def _successes(route: Route, ids: dict[Route, str], schemas: _Schemas) -> dict[str, Any]:
-    result = {}
-    for status, body_type in route.responses.items():
-        result[str(status)] = schemas.response(body_type, head=route.method == "HEAD")
-        links = LINKS.get(ids[route], {}).get(status, {})
-        known = {name: link for name, link in links.items() if link[0] in ids.values()}
-        if known:
-            result[str(status)]["links"] = {name: _link(*link) for name, link in known.items()}
-    return result
-
-
-def _link(operation: str, parameters: dict[str, str], body: Any) -> dict[str, Any]:
-    result = {"operationId": operation, "parameters": parameters}
-    return result if body is None else result | {"requestBody": body}
-
-
 class _Schemas:
     """The JSON Schemas of all structs in requests and responses."""
 
@@ -296,8 +273,9 @@ class _Schemas:
             component = self.components[struct.__name__]
             _add_field_descriptions(struct, component)
             component |= getattr(struct, "BEYOND_TYPES", {})
-            if "request_seconds" in component["properties"]:
-                component |= _NEEDS_REQUEST_ID
+        for struct in _all_structs(requests):
+            for field in self.components[struct.__name__]["properties"].values():
+                _move_default_to_description(field)
         for struct in set(_all_structs(structs)) - set(_all_structs(requests)):
             # Allow additional properties in responses, because later versions may add fields.
             self.components[struct.__name__].pop("additionalProperties", None)
@@ -310,7 +288,7 @@ class _Schemas:
             }
         ref = self._refs[request_schema.struct]
         component = self.components[request_schema.struct.__name__]
-        needed = bool(component.get("required")) or "anyOf" in component
+        needed = bool(component.get("required")) or "minProperties" in component
         return {"required": needed, "content": {media: {"schema": ref} for media in (JSON, MSGPACK)}}
 
     def response(self, body_type: Any, *, head: bool) -> dict[str, Any]:
@@ -361,6 +339,14 @@ def _add_field_descriptions(struct: type, component: dict[str, Any]) -> None:
     for name, text in field_descriptions(struct).items():
         if name in component["properties"]:
             component["properties"][name] = {**component["properties"][name], "description": text}
+
+
+def _move_default_to_description(field: dict[str, Any]) -> None:
+    """Generated clients would require a request field that has a `default`, or would always send it."""
+    default = field.pop("default", None)
+    description = field.get("description", "")
+    if default and "default" not in description:
+        field["description"] = f"{description} The default is {msgspec.json.encode(default).decode()}.".lstrip()
 
 
 def field_descriptions(struct: type) -> dict[str, str]:

@@ -1,7 +1,6 @@
 """Hand-written parts of the OpenAPI document that cannot be derived from routes or structs.
 
-These are the path and query parameters, the links between operations, the problem types of individual routes, and
-notes on problem types.
+These are the path and query parameters, the problem types of individual routes, and notes on problem types.
 """
 
 from __future__ import annotations
@@ -177,81 +176,6 @@ QUERY: dict[str, Any] = {
         "minimum": 0.001,
         "maximum": LEASE_SECONDS_MAX,
         "description": "Lease the message for this number of seconds. Without it, the message is acked at once.",
-    },
-}
-
-#: OpenAPI runtime expressions, for use in `LINKS` below. `LINKS` says which operations can follow a response: operation
-#: id -> response status -> link name -> (next operation id, its parameters, its request body or None).
-_QUEUE = {"queue": "$request.path.queue"}
-_TOPIC = {"topic": "$request.path.topic"}
-_SUBSCRIPTION = _TOPIC | _QUEUE
-_SCHEDULE = {"schedule": "$request.path.schedule"}
-_CREATED_ID = {"id": "$response.body#/id"}
-_FIRST = "$response.body#/messages/0/"
-_RECEIPTS = [f"{_FIRST}receipt"]
-LINKS: dict[str, dict[int, dict[str, tuple[str, dict[str, str], Any]]]] = {
-    "queues_define": {
-        status: {
-            "read": ("queues_read", _QUEUE, None),
-            "enqueue": ("messages_enqueue", _QUEUE, None),
-            "redrive": ("redrives_begin", _QUEUE, None),
-            "remove": ("queues_remove", _QUEUE, None),
-        }
-        for status in (200, 201)
-    },
-    "messages_enqueue": {
-        201: {
-            "lease": ("leases_lease", _QUEUE, {"max": 1}),
-            "read": ("messages_read_one", _QUEUE | {"id": f"{_FIRST}id"}, None),
-            "cancel": ("jobs_cancel", _QUEUE | {"id": f"{_FIRST}id"}, None),
-            "delete": ("operations_delete_message", _QUEUE | {"id": f"{_FIRST}id"}, None),
-        }
-    },
-    "leases_lease": {
-        200: {
-            name: (f"settlements_{name}", _QUEUE, {"receipts": _RECEIPTS})
-            for name in ("ack", "nack", "release", "extend", "reject")
-        }
-        | {
-            f"{name} in a transaction": (
-                "transactions_transact",
-                {},
-                {"operations": [{name: {"queue": "$request.path.queue", "receipts": _RECEIPTS}}]},
-            )
-            for name in ("ack", "nack", "release", "reject")
-        }
-    },
-    "redrives_begin": {202: {"read": ("redrives_read", _QUEUE, None), "cancel": ("redrives_cancel", _QUEUE, None)}},
-    "topics_define": {
-        status: {
-            "subscribe": ("topics_subscribe", _TOPIC, None),
-            "publish": ("topics_publish", _TOPIC, None),
-            "remove": ("topics_remove", _TOPIC, None),
-        }
-        for status in (200, 201)
-    },
-    "topics_subscribe": {
-        status: {
-            "read": ("topics_read_subscription", _SUBSCRIPTION, None),
-            "publish": ("topics_publish", _TOPIC, None),
-            "lease": ("leases_lease", _QUEUE, {"max": 1}),
-            "unsubscribe": ("topics_unsubscribe", _SUBSCRIPTION, None),
-        }
-        for status in (200, 201)
-    },
-    "schedules_define": {
-        status: {
-            "read": ("schedules_read", _SCHEDULE, None),
-            "run": ("schedules_run", _SCHEDULE, None),
-            "remove": ("schedules_remove", _SCHEDULE, None),
-        }
-        for status in (200, 201)
-    },
-    "tokens_create": {
-        201: {"read": ("tokens_read", _CREATED_ID, None), "revoke": ("tokens_revoke", _CREATED_ID, None)}
-    },
-    "curl_take_one": {
-        200: {"ack": ("curl_ack", _QUEUE | {"receipt": "$response.header.Raftq-Receipt"}, None)},
     },
 }
 

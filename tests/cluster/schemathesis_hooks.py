@@ -8,6 +8,8 @@ from typing import Any
 import msgspec
 import schemathesis
 
+from tests.api.openapi.strict_document import strict
+
 # Schemathesis keeps large schemas in memory, which each garbage collection would traverse.
 gc.set_threshold(50_000)
 
@@ -52,6 +54,11 @@ BEYOND_SCHEMAS = (
     "attributes_json: ",  # it is JSON text
     "attributes: give attributes_json instead",
 )
+
+
+@schemathesis.hook
+def before_load_schema(context: Any, raw_schema: dict[str, Any]) -> None:
+    raw_schema.update(strict(raw_schema))
 
 
 @schemathesis.serializer("application/msgpack")

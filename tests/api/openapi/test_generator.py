@@ -21,6 +21,7 @@ from raftq.api.request.routing import Route
 from raftq.api.route_table import ROUTES
 from tests.api import openapi_conformance
 from tests.api.conftest import Client, Serve
+from tests.api.openapi.strict_document import strict
 
 DOCUMENT: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(generator.document(ROUTES, Limits())))
 OPERATIONS = [operation for methods in DOCUMENT["paths"].values() for operation in methods.values()]
@@ -98,25 +99,25 @@ def test_operation_ids_are_stable() -> None:
             )
 
 
-def test_links_name_existing_operations() -> None:
-    ids = {operation["operationId"] for operation in OPERATIONS}
-    links = [
-        (link["operationId"], link["parameters"])
-        for operation in OPERATIONS
-        for response in operation["responses"].values()
-        for link in response.get("links", {}).values()
-    ]
-    assert {"settlements_ack", "leases_lease", "queues_remove", "messages_read_one", "curl_ack"} <= dict(links).keys()
-    assert {name for name, _ in links} == {
-        link[0] for statuses in route_metadata.LINKS.values() for given in statuses.values() for link in given.values()
-    }
-    assert {*dict(links), *route_metadata.LINKS} <= ids
+def test_the_document_has_nothing_that_breaks_client_generators() -> None:
+    """`tests/cluster/test_generated_clients.py` runs the generators themselves."""
+    for operation in OPERATIONS:
+        assert not any("links" in response for response in operation["responses"].values())
+    for name, schema in DOCUMENT["components"]["schemas"].items():
+        assert not schema.keys() & {"allOf", "anyOf", "oneOf", "if"}, f"move the rule of {name} to strict_document.py"
+
+
+def test_generated_clients_send_no_default_that_the_caller_has_not_given() -> None:
+    auto_create = component("EnqueueGiven")["properties"]["auto_create"]
+    assert auto_create == {"type": "boolean", "description": "The default is true."}
+    for operation in OPERATIONS:
+        assert not any("default" in each["schema"] for each in operation["parameters"] if each["in"] == "header")
 
 
 def test_schemas_are_made_of_the_structs_that_decode_requests() -> None:
     given = component("LeaseGiven")["properties"]
     about = "Maximum number of messages to return. The default is 1."
-    assert given["max"] == {"type": "integer", "default": 1, "minimum": 1, "maximum": 1000, "description": about}
+    assert given["max"] == {"type": "integer", "minimum": 1, "maximum": 1000, "description": about}
     assert component("MessageGiven")["required"] == ["body"]
     assert component("MessageGiven")["additionalProperties"] is False
     assert component("MessageGiven")["properties"]["encoding"]["description"].startswith("With `base64`, the body")
@@ -129,7 +130,7 @@ def test_an_enqueue_is_one_message_or_many() -> None:
     from referencing import Registry
     from referencing.jsonschema import DRAFT202012
 
-    registry = Registry().with_resource("urn:raftq", DRAFT202012.create_resource(DOCUMENT))
+    registry = Registry().with_resource("urn:raftq", DRAFT202012.create_resource(strict(DOCUMENT)))
     check = OAS31Validator({"$ref": "urn:raftq#/components/schemas/EnqueueGiven"}, registry=registry).is_valid
     for good in (
         {"body": None},
