@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
@@ -43,3 +44,7 @@ def raftq_recorder() -> Iterator[Recorder]:
 
     with Recorder() as recorder:
         yield recorder
+    # pytest hides the log of a passing test. "always" keeps the test passing where warnings are errors.
+    with warnings.catch_warnings(action="always"):
+        for text in dict.fromkeys(recorder.refusals):
+            warnings.warn(text, stacklevel=1)

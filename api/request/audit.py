@@ -13,9 +13,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
+from functools import cache
 from typing import Any, Literal, NamedTuple, Protocol
 
-import structlog
 from aiohttp import hdrs
 
 from raftq.api.http import headers, identifiers, token_format
@@ -36,7 +36,12 @@ _TEXT_MAX = 128
 _VALUE_MAX = 256
 _ADMIN_KINDS = ("task", "token", "node")
 
-_log = structlog.get_logger("raftq.audit")
+
+@cache
+def _log() -> Any:
+    import structlog  # `node/dry_run.py` imports this module, also where only the client is installed
+
+    return structlog.get_logger("raftq.audit")
 
 
 Kind = Literal["queue", "topic", "schedule", "batch", "task", "token", "node"]
@@ -116,11 +121,11 @@ class AuditLog:
         """
         if status not in REFUSALS:
             if route_activity is None or not route_activity.is_routine:
-                _log.info("operation", **_log_fields(ctx, status, operation, name), **_change_fields(ctx.activity))
+                _log().info("operation", **_log_fields(ctx, status, operation, name), **_change_fields(ctx.activity))
             if route_activity is not None and status < 300 and (ctx.changed or ctx.activity is not None):
                 self._record_activity(ctx, route_activity, ctx.activity or RequestActivity())
         elif self._refused[status].allows_line(_remote(ctx)):
-            _log.info("refused", **_log_fields(ctx, status, operation, name))
+            _log().info("refused", **_log_fields(ctx, status, operation, name))
 
     def _record_activity(self, ctx: AuditedRequest, route_activity: RouteActivity, activity: RequestActivity) -> None:
         action_name = route_activity.action if activity.action is None else activity.action
@@ -171,7 +176,7 @@ class _RefusalRateLimiter:
             self._timer.cancel()
             self._timer = None
         if self._suppressed:
-            _log.info("more refused", status=self._status, requests=self._suppressed, addresses=list(self._addresses))
+            _log().info("more refused", status=self._status, requests=self._suppressed, addresses=list(self._addresses))
         self._lines = self._suppressed = 0
         self._addresses = {}
 

@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager
 from time import monotonic
-from typing import Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 from urllib.parse import parse_qsl
 
 import msgspec
@@ -27,12 +27,14 @@ from raftq.api.interfaces import ClientConnection
 from raftq.api.reference_cycles import drop_tracebacks
 from raftq.api.request.audit import RequestActivity
 from raftq.api.request.routing import Handler, Route
-from raftq.api.request.shared_state import SharedState
 from raftq.common import encoding
 from raftq.queues.features.attempts import Attempt
 from raftq.queues.features.tokens import TokenRecord
 from raftq.queues.replies import ID_REUSED
 from raftq.replication.replica import ReplicaError
+
+if TYPE_CHECKING:  # `node/dry_run.py` imports this module, also where only the client is installed
+    from raftq.api.request.shared_state import SharedState
 
 T = TypeVar("T")
 

@@ -4,6 +4,8 @@ node.
 The recorder replaces the HTTP transport of all clients in the process. So arguments are validated and bodies are
 encoded as they are for a real node. Requests that define queues and the like are accepted, and `simulated_routes.py`
 responds to those that read or cancel jobs and batches. All other requests fail, since there is no cluster.
+
+Some invalid requests raise errors. Every other refusal of a node is a warning, so that users' tests keep passing.
 """
 
 from __future__ import annotations
@@ -13,11 +15,12 @@ import math
 import re
 from collections.abc import Awaitable, Mapping, Sequence
 from itertools import chain, count, product
-from typing import Any, NoReturn
+from typing import Any, NamedTuple, NoReturn
 from unittest.mock import patch
 
 import msgspec
 
+from raftq.client.connection.request_ids import reply_cache_seconds
 from raftq.client.connection.transport import AiohttpTransport, Exchange, Response
 from raftq.client.encoding.body_encoding import THEN_MAX, encode
 from raftq.client.encoding.codec import PayloadCodec
@@ -34,6 +37,7 @@ from raftq.client.models import (
 )
 from raftq.client.testing.recorded_message import NEEDS_A_NODE, RecordedLease, RecordedMessage
 from raftq.client.testing.simulated_cluster import SimulatedCluster
+from raftq.client.testing.simulated_namespaces import Key
 from raftq.client.testing.simulated_routes import SimulatedRoutes
 from raftq.client.testing.simulated_worker import SimulatedWorker
 from raftq.client.validation import check_seconds
@@ -53,6 +57,12 @@ class _TooManyMessages(ValueError):
     """A request has more messages than a node accepts."""
 
 
+class _CachedResponse(NamedTuple):
+    response: Any
+    expires_seconds: float
+    signal_name: str | None
+
+
 class Recorder:
     """Records new messages instead of sending them. The `raftq_recorder` fixture keeps one active during a test.
 
@@ -67,6 +77,8 @@ class Recorder:
     running: Recorder | None = None
 
     def __init__(self) -> None:
+        from raftq.node.dry_run import DryRun  # slow to import, and users of `Server` do not need it
+
         #: All recorded messages, in the order in which they were sent.
         self.messages: list[RecordedMessage] = []
         #: Batch name -> the batch's follow-up messages.
@@ -74,9 +86,12 @@ class Recorder:
         #: Maximum number of messages per request. Change it if your nodes have a different `limits.batch_messages`.
         self.batch_messages = 1000
         self._numbers = count(1)
-        #: (queue, request id) -> the name and the first outcome of a signal.
-        self._signal_outcomes: dict[tuple[str, str | None], tuple[str, str]] = {}
+        #: (namespace, path, request id) -> the first response.
+        self._responses: dict[tuple[str, str, str], _CachedResponse] = {}
         self._jobs = SimulatedCluster(self._new_id)
+        #: A text for each call that the recorder has accepted, but that a node with default settings would refuse.
+        self.refusals: list[str] = self._jobs.unsimulated.refusals
+        self._dry_run = DryRun(self._jobs.wall_ms)
         self._routes = SimulatedRoutes(self._jobs, lambda: self.messages)
         self._breakers = CircuitBreakers(lambda: self._jobs.now_seconds)
         self._patches = (
@@ -100,6 +115,7 @@ class Recorder:
         `queue` in a `namespace`.
         """
         self.messages += self._convert_messages(msgspec.msgpack.decode(encode([message])), namespace, queue=queue)
+        self._check("POST", f"/v1/queues/{queue}/messages", encode({"messages": [message]}), namespace)
 
     def work(
         self, worker: Worker, *, follow_failures: bool = False, seconds: float | None = None, interrupt: bool = False
@@ -144,12 +160,12 @@ class Recorder:
 
     async def _respond(self, exchange: Exchange) -> Response:
         """Respond to a request as a node would. Raises RuntimeError if the request needs a real cluster."""
-        body = msgspec.msgpack.decode(exchange.body) if exchange.body else {}
+        namespace = exchange.headers.get("Raftq-Namespace")
         method, path = exchange.method, "/v1/" + exchange.url.partition("/v1/")[2]
         try:
-            response = await self._routes.respond(method, path)
+            response = await self._routes.respond(method, path, namespace)
             if response is None:
-                response = self._handle_request(method, path, body, exchange.headers.get("Raftq-Namespace"))
+                response = self._handle_once(method, path, exchange.body or b"", namespace)
         except Refused as error:
             return Response(error.status, {}, json.dumps(error.fields).encode())
         except _TooManyMessages as error:
@@ -158,24 +174,50 @@ class Recorder:
             return Response(422, {}, json.dumps({"title": "invalid message", "detail": str(error)}).encode())
         return Response(200, {}, msgspec.msgpack.encode(response))
 
+    def _handle_once(self, method: str, path: str, data: bytes, namespace: str | None) -> Any:
+        """Handle the request, or repeat the first response to its request id."""
+        body = msgspec.msgpack.decode(data) if data else {}
+        request = namespace or "default", path, str(body.get("request_id", ""))
+        first = self._responses.get(request)
+        if first is not None and first.expires_seconds > self._jobs.now_seconds:
+            if first.signal_name != body.get("name"):
+                detail = "This request_id was used before, for another signal: choose another."
+                raise Refused(409, {"detail": detail, "reason": "request_id_reused"})
+            if self._check(method, path, data, namespace):
+                return first.response
+            return self._handle_request(method, path, body, namespace)
+        response = self._handle_request(method, path, body, namespace)
+        if self._check(method, path, data, namespace) and (seconds := reply_cache_seconds(body)):
+            self._responses[request] = _CachedResponse(response, self._jobs.now_seconds + seconds, body.get("name"))
+        return response
+
+    def _check(self, method: str, path: str, data: bytes, namespace: str | None) -> bool:
+        """Return whether a node would accept the request, and warn otherwise."""
+        detail = self._dry_run.refusal(method, path, data, namespace, self.batch_messages)
+        if detail is not None:
+            self._jobs.unsimulated.refuse(f"{method} {path}", detail)
+        return detail is None
+
     def _handle_request(self, method: str, path: str, body: Mapping[str, Any], namespace: str | None) -> Any:
         if found := _BATCH.fullmatch(path):
+            batch = self._jobs.names.key(namespace, found[1])
             if method == "PUT":
                 if any(follower.get("takes_result") for follower in body["then"]):
                     raise ValueError("then: a batch has many results: read them with delivery.results()")
                 self.batches[found[1]] = msgspec.convert(
                     _then_as_received(body["then"], namespace), list[RecordedMessage]
                 )
-                self._jobs.create_batch(found[1], self.batches[found[1]], body)
+                self._jobs.create_batch(batch, self.batches[found[1]], body)
             elif found[2]:
-                self._jobs.close_batch(found[1])
-            return self._routes.batch_state(found[1])
+                self._jobs.close_batch(batch)
+            return self._routes.batch_state(batch)
         if method == "POST" and (found := _PAUSE.fullmatch(path)):
-            seconds = body.get("seconds", math.inf) if found[2] == "pause" else 0.0
-            self._jobs.pauses.replace(found[1], body.get("group"), self._jobs.now_seconds + seconds)
-            return self._jobs.settings.get(found[1], {})
+            until_seconds = self._jobs.now_seconds + body.get("seconds", math.inf) if found[2] == "pause" else 0.0
+            queue = self._jobs.names.key(namespace, found[1])
+            self._jobs.pauses.replace(queue, body.get("group"), until_seconds)
+            return self._jobs.settings.get(queue, {})
         if method == "POST" and (found := _SIGNALS.fullmatch(path)):
-            return {"outcome": self._signal(found[1], body)}
+            return {"outcome": self._signal(self._jobs.names.key(namespace, found[1]), body)}
         if method == "PUT":
             return self._define(path, body, namespace)
         if (method, path) == ("GET", "/v1/cluster"):  # every client sends this to discover the nodes
@@ -194,24 +236,17 @@ class Recorder:
                 messages=[PublishedMessage(queues=self._jobs.topics.publish(each)) for each in new], index=1
             )
         if path == "/v1/transactions":
-            return self.transacted(body["operations"], namespace)
+            return self._transact(body["operations"], namespace)
         raise RuntimeError(f"a Recorder only takes new messages, not {method} {path}: {NEEDS_A_NODE}")
 
-    def _signal(self, queue: str, body: Mapping[str, Any]) -> str:
+    def _signal(self, queue: Key, body: Mapping[str, Any]) -> str:
         name, keep_seconds = body["name"], body.get("keep_seconds", SIGNAL_KEEP_SECONDS)
         if not isinstance(name, str) or not 0 < len(name.encode()) <= ID_BYTES_MAX:
             raise ValueError(f"name: give 1 to {ID_BYTES_MAX} bytes of text")
         if not 1 <= keep_seconds <= PERIOD_SECONDS_MAX:
             raise ValueError(f"keep_seconds: give 1 to {PERIOD_SECONDS_MAX:,}")
-        request = queue, body.get("request_id")
-        if request[1] is None or request not in self._signal_outcomes:
-            self._routes.store_messages()
-            self._signal_outcomes[request] = name, self._jobs.signal(queue, name, _json(body["value"]), keep_seconds)
-        first_name, outcome = self._signal_outcomes[request]
-        if first_name != name:
-            detail = "This request_id was used before, for another signal: choose another."
-            raise Refused(409, {"detail": detail, "reason": "request_id_reused"})
-        return outcome
+        self._routes.store_messages()
+        return self._jobs.signal(queue, name, _json(body["value"]), keep_seconds)
 
     def _signal_of(self, message: RecordedMessage) -> Any:
         self._routes.store_messages()
@@ -220,10 +255,11 @@ class Recorder:
     def _define(self, path: str, body: Mapping[str, Any], namespace: str | None) -> Mapping[str, Any]:
         if found := _QUEUE.fullmatch(path):
             self._routes.store_messages()  # earlier messages get the earlier settings
-            return self._jobs.define_queue(found[1], body, if_missing="if_missing=true" in path)
+            queue = self._jobs.names.key(namespace, found[1])
+            return self._jobs.define_queue(queue, body, if_missing="if_missing=true" in path)
         if found := _SUBSCRIPTION.fullmatch(path):
             self._jobs.topics.subscribe(found[1], found[2], namespace, body["filter"])
-            self._jobs.created_queues.add(found[2])
+            self._jobs.created_queues.add(self._jobs.names.key(namespace, found[2]))
         elif path.startswith("/v1/schedules/"):
             self._jobs.unsimulated.warn(["the ticks"], f"the schedule {path.rpartition('/')[2]}")
         elif path.startswith("/v1/topics/"):
@@ -232,6 +268,13 @@ class Recorder:
 
     def transacted(self, operations: Sequence[dict[str, Any]], namespace: str | None = None) -> Transacted:
         """Record the messages of a transaction in a `namespace`. Raises RuntimeError for other operations."""
+        data = encode({"operations": operations})
+        done = self._transact(operations, namespace)
+        if operations:  # a handler's transaction arrives without its ack
+            self._check("POST", "/v1/transactions", data, namespace)
+        return done
+
+    def _transact(self, operations: Sequence[dict[str, Any]], namespace: str | None) -> Transacted:
         if others := sorted({name for operation in operations for name in operation if name != "enqueue"}):
             raise RuntimeError(f"a Recorder only takes new messages, not {', '.join(others)}: {NEEDS_A_NODE}")
         enqueues = [operation["enqueue"] for operation in operations]
@@ -263,7 +306,7 @@ class Recorder:
             msgspec.convert({**_as_received(message, namespace), **to, "id": self._new_id()}, RecordedMessage)
             for message in messages
         ]
-        self._routes.refuse_parts_of_cancelled_batches(converted)
+        self._routes.check_parts(converted)
         return converted
 
 

@@ -17,6 +17,7 @@ from msgspec import structs
 
 from raftq.client.models import Attribute, DeadLetter
 from raftq.client.testing.recorded_message import RecordedLease, RecordedMessage
+from raftq.client.testing.simulated_namespaces import Key, SimulatedNamespaces
 from raftq.client.testing.simulated_pauses import SimulatedPauses
 from raftq.client.testing.simulated_topics import SimulatedTopics
 from raftq.client.testing.unsimulated import Unsimulated
@@ -73,6 +74,10 @@ class SimulatedBatch:
     ended_at_ms: int | None = None
     parts: list[Job] = field(default_factory=list)
 
+    @property
+    def is_complete(self) -> bool:
+        return self.is_closed and all(part.outcome for part in self.parts)
+
 
 class SimulatedCluster:
     """The simulated queues and batches. Methods that enqueue messages return them, and the caller records them."""
@@ -81,60 +86,81 @@ class SimulatedCluster:
         self._new_id = new_id
         self.now_seconds = 0.0
         self._start_seconds = time.time()
+        self.names = SimulatedNamespaces()
         #: The jobs that a handler is running.
         self.leases: dict[Job, RecordedLease] = {}
         #: Settings of the queues that the program has defined.
-        self.settings: dict[str, dict[str, Any]] = {}
+        self.settings: dict[Key, dict[str, Any]] = {}
         #: The queues that a message, a subscription, a worker or another queue's definition has created.
-        self.created_queues: set[str | None] = set()
+        self.created_queues: set[Key] = set()
         self.topics = SimulatedTopics(new_id)
         self.unsimulated = Unsimulated()
         #: (queue, group key) -> id of the message of this group that was leased last.
-        self._last_leased: dict[tuple[str | None, str | None], str] = {}
+        self._last_leased: dict[tuple[Key, str | None], str] = {}
         self.pauses = SimulatedPauses(self.settings)
         #: (queue, name) -> (simulated time at which the signal expires, its value).
-        self._signals: dict[tuple[str | None, str | None], tuple[float, Any]] = {}
+        self._signals: dict[tuple[Key, str | None], tuple[float, Any]] = {}
         #: Jobs by message id. A dead letter gets a new id, but remains the same job.
         self._jobs: dict[str, Job] = {}
         #: Message id -> final state of each completed message, in the API's format.
         self._final_states: dict[str, dict[str, Any]] = {}
-        self._batches: dict[str, SimulatedBatch] = defaultdict(lambda: SimulatedBatch(created_at_ms=self.wall_ms()))
+        self._batches: dict[Key, SimulatedBatch] = defaultdict(lambda: SimulatedBatch(created_at_ms=self.wall_ms()))
 
     def wall_ms(self, seconds: float | None = None) -> int:
         """Convert a simulated time, by default the current one, to milliseconds since the Unix epoch."""
         return round((self._start_seconds + (self.now_seconds if seconds is None else seconds)) * 1000)
 
-    def define_queue(self, queue: str, settings: Mapping[str, Any], *, if_missing: bool) -> Mapping[str, Any]:
+    def define_queue(self, queue: Key, settings: Mapping[str, Any], *, if_missing: bool) -> Mapping[str, Any]:
         if if_missing and (queue in self.settings or queue in self.created_queues):
             return self.settings.get(queue, {})
         if settings.get("paused") is False:
             self.pauses.replace(queue, None, 0.0)
+        had_limit = bool(self.settings.get(queue, {}).get("max_leased_per_group"))
+        if had_limit != bool(settings.get("max_leased_per_group")) and self._has_messages(queue):
+            detail = "max_leased_per_group can be added or removed only while the queue is empty"
+            self.unsimulated.refuse(f"the settings of {queue.name}", detail)
         self.settings[queue] = dict(settings)
-        self.created_queues.add(settings.get("dead_letter_queue"))
-        self.unsimulated.check_settings(queue, settings)
+        if dead_letter_queue := settings.get("dead_letter_queue"):
+            self.created_queues.add(self.names.key(queue.namespace, dead_letter_queue))
+        self.unsimulated.check_settings(queue.name, settings)
         return settings
+
+    def _has_messages(self, queue: Key) -> bool:
+        messages = (job.message for job in self._jobs.values() if job.message.id not in self._final_states)
+        return queue in map(self.names.queue_of, messages)
+
+    def settings_of(self, message: RecordedMessage) -> Mapping[str, Any]:
+        return self.settings.get(self.names.queue_of(message), {})
+
+    def group_of(self, message: RecordedMessage) -> tuple[Key, str | None]:
+        return self.names.queue_of(message), message.group
+
+    def batch_of(self, message: RecordedMessage) -> SimulatedBatch | None:
+        if message.batch is None:
+            return None
+        return self.find_batch(self.names.key(message.namespace, message.batch))
 
     def group_limit(self, message: RecordedMessage) -> float:
         """Return how many messages of the message's group can be leased at once."""
-        limit = self.settings.get(message.queue or "", {}).get("max_leased_per_group")
+        limit = self.settings_of(message).get("max_leased_per_group")
         return limit if limit and message.group is not None else math.inf
 
     def leasable_seconds(self, job: Job) -> float:
         """Return when the job's delay, its pauses, and the delay of a retry in its ordered group have all ended."""
         message = job.message
-        last = self._last_leased.get((message.queue, message.group)) if self.group_limit(message) == 1 else None
+        last = self._last_leased.get(self.group_of(message)) if self.group_limit(message) == 1 else None
         retry_seconds = 0.0 if last is None or last in self._final_states else self._jobs[last].due_seconds
-        return max(job.due_seconds, self.pauses.until_seconds(message), retry_seconds)
+        return max(job.due_seconds, self.pauses.until_seconds(*self.group_of(message)), retry_seconds)
 
     def lease(self, job: Job, lease: RecordedLease) -> None:
         job.deliveries += 1
         self.leases[job] = lease
-        self._last_leased[job.message.queue, job.message.group] = job.message.id
+        self._last_leased[self.group_of(job.message)] = job.message.id
         self.unsimulated.check_message(job.message)
 
     def _delay_seconds(self, job: Job) -> float:
         if job.message.delay_seconds is None and job.dead_letter is None:
-            return self.settings.get(job.message.queue or "", {}).get("delay_seconds") or 0.0
+            return self.settings_of(job.message).get("delay_seconds") or 0.0
         return job.message.delay_seconds or 0.0
 
     def expires_at_ms(self, job: Job) -> int | None:
@@ -142,7 +168,7 @@ class SimulatedCluster:
         message, times = job.message, []
         if message.expires_seconds is not None and job.dead_letter is None:
             times.append(message.expires_seconds)
-        if retention_seconds := self.settings.get(message.queue or "", {}).get("retention_seconds"):
+        if retention_seconds := self.settings_of(message).get("retention_seconds"):
             times.append(self._delay_seconds(job) + retention_seconds)
         return self.wall_ms(job.stored_seconds + min(times)) if times else None
 
@@ -184,7 +210,7 @@ class SimulatedCluster:
         """Return the job of a message that `pending` has seen, even if it has completed or become a dead letter."""
         return self._jobs[message_id]
 
-    def signal(self, queue: str, name: str, value: Any, keep_seconds: float) -> str:
+    def signal(self, queue: Key, name: str, value: Any, keep_seconds: float) -> str:
         """Store a signal, wake the jobs that wait for it, and return the outcome."""
         if self._signals.get((queue, name), (0.0, None))[0] > self.now_seconds:
             return "duplicate"
@@ -199,7 +225,7 @@ class SimulatedCluster:
         """Return the value that the message has got, or that a follow-up message would get now. Otherwise None."""
         if message.id in self._jobs:
             return self._jobs[message.id].signal
-        expires_seconds, value = self._signals.get((message.queue, message.wait_for), (0.0, None))
+        expires_seconds, value = self._signals.get((self.names.queue_of(message), message.wait_for), (0.0, None))
         return value if expires_seconds > self.now_seconds else None
 
     def _is_waiting(self, job: Job) -> bool:
@@ -207,12 +233,13 @@ class SimulatedCluster:
         return job.message.wait_for is not None and is_new and job.due_seconds > self.now_seconds
 
     def _wake_if_signalled(self, job: Job) -> None:
-        expires_seconds, value = self._signals.get((job.message.queue, job.message.wait_for), (0.0, None))
+        queue = self.names.queue_of(job.message)
+        expires_seconds, value = self._signals.get((queue, job.message.wait_for), (0.0, None))
         if expires_seconds > self.now_seconds and job.dead_letter is None:
             job.signal, job.due_seconds = value, self.now_seconds
 
-    def find_batch(self, name: str) -> SimulatedBatch | None:
-        return self._batches.get(name)
+    def find_batch(self, key: Key) -> SimulatedBatch | None:
+        return self._batches.get(key)
 
     def cancel(self, job: Job) -> list[RecordedMessage]:
         """Remove a waiting message or a dead letter. A leased message is only marked, and its handler may still ack."""
@@ -231,23 +258,23 @@ class SimulatedCluster:
         return [message for job in jobs if job.is_cancelled for message in self.cancel(job)]
 
     def needs_result(self, job: Job) -> bool:
-        name = job.message.batch
-        is_kept = name is not None and self._batches[name].keeps_results
+        batch = self.batch_of(job.message)
+        is_kept = batch is not None and batch.keeps_results
         return job.dead_letter is None and (is_kept or any(follower.message.takes_result for follower in job.then))
 
-    def create_batch(self, name: str, then: Sequence[RecordedMessage], fields: Mapping[str, Any]) -> None:
+    def create_batch(self, key: Key, then: Sequence[RecordedMessage], fields: Mapping[str, Any]) -> None:
         """Create the batch, unless it exists. `fields` is the body of the request."""
-        batch = self._batches[name]
+        batch = self._batches[key]
         if batch.then is None:
             batch.then = [self._new_job(message) for message in then]
             batch.counts_dead, batch.keeps_results = fields.get("dead") == "count", fields.get("result_seconds") != 0
 
-    def close_batch(self, name: str) -> None:
-        self._batches[name].is_closed = True
+    def close_batch(self, key: Key) -> None:
+        self._batches[key].is_closed = True
 
-    def cancel_batch(self, name: str) -> list[RecordedMessage]:
+    def cancel_batch(self, key: Key) -> list[RecordedMessage]:
         """Close the batch, rule out its success, and cancel its parts. A batch that is done stays as it is."""
-        batch, sent = self._batches[name], []
+        batch, sent = self._batches[key], []
         if batch.ended_at_ms is None:
             batch.is_closed = batch.is_cancelled = True
             for job in batch.parts:
@@ -255,8 +282,9 @@ class SimulatedCluster:
                     sent += self.cancel(job)
         return sent
 
-    def is_batch_cancelled(self, name: str | None) -> bool:
-        return name in self._batches and self._batches[name].is_cancelled
+    def is_batch_cancelled(self, message: RecordedMessage) -> bool:
+        batch = self.batch_of(message)
+        return batch is not None and batch.is_cancelled
 
     def ack(self, job: Job, result: Any) -> list[RecordedMessage]:
         self._final_states[job.message.id] = {"state": "acked", "result": result, "ended_at_ms": self.wall_ms()}
@@ -303,18 +331,18 @@ class SimulatedCluster:
 
     def _counts_dead(self, job: Job) -> bool:
         """Return whether the job, or a later step of its chain, is a part of a batch with `dead="count"`."""
-        name = job.message.batch
-        return (name is not None and self._batches[name].counts_dead) or any(map(self._counts_dead, job.then))
+        batch = self.batch_of(job.message)
+        return (batch is not None and batch.counts_dead) or any(map(self._counts_dead, job.then))
 
     def complete_batches(self) -> list[RecordedMessage]:
         """Complete each closed batch whose parts have all completed, and return the follow-up messages."""
         sent = []
-        for name, batch in list(self._batches.items()):
-            if batch.is_closed and batch.ended_at_ms is None and all(part.outcome for part in batch.parts):
+        for key, batch in list(self._batches.items()):
+            if batch.ended_at_ms is None and batch.is_complete:
                 batch.ended_at_ms = self.wall_ms()
                 succeeded = not batch.is_cancelled and all(part.outcome == "acked" for part in batch.parts)
                 for follower in self._select_followers(batch.then or (), "always", succeeded=succeeded):
-                    follower.attributes = {"batch": name, **_counts(batch.parts)}
+                    follower.attributes = {"batch": key.name, **_counts(batch.parts)}
                     follower.batch_results = [part.result for part in batch.parts]
                     sent.append(self._send(follower))
         return sent
@@ -326,14 +354,14 @@ class SimulatedCluster:
         """
         job = Job(message, [])
         if message.batch is not None:
-            self._batches[message.batch].parts.append(job)
+            self._batches[self.names.key(message.namespace, message.batch)].parts.append(job)
         job.then = [self._new_job(follower) for follower in message.then]
         return job
 
     def _store(self, job: Job) -> None:
         job.stored_seconds = self.now_seconds
         job.due_seconds = self.now_seconds + self._delay_seconds(job)
-        self.created_queues.add(job.message.queue)
+        self.created_queues.add(self.names.queue_of(job.message))
         self._jobs[job.message.id] = job
         self._wake_if_signalled(job)
 
@@ -348,7 +376,7 @@ class SimulatedCluster:
             return []
         job.outcome = outcome
         sent = []
-        succeeded = outcome == "acked" and not self.is_batch_cancelled(job.message.batch)
+        succeeded = outcome == "acked" and not self.is_batch_cancelled(job.message)
         for follower in self._select_followers(job.then, "succeeded", succeeded=succeeded):
             follower.attributes = _counts([job]) | job.failure
             sent.append(
@@ -365,7 +393,7 @@ class SimulatedCluster:
         default: the `when` of a follow-up job that has none.
         """
         for follower in then:
-            when, is_cancelled = follower.message.when or default, self.is_batch_cancelled(follower.message.batch)
+            when, is_cancelled = follower.message.when or default, self.is_batch_cancelled(follower.message)
             is_due = when == "always" or (when == "succeeded") == succeeded
             if is_due and not is_cancelled:
                 yield follower
@@ -376,7 +404,7 @@ class SimulatedCluster:
                 yield from self._select_followers(follower.then, "succeeded", succeeded=False)
 
     def _drop(self, job: Job) -> None:
-        job.outcome = "cancelled" if self.is_batch_cancelled(job.message.batch) else "lost"
+        job.outcome = "cancelled" if self.is_batch_cancelled(job.message) else "lost"
         for follower in job.then:
             self._drop(follower)
 

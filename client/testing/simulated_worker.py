@@ -29,6 +29,7 @@ from raftq.client.settings import Backoff
 from raftq.client.testing import simulated_checkpoints
 from raftq.client.testing.recorded_message import RecordedLease, RecordedMessage
 from raftq.client.testing.simulated_cluster import Job, SimulatedCluster
+from raftq.client.testing.simulated_namespaces import Key
 from raftq.client.worker import unawaited_coroutines
 from raftq.client.worker.arguments.parameters import check_intact
 from raftq.client.worker.bulk.call import await_entries
@@ -51,7 +52,7 @@ from raftq.client.worker.worker import Worker
 DEPTH_MAX = 1000
 
 #: A queue and a group key.
-_Group = tuple[str | None, str | None]
+_Group = tuple[Key, str | None]
 Steps = Generator[Coroutine[Any, Any, Outcome], Outcome, None]
 
 
@@ -167,7 +168,7 @@ class SimulatedWorker:
                     warn(["timeout_seconds"], f"the handler {handler.name}")
                 if (dead := handler.dead_letter_queue) is not None:
                     self._wanted.setdefault(queue, queue_setup.dead_letter_settings(dead, handler.retries.maximum))
-                    self._jobs.created_queues |= {queue, dead}
+                    self._jobs.created_queues |= {self._jobs.names.key(self._namespace, name) for name in (queue, dead)}
 
     def _within_lifespans(self, runners: Sequence[LifespanRunner], steps: Steps) -> Steps:
         if not runners:
@@ -205,7 +206,7 @@ class SimulatedWorker:
             blocked = set[_Group]()
             for index, message in jobs.topics.with_copies(self._messages):  # handlers append to this list
                 job, handlers = jobs.pending(message), self._handlers_of(message)
-                if job is None or not handlers or (message.queue, message.group) in blocked:
+                if job is None or not handlers or jobs.group_of(message) in blocked:
                     continue
                 due_seconds = jobs.leasable_seconds(job)
                 if due_seconds > jobs.now_seconds:
@@ -214,13 +215,13 @@ class SimulatedWorker:
                     has_worked = True
                     try:
                         if isinstance(handlers[0], BulkHandler):
-                            yield from self._handle_list(message.queue or "", handlers[0], index, blocked)
+                            yield from self._handle_list(message, handlers[0], index, blocked)
                         else:
                             yield from self._handle(job, handlers)
                     finally:
                         self._messages += jobs.end_leases()
                 if jobs.group_limit(message) < math.inf and jobs.status(message.id)["state"] == "ready":
-                    blocked.add((message.queue, message.group))
+                    blocked.add(jobs.group_of(message))
             after_batches = jobs.complete_batches()
             self._messages += after_batches
             for message in after_batches:
@@ -245,6 +246,7 @@ class SimulatedWorker:
         message = job.message
         if self._depths.get(message.id, 0) >= DEPTH_MAX:
             raise RuntimeError(_endless_job_message(job, handler))
+        self._jobs.names.key(self._namespace, message.queue or "")  # warns if the worker's namespace is a guess
         lease = self._lease_type(job, message.namespace or self._namespace)
         self._jobs.lease(job, lease)
         delivery = message.delivery(
@@ -277,18 +279,20 @@ class SimulatedWorker:
         [is_outage] = self._record_outcomes(breaker, [leased], [outcome])
         self._conclude(handler, [(leased, outcome, is_outage)], recorded_before)
 
-    def _handle_list(self, queue: str, handler: BulkHandler, start: int, blocked: set[_Group]) -> Steps:
+    def _handle_list(self, first: RecordedMessage, handler: BulkHandler, start: int, blocked: set[_Group]) -> Steps:
         """Call a bulk handler with the due messages from `start` on. Only `follow_failures` splits a failed call."""
+        queue = first.queue or ""
         breaker = self._breaker(queue, handler)
         size = 1 if breaker is not None and breaker.state() == "open" else handler.size
         accepted: list[_LeasedJob] = []
-        size = min(size, self._jobs.settings.get(queue, {}).get("max_leased") or size)
-        taken = Counter[str | None]()
+        size = min(size, self._jobs.settings_of(first).get("max_leased") or size)
+        taken = Counter[_Group]()
         for _, message in self._jobs.topics.with_copies(self._messages, start):
             job = self._jobs.pending(message) if handler in self._handlers_of(message) else None
-            has_room = (queue, message.group) not in blocked and taken[message.group] < self._jobs.group_limit(message)
+            group = self._jobs.group_of(message)
+            has_room = group not in blocked and taken[group] < self._jobs.group_limit(message)
             if job is not None and has_room and self._jobs.leasable_seconds(job) <= self._jobs.now_seconds:
-                taken[message.group] += 1
+                taken[group] += 1
                 accepted.append(self._lease(job, handler))
                 if len(accepted) == size:
                     break
@@ -314,7 +318,7 @@ class SimulatedWorker:
             leased.job.due_seconds = self._jobs.now_seconds + OUTAGE_RELEASE_SECONDS
 
     def _is_paused(self, job: Job) -> bool:
-        return self._jobs.pauses.until_seconds(job.message) > self._jobs.now_seconds
+        return self._jobs.pauses.until_seconds(*self._jobs.group_of(job.message)) > self._jobs.now_seconds
 
     def _call_with_list(
         self,
@@ -440,7 +444,8 @@ class SimulatedWorker:
         elif verb == "release":
             job.due_seconds = self._jobs.now_seconds + (options["delay_seconds"] or 0.0)
             if seconds := options.get("pause_seconds"):
-                queue, until_seconds = job.message.queue or "", self._jobs.now_seconds + seconds
+                queue = self._jobs.names.queue_of(job.message)
+                until_seconds = self._jobs.now_seconds + seconds
                 if not self._jobs.pauses.extend(queue, options.get("pause_group"), until_seconds):
                     job.due_seconds = max(job.due_seconds, until_seconds)
         elif verb == "nack":
@@ -497,7 +502,7 @@ class SimulatedWorker:
 
     def _settings(self, job: Job) -> Mapping[str, Any]:
         queue = job.message.queue or ""
-        defined = {name: value for name, value in self._jobs.settings.get(queue, {}).items() if value is not None}
+        defined = {name: value for name, value in self._jobs.settings_of(job.message).items() if value is not None}
         return defined if "dead_letter_queue" in defined else self._wanted.get(queue, {}) | defined
 
     def _dead_queue(self, job: Job) -> str | None:

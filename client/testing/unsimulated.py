@@ -1,4 +1,4 @@
-"""Warns of the settings that a `Recorder` accepts but does not simulate, since a test may then pass by mistake."""
+"""Warns where a test may pass by mistake: of settings that a `Recorder` ignores, and of calls that a node refuses."""
 
 from __future__ import annotations
 
@@ -22,14 +22,18 @@ SIMULATED_SETTINGS = (
 )
 _UNSIMULATED_OPTIONS = ("dedup_id", "expires_seconds", "priority", "replace_key")
 
-_log = Log("raftq.client")
-
 
 class Unsimulated:
     """Logs each warning once."""
 
     def __init__(self) -> None:
-        self._logged: set[tuple[str, str]] = set()
+        self._log = Log("raftq.client")
+        self.refusals: list[str] = []
+
+    def refuse(self, call: str, detail: str) -> None:
+        text = f"a node would refuse {call}: {detail}"
+        self.refusals.append(text)
+        self._log.warning_once(text)
 
     def check_settings(self, queue: str, settings: Mapping[str, Any]) -> None:
         defaults = QueueSettings()
@@ -41,6 +45,4 @@ class Unsimulated:
 
     def warn(self, settings: Iterable[str], owner: str) -> None:
         for name in settings:
-            if (name, owner) not in self._logged:
-                self._logged.add((name, owner))
-                _log.warning("the Recorder does not simulate %s of %s: to test that, %s", name, owner, NEEDS_A_NODE)
+            self._log.warning_once(f"the Recorder does not simulate {name} of {owner}: to test that, {NEEDS_A_NODE}")

@@ -19,7 +19,6 @@ from raftq.api.app import Api
 from raftq.api.interfaces import BackupRefused, Limits, NodeMetric, SecretState
 from raftq.api.request import advertised_urls
 from raftq.chaos.simulation.checkers import command_encoding
-from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
 from raftq.common.restart_safety import Lag
 from raftq.queues import commands
 from raftq.queues.features.results import CompletedRange
@@ -31,6 +30,7 @@ from raftq.replication.replica import Committed, NotLeader, PeerStatus, Status, 
 from raftq.replication.stage_metrics import Stages
 from raftq.replication.state_machine import Meta
 from raftq.replication.verification_results import VerificationStatus
+from raftq.storage.memory_transaction import MemoryTxn
 from tests import machine_version
 
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
 from raftq.queues.machine import Machine
 from raftq.queues.views.view import View
+from raftq.storage.memory_transaction import MemoryTxn
 from tests.api.fake_node import LocalNode, LocalReplica
 
 

@@ -32,7 +32,6 @@ from raftq.api.monitoring import diagnosis_routes, metrics
 from raftq.api.request.routing import Route
 from raftq.api.route_table import ROUTES
 from raftq.api.state import incremental_scans
-from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
 from raftq.node.archive.archive import Archive
 from raftq.node.archive.store import Budget
 from raftq.queues import commands
@@ -43,6 +42,7 @@ from raftq.queues.replicated_machine import QueueMachine
 from raftq.replication import state_machine
 from raftq.replication.commands import Void
 from raftq.storage.database import Database
+from raftq.storage.memory_transaction import MemoryTxn
 from raftq.storage.write_overlay import Overlay
 from tests.api.fake_node import LocalNode, LocalReplica
 from tests.storage.data_folders import save

@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
 from raftq.cli.backups import restore_queue
 from raftq.client.client import AsyncClient
 from raftq.client.models import NewMessage
 from raftq.queues import message_format
 from raftq.queues.features.queue_export import QueueCopy
 from raftq.queues.machine import Machine
+from raftq.storage.memory_transaction import MemoryTxn
 from tests.cli.conftest import Ended, Raftq
 from tests.storage.helpers import MADE
 

@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 from raftq import AsyncClient, NewMessage
-from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
 from raftq.client.errors import OutcomeUnknown, Unavailable
 from raftq.node.local import http_probe
 from raftq.node.local.local_cluster import LocalCluster
@@ -18,6 +17,7 @@ from raftq.queues import message_format
 from raftq.queues.machine import Machine
 from raftq.queues.replies import Leased
 from raftq.storage.environment import Environment
+from raftq.storage.memory_transaction import MemoryTxn
 from tests.cluster.client import ask
 from tests.storage.replay import replay
 

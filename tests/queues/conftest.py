@@ -9,12 +9,12 @@ import msgspec
 import pytest
 
 from raftq.chaos.simulation.reference import table_audit
-from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
 from raftq.queues import keys, message_format
 from raftq.queues.commands import Ack, Command, Enqueue, EnqueuePart, Lease, Slots
 from raftq.queues.machine import Machine
 from raftq.queues.replies import Effect, Leased, Reply
 from raftq.replication.state_machine import Meta
+from raftq.storage.memory_transaction import MemoryTxn
 from tests import machine_version
 
 QUEUE = "default/jobs"

@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 
-from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
 from raftq.queues import commands
 from raftq.queues.commands import (
     VERSION_MAX,
@@ -27,6 +26,7 @@ from raftq.replication.commands import SetVersion
 from raftq.replication.entries import Clocks
 from raftq.replication.replica import DiskReserve, NothingReady, TokenRefused
 from raftq.replication.state_machine import DetailedReply, Meta, RemoteClient
+from raftq.storage.memory_transaction import MemoryTxn
 from tests.queues.conftest import QUEUE, blob
 
 FULL = DiskReserve("n1 is full")

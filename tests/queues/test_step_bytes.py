@@ -12,13 +12,13 @@ from collections import deque
 import pytest
 from msgspec.structs import replace
 
-from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
 from raftq.queues import commands as c
 from raftq.queues import message_format, versions
 from raftq.queues.blocks import OUTLINE
 from raftq.queues.features.unique_jobs import PREFIXES
 from raftq.queues.replies import Leased, Refused
 from raftq.replication.commands import SetVersion
+from raftq.storage.memory_transaction import MemoryTxn
 from tests import machine_version
 from tests.queues.conftest import QUEUE
 from tests.queues.scaling_helpers import KINDS, OTHER, STEPS, Scene

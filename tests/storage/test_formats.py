@@ -13,7 +13,6 @@ import pytest
 
 from raftq.chaos.simulation.reference import table_audit
 from raftq.chaos.simulation.reference.data_folder_check import verify
-from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
 from raftq.queues import commands
 from raftq.queues.commands import VERSION_MAX, Ack, Command, Enqueue, EnqueuePart, Expire, Lease, Redrive, Reject, Slots
 from raftq.queues.features import message_options
@@ -24,6 +23,7 @@ from raftq.replication.commands import Incarnate, SetVersion
 from raftq.replication.state_machine import Meta
 from raftq.storage import digest, snapshot
 from raftq.storage.environment import Environment
+from raftq.storage.memory_transaction import MemoryTxn
 from raftq.storage.write_overlay import Overlay
 from tests.queues.conftest import blob
 from tests.storage.data_folders import content

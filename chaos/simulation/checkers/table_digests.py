@@ -10,13 +10,13 @@ from xxhash import xxh3_128
 
 from raftq.chaos.simulation.history import History, NodeView, Violation, decode_entry
 from raftq.chaos.simulation.reference import table_audit
-from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
 from raftq.queues import commands
 from raftq.queues.invariants import InvariantBroken
 from raftq.queues.machine import Machine
 from raftq.queues.views.view import View
 from raftq.replication.state_machine import Meta, Tables
 from raftq.storage.digest import SIZES
+from raftq.storage.memory_transaction import MemoryTxn
 
 _AFTER_ALL: Final = b"\xff"
 

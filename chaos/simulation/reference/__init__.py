@@ -3,6 +3,5 @@ of them.
 
 `queue_model` is a simple reimplementation of the state machine without tables, and `queue_state` has its data
 structures. `table_audit` checks the invariants of the real state machine's tables, with the help of the other `*_audit`
-modules. `memory_transaction` stores tables in memory, and `data_folder_check` reads a whole data folder to find
-corruption.
+modules. `data_folder_check` reads a whole data folder to find corruption.
 """

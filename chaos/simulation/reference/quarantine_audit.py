@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
 from raftq.queues import keys
 from raftq.queues.features.quarantine.parked_timers import PARKED, RESTORE, decode_parked, decode_restore
 from raftq.queues.features.quarantine.quarantines import QUARANTINE, decode_quarantine
 from raftq.queues.invariants import raise_invariant_broken
 from raftq.replication.state_machine import Tables
+from raftq.storage.memory_transaction import MemoryTxn
 
 _AFTER_ALL = b"\xff" * 32
 

@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
 from raftq.node.archive.archive import FOLDER, Archive
 from raftq.node.archive.store import Budget
 from raftq.queues.commands import VERSION_MAX, Expire
@@ -16,6 +15,7 @@ from raftq.queues.replicated_machine import QueueMachine
 from raftq.replication.commands import SetVersion
 from raftq.replication.replica import Committed, PeerStatus
 from raftq.replication.state_machine import DetailedReply, Meta
+from raftq.storage.memory_transaction import MemoryTxn
 from tests.api.conftest import Client, Serve
 
 BUDGET = Budget(86_400, 1 << 30, 1 << 30, 1 << 20)

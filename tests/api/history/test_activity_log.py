@@ -14,9 +14,9 @@ from raftq.api.history import activity_log as kept_activity
 from raftq.api.history.activity_log import ACTIONS_MAX, ActivityLog, query_last_pauses
 from raftq.api.http.response_schemas import Action
 from raftq.api.route_table import ROUTES
-from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
 from raftq.queues.machine import Machine
 from raftq.replication.replica import PeerStatus
+from raftq.storage.memory_transaction import MemoryTxn
 from tests.api.conftest import Client, Serve
 from tests.api.request.auth_helpers import name_of
 from tests.api.token_helpers import ALL, guarded, header, made

@@ -10,13 +10,13 @@ from typing import Any
 import pytest
 
 from raftq.api.state import incremental_scans
-from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
 from raftq.queues import commands
 from raftq.queues.commands import Enqueue, EnqueuePart
 from raftq.queues.message_format import pack, pack_message
 from raftq.queues.reads import peeked_message
 from raftq.queues.views.view import View
 from raftq.replication.replica import NotLeader
+from raftq.storage.memory_transaction import MemoryTxn
 from tests.api.conftest import Client, Serve
 from tests.api.token_helpers import bearer, guarded, header, made
 from tests.support.waiting import until

@@ -8,13 +8,13 @@ from typing import Any
 import msgspec
 
 from raftq.chaos.simulation.history import Op, ReadResult
-from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
 from raftq.queues import commands, message_format
 from raftq.queues.commands import Command, Enqueue, EnqueuePart
 from raftq.replication import entries
 from raftq.replication.entries import Clocks
 from raftq.replication.raft import membership
 from raftq.replication.raft.journal import NO_OP, REGULAR
+from raftq.storage.memory_transaction import MemoryTxn
 
 WALL_MS = 1_700_000_000_000
 

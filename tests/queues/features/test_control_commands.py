@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
 from raftq.queues import keys
 from raftq.queues.commands import (
     Ack,
@@ -23,6 +22,7 @@ from raftq.queues.commands import (
 from raftq.queues.features.control_commands import IDS_SKIPPED, first_unused_id
 from raftq.queues.replies import GONE, Incarnated, LeasedRange, QueueReady
 from raftq.replication.commands import Incarnate
+from raftq.storage.memory_transaction import MemoryTxn
 from tests.queues.conftest import QUEUE, Driver, blob
 
 EXACT_IN_JSON = 1 << 53

@@ -9,7 +9,6 @@ from __future__ import annotations
 from typing import Any, cast
 from unittest.mock import patch
 
-from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
 from raftq.queues import commands, versions
 from raftq.queues.archive.open_purges import OpenPurges
 from raftq.queues.archive.records import Record, Series
@@ -21,6 +20,7 @@ from raftq.queues.replicated_machine import QueueMachine
 from raftq.queues.replies import Effect, Leased, Reply
 from raftq.queues.views.view import Delivery
 from raftq.replication.state_machine import Meta
+from raftq.storage.memory_transaction import MemoryTxn
 
 #: The longest key that LMDB stores.
 _KEY_BYTES_MAX = 511

@@ -12,9 +12,9 @@ import pytest
 from raftq.chaos.simulation.checkers import Checkers, RecoveryChecker
 from raftq.chaos.simulation.checkers.table_digests import InMemoryReplica, digest
 from raftq.chaos.simulation.history import Op, Violation
-from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
 from raftq.queues.replies import Enqueued
 from raftq.replication.raft.journal import NO_OP
+from raftq.storage.memory_transaction import MemoryTxn
 from tests.chaos.simulation.fakes import Attempts, FakeNode, entry, put
 
 A = entry(put("a"))

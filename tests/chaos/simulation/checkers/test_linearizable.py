@@ -15,13 +15,13 @@ import pytest
 from raftq.chaos.simulation.checkers.linearizable import LinearizabilityChecker
 from raftq.chaos.simulation.history import History, Op, Violation, decode_entry
 from raftq.chaos.simulation.queries import MessageQuery, PeekQuery, QueueInfoQuery, QueueNamesQuery
-from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
 from raftq.queues import commands
 from raftq.queues.commands import Ack, Command, Enqueue, Expire, Lease, Nack, RequestKey, Slots
 from raftq.queues.machine import Machine
 from raftq.queues.replies import Leased
 from raftq.replication.raft.journal import NO_OP
 from raftq.replication.state_machine import Meta
+from raftq.storage.memory_transaction import MemoryTxn
 from tests.chaos.simulation.fakes import Attempts, entry, put
 
 Q = "default/q"

@@ -10,13 +10,13 @@ from raftq.chaos.simulation.checkers import table_digests
 from raftq.chaos.simulation.checkers.table_digests import Digests, InMemoryReplica
 from raftq.chaos.simulation.history import History, Violation
 from raftq.chaos.simulation.reference import table_audit
-from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
 from raftq.queues import keys, records
 from raftq.queues.commands import Lease
 from raftq.queues.invariants import InvariantBroken
 from raftq.replication.raft.journal import NO_OP
 from raftq.storage.digest import digest
 from raftq.storage.environment import Environment
+from raftq.storage.memory_transaction import MemoryTxn
 from tests.chaos.simulation.fakes import FakeNode, entry, put
 from tests.queues.conftest import Driver
 from tests.storage.data_folders import save

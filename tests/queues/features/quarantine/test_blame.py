@@ -9,7 +9,6 @@ import msgspec
 import pytest
 
 from raftq.chaos.simulation.reference import table_audit
-from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
 from raftq.queues import commands as c
 from raftq.queues import expiry, keys
 from raftq.queues.features.batches.batches import BATCH
@@ -20,6 +19,7 @@ from raftq.queues.replicated_machine import QueueMachine
 from raftq.replication.commands import SetVersion, Void
 from raftq.replication.replica import Quarantined
 from raftq.replication.state_machine import Meta
+from raftq.storage.memory_transaction import MemoryTxn
 from tests.queues.conftest import blob
 
 GOOD, BAD, NEWS = "default/good", "default/bad", "default/news"

@@ -1,6 +1,4 @@
-"""An in-memory implementation of the state machine's `Tables` interface, for tests: a dict and a sorted list of its
-keys.
-"""
+"""The state machine's `Tables` in memory, for tests and the `Recorder`: a dict and a sorted list of its keys."""
 
 from __future__ import annotations
 

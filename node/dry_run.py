@@ -1,0 +1,152 @@
+"""Tells the `Recorder` whether a node would refuse a request, by running the real route handler and state machine.
+
+The state machine has tables in memory, and no Raft, timers or workers. So it knows the test's definitions, but not
+which messages and batches have completed. This module and its imports must work without the extra `server`.
+"""
+
+from __future__ import annotations
+
+import re
+import threading
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext, suppress
+from contextvars import Context
+from types import SimpleNamespace
+from typing import Any
+from urllib.parse import parse_qsl
+
+from raftq.api.http import identifiers
+from raftq.api.http.problems import Problem
+from raftq.api.http.responses import MSGPACK
+from raftq.api.interfaces import Limits
+from raftq.api.request.context import RequestContext
+from raftq.api.request.routing import Handler
+from raftq.api.routes import batches, queues, schedules, signals, topics, transactions
+from raftq.api.routes.messages.enqueue import enqueue
+from raftq.api.state.producer_records import ProducerTracker
+from raftq.queues import commands, replies
+from raftq.queues.features.groups.group_pauses import PAUSE_NEEDS_LIMIT
+from raftq.queues.machine import Machine
+from raftq.queues.versions import VERSION_MAX
+from raftq.queues.views.view import View
+from raftq.replication.commands import SetVersion
+from raftq.replication.replica import Committed
+from raftq.replication.state_machine import Meta
+from raftq.storage.memory_transaction import MemoryTxn
+
+#: The writes that a Recorder accepts. The table of all routes needs the extra `server`.
+_HANDLERS: dict[str, Handler] = {
+    "POST /v1/queues/([^/]+)/messages": enqueue,
+    "POST /v1/topics/([^/]+)/messages": topics.publish,
+    "POST /v1/transactions": transactions.transact,
+    "POST /v1/queues/([^/]+)/signals": signals.send,
+    "POST /v1/queues/([^/]+)/pause": queues.pause,
+    "POST /v1/queues/([^/]+)/resume": queues.resume,
+    "PUT /v1/queues/([^/]+)": queues.define,
+    "PUT /v1/topics/([^/]+)": topics.define,
+    "PUT /v1/topics/([^/]+)/subscriptions/([^/]+)": topics.subscribe,
+    "PUT /v1/schedules/([^/]+)": schedules.define,
+    "PUT /v1/batches/([^/]+)": batches.create,
+}
+#: Reasons of refusals that depend on the progress of workers, or on objects that a test need not create.
+_INCONCLUSIVE = ("full", "signals_full", "too_many_batches", "batch_ended", "unknown_batch", "unknown_queue")
+
+
+class _Inconclusive(Exception):
+    """A real cluster may accept the request."""
+
+
+class DryRun:
+    """Has those members of `Node` and `Replica` that the handlers use."""
+
+    is_standby = False
+    tokens_required = False
+
+    def __init__(self, wall_ms: Callable[[], int]) -> None:
+        self.replica = self
+        self.limits = Limits()
+        self.wall_ms = wall_ms
+        self._lock = threading.Lock()  # each blocking client has its own thread
+        self._machine = Machine(MemoryTxn())
+        self._index = 0
+        self._apply(SetVersion(VERSION_MAX))
+
+    def refusal(self, method: str, target: str, body: bytes, namespace: str | None, batch_messages: int) -> str | None:
+        """Return the error text of a node with default settings, or None. `body` is msgpack."""
+        with self._lock:
+            self.limits = Limits(batch_messages=batch_messages)
+            context = Context()
+            steps = self._handle(method, target, body, namespace)
+            # The handlers suspend only to let other tasks run, so they need no event loop. Cron needs cronsim.
+            with suppress(StopIteration, _Inconclusive, ImportError):
+                try:
+                    while True:
+                        context.run(steps.send, None)
+                except Problem as problem:
+                    if not problem.kind.startswith("unknown-") and problem.detail != PAUSE_NEEDS_LIMIT:
+                        return problem.detail
+        return None
+
+    async def _handle(self, method: str, target: str, body: bytes, namespace: str | None) -> None:
+        path, _, query = target.partition("?")
+        identifiers.set_namespace(namespace or identifiers.NAMESPACE)
+        for pattern, handler in _HANDLERS.items():
+            if found := re.fullmatch(pattern, f"{method} {path}"):
+                ctx = _Request(self, body)
+                ctx.parameters = list(found.groups())
+                ctx.query = dict(parse_qsl(query))
+                await ctx.read(self.limits.batch_bytes)
+                await handler(ctx)
+
+    async def propose(self, command: Any, *_sender: object) -> Committed:
+        reply = self._apply(command)
+        if isinstance(reply, replies.Refused) and reply.reason == "not_empty":  # the Recorder checks this itself
+            self._apply(commands.PurgeQueue(command.queue))
+            reply = self._apply(command)
+        for failure in getattr(reply, "failures", [reply]):
+            if getattr(failure, "reason", None) in _INCONCLUSIVE:
+                raise _Inconclusive
+        return Committed(self._index, 0, reply, wall_ms=self.wall_ms())
+
+    def _apply(self, command: Any) -> Any:
+        self._index += 1
+        meta = Meta(self._index, 0, 1, 0, self.wall_ms())
+        reply, _ = self._machine.run(meta, command)
+        self._machine.end_entry(meta)
+        return reply
+
+    def leads(self) -> bool:
+        return True
+
+    def stale(self) -> View:
+        return self._machine.view()
+
+    async def read(self) -> View:
+        return self.stale()
+
+
+class _Request(RequestContext):
+    """A request without a connection, a token or admission control."""
+
+    disconnected = False
+
+    def __init__(self, node: DryRun, body: bytes) -> None:
+        open_gate = SimpleNamespace(small_commands=0, turn=nullcontext)
+        shared: Any = SimpleNamespace(
+            node=node,
+            version=VERSION_MAX,
+            is_replaced=False,
+            admission=SimpleNamespace(large_commands=open_gate),
+            waiters=SimpleNamespace(wait_queues=()),
+            producers=ProducerTracker(),
+        )
+        connection: Any = SimpleNamespace(client="")
+        request: Any = SimpleNamespace(raw_path="/", headers={}, remote="recorder")
+        super().__init__(shared, connection, request)
+        self.arrived_at = 0.0
+        self.content_type = MSGPACK
+        self.body = body
+        self.received = True
+
+    def suspended(self) -> AbstractContextManager[None]:
+        return nullcontext()
