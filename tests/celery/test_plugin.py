@@ -24,7 +24,7 @@ from kombu.serialization import registry
 from kombu.transport import TRANSPORT_ALIASES
 print(*sorted(name for name in sys.modules if name.startswith(("raftq", "celery", "msgspec"))))
 print("raftq" in repr([registry._encoders.keys(), registry._decoders.keys()]), "raftqs" in TRANSPORT_ALIASES)"""
-    assert run(program, DEFECTS_OF_RAFTQ="") == ["raftq", "raftq.kombu_plugin", "False", "True"]
+    assert run(program, DEFECTS_OF_RAFTQ="") == ["raftq", "raftq.kombu_plugin", "raftq.moved_modules", "False", "True"]
 
 
 def test_the_entry_point_raises_nothing_if_kombu_changes():
