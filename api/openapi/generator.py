@@ -30,6 +30,8 @@ from raftq.api.openapi.route_metadata import NAME, PATH, PROBLEM_NOTES, PROBLEMS
 from raftq.api.request.context import RequestContext
 from raftq.api.request.routing import Handler, Permission, Route
 
+_BYTES = {"type": "string", "format": "binary"}
+
 #: Fragment of a route's path -> the problem type that is returned if the named resource does not exist.
 _UNKNOWN = {
     "{queue}": "unknown-queue",
@@ -284,7 +286,7 @@ class _Schemas:
         if isinstance(request_schema, MediaBody):
             return {
                 "description": request_schema.description,
-                "content": {media: {"schema": {}} for media in request_schema.types},
+                "content": {media: {"schema": {} if media == JSON else _BYTES} for media in request_schema.types},
             }
         ref = self._refs[request_schema.struct]
         component = self.components[request_schema.struct.__name__]
