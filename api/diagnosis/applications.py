@@ -21,7 +21,7 @@ _TIMEOUT_SECONDS = 0.5
 
 
 class Application(NamedTuple):
-    """What the workers of one queue run."""
+    """The handler and the application versions of one queue's workers."""
 
     only_handler: str | None = None
     #: The oldest is first.

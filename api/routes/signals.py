@@ -103,7 +103,7 @@ class SignalCopyRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 
 
 class SignalCopyResponse(ResponseStruct):
-    """What became of the first signals of the request."""
+    """The result of a copy. It may cover only the first signals of the request."""
 
     #: Number of signals that were handled. Send the remaining signals again.
     taken: Count

@@ -103,7 +103,7 @@ def print_texts(texts: Counter[str]) -> None:
 
 
 class DeletionPreview:
-    """What a search has matched. A message keeps its failure reason after a release or a redrive, so a reason can also
+    """The matches of a search. A message keeps its failure reason after a release or a redrive, so a reason can also
     match healthy jobs.
     """
 

@@ -51,7 +51,7 @@ class CopySignals(QueueCommand, tag=192):
 class SignalsCopied(Reply, tag=192):
     #: Number of signals that the step has handled.
     taken: int = 0
-    #: Of these: how many are new in the queue, how many it stores with another value, and how many were skipped.
+    #: The numbers of taken signals that were new, that the queue stores with another value, and that were skipped.
     copied: int = 0
     different: int = 0
     refused: int = 0

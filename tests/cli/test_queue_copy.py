@@ -47,7 +47,7 @@ from raftq.queues.views.view import PeekedMessage
 from tests.cli.conftest import Raftq
 from tests.cli.queue_copy_helpers import BACKUP, JOBS, Scene, scene  # noqa: F401 - fixtures
 
-# What becomes of each field: RESTORED, a kind of `queue_copy.LEFT_OUT`, or INTERNAL for what follows from the
+# How a copy treats each field: RESTORED, a kind of `queue_copy.LEFT_OUT`, or INTERNAL for what follows from the
 # others or belongs to no queue. Before you add a name here, add it to `queues/features/queue_export.py` and
 # `api/queue_copy.py`, and to a test below.
 RESTORED, INTERNAL = "restored", "internal"

@@ -207,7 +207,7 @@ def test_a_call_after_the_loop_has_stopped_leaves_no_unawaited_coroutine(loop: B
 
 
 def test_a_stop_that_the_ending_loop_cancels_still_waits_for_the_thread(loop: BackgroundLoop) -> None:
-    """That happens at exit, if the garbage collector has just begun to stop the loop."""
+    """The stop is cancelled at exit, if the garbage collector has just begun to stop the loop."""
 
     async def cancelled() -> None:
         raise asyncio.CancelledError
