@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import Context
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import parse_qsl
 
 from raftq.api.http import identifiers
@@ -56,6 +56,13 @@ class _Inconclusive(Exception):
     """A real cluster may accept the request."""
 
 
+class Verdict(NamedTuple):
+    #: The error text, or None if a node may accept the request.
+    refusal: str | None = None
+    #: The type of command to which the request id is scoped. One route has several.
+    request_tag: int | None = None
+
+
 class DryRun:
     """Has those members of `Node` and `Replica` that the handlers use."""
 
@@ -69,11 +76,13 @@ class DryRun:
         self._lock = threading.Lock()  # each blocking client has its own thread
         self._machine = Machine(MemoryTxn())
         self._index = 0
+        self._request_tag: int | None = None
         self._apply(SetVersion(VERSION_MAX))
 
-    def refusal(self, method: str, target: str, body: bytes, namespace: str | None, batch_messages: int) -> str | None:
-        """Return the error text of a node with default settings, or None. `body` is msgpack."""
+    def check(self, method: str, target: str, body: bytes, namespace: str | None, batch_messages: int) -> Verdict:
+        """Return how a node with default settings treats the request. `body` is msgpack."""
         with self._lock:
+            self._request_tag = None
             self.limits = Limits(batch_messages=batch_messages)
             context = Context()
             steps = self._handle(method, target, body, namespace)
@@ -84,8 +93,8 @@ class DryRun:
                         context.run(steps.send, None)
                 except Problem as problem:
                     if not problem.kind.startswith("unknown-") and problem.detail != PAUSE_NEEDS_LIMIT:
-                        return problem.detail
-        return None
+                        return Verdict(problem.detail, self._request_tag)
+            return Verdict(None, self._request_tag)
 
     async def _handle(self, method: str, target: str, body: bytes, namespace: str | None) -> None:
         path, _, query = target.partition("?")
@@ -99,6 +108,8 @@ class DryRun:
                 await handler(ctx)
 
     async def propose(self, command: Any, *_sender: object) -> Committed:
+        if getattr(command, "request", None) is not None:
+            self._request_tag = command.request_tag()
         reply = self._apply(command)
         if isinstance(reply, replies.Refused) and reply.reason == "not_empty":  # the Recorder checks this itself
             self._apply(commands.PurgeQueue(command.queue))

@@ -86,8 +86,8 @@ class Recorder:
         #: Maximum number of messages per request. Change it if your nodes have a different `limits.batch_messages`.
         self.batch_messages = 1000
         self._numbers = count(1)
-        #: (namespace, path, request id) -> the first response.
-        self._responses: dict[tuple[str, str, str], _CachedResponse] = {}
+        #: (namespace, path, type of command, request id) -> the first response.
+        self._responses: dict[tuple[str, str, int | None, str], _CachedResponse] = {}
         self._jobs = SimulatedCluster(self._new_id)
         #: A text for each call that the recorder has accepted, but that a node with default settings would refuse.
         self.refusals: list[str] = self._jobs.unsimulated.refusals
@@ -177,26 +177,26 @@ class Recorder:
     def _handle_once(self, method: str, path: str, data: bytes, namespace: str | None) -> Any:
         """Handle the request, or repeat the first response to its request id."""
         body = msgspec.msgpack.decode(data) if data else {}
-        request = namespace or "default", path, str(body.get("request_id", ""))
+        refusal, tag = self._dry_run.check(method, path, data, namespace, self.batch_messages)
+        request = namespace or "default", path, tag, str(body.get("request_id", ""))
         first = self._responses.get(request)
         if first is not None and first.expires_seconds > self._jobs.now_seconds:
             if first.signal_name != body.get("name"):
                 detail = "This request_id was used before, for another signal: choose another."
                 raise Refused(409, {"detail": detail, "reason": "request_id_reused"})
-            if self._check(method, path, data, namespace):
+            if refusal is None:
                 return first.response
-            return self._handle_request(method, path, body, namespace)
         response = self._handle_request(method, path, body, namespace)
-        if self._check(method, path, data, namespace) and (seconds := reply_cache_seconds(body)):
+        if refusal is not None:
+            self._jobs.unsimulated.refuse(f"{method} {path}", refusal)
+        elif seconds := reply_cache_seconds(body):
             self._responses[request] = _CachedResponse(response, self._jobs.now_seconds + seconds, body.get("name"))
         return response
 
-    def _check(self, method: str, path: str, data: bytes, namespace: str | None) -> bool:
-        """Return whether a node would accept the request, and warn otherwise."""
-        detail = self._dry_run.refusal(method, path, data, namespace, self.batch_messages)
-        if detail is not None:
-            self._jobs.unsimulated.refuse(f"{method} {path}", detail)
-        return detail is None
+    def _check(self, method: str, path: str, data: bytes, namespace: str | None) -> None:
+        """Warn if a node would refuse the request."""
+        if refusal := self._dry_run.check(method, path, data, namespace, self.batch_messages).refusal:
+            self._jobs.unsimulated.refuse(f"{method} {path}", refusal)
 
     def _handle_request(self, method: str, path: str, body: Mapping[str, Any], namespace: str | None) -> Any:
         if found := _BATCH.fullmatch(path):
