@@ -12,8 +12,6 @@ import ssl
 from pathlib import Path
 from typing import Final
 
-from raftq.common import text_files
-
 _log = logging.getLogger("raftq.client")
 
 #: Substring of an OpenSSL error -> hint about the X.509 extension that the certificate lacks.
@@ -60,6 +58,8 @@ def create_context(ca_file: str | Path | None) -> ssl.SSLContext:
         context = normalize_verify_flags(ssl.create_default_context())
         context.set_alpn_protocols(["http/1.1"])  # like the default context of aiohttp
         return context
+    from raftq.common import text_files  # a client without a CA file does not need it
+
     try:
         data = Path(ca_file).read_bytes()
         # OpenSSL does not find a certificate after a byte-order mark, so decode the file here and pass its text.
