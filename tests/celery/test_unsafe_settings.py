@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from celery import Celery, signals
@@ -38,6 +38,6 @@ def test_a_worker_names_the_settings_without_which_it_loses_tasks(
         @app.task(shared=False, **task_options)
         def send(): ...
 
-        consumer = SimpleNamespace(app=app, connection=app.connection(), pool=get_implementation(pool)(1, app=app))
+        consumer = Mock(app=app, connection=app.connection(), pool=get_implementation(pool)(1, app=app))
         assert [error for _, error in signals.worker_ready.send(consumer) if error] == []
     assert re.findall(r"task_(\w+) = True", caplog.text) == advised
