@@ -1,7 +1,11 @@
-"""One node with TLS and tokens. Each test has a namespace of its own."""
+"""Each test has a namespace of its own, on a fake node that requires tokens.
+
+Tests with the mark `cluster` share a real node with TLS instead. In `make test SUITE=celery`, all tests do.
+"""
 
 from __future__ import annotations
 
+import os
 import uuid
 from contextlib import ExitStack
 
@@ -11,6 +15,7 @@ from celery import Celery
 from raftq import Client, Grant
 from raftq.bench import cluster
 from raftq.celery.broker import close_brokers
+from tests.celery.fake_node import running_fake_node
 
 
 @pytest.fixture(scope="session")
@@ -20,9 +25,12 @@ def node(tmp_path_factory):
 
 
 class Site:
-    def __init__(self, node, stack):
-        self.namespace, self.stack, self.token = uuid.uuid4().hex, stack, node.access.token
-        self.node_url, self.ca_file = node.nodes()[0].api_url, str(node.folder / "secure" / "ca.crt")
+    def __init__(self, stack, node_url, token, ca_file=None):
+        self.namespace = uuid.uuid4().hex
+        self.stack = stack
+        self.node_url = node_url
+        self.token = token
+        self.ca_file = ca_file
         client = Client(self.node_url, token=self.token, ca_file=self.ca_file, namespace=self.namespace)
         self.client = stack.enter_context(client)
         stack.callback(close_brokers)
@@ -31,7 +39,8 @@ class Site:
         """Return a broker URL. Without grants, its token may do everything."""
         parsed = [Grant(scope=each.split(":")[0], names=each.split(":")[1]) for each in grants]
         token = self.client.create_token("celery", parsed, namespace=self.namespace).token if grants else self.token
-        return f"raftqs://:{token}@{self.node_url.removeprefix('https://')}/{self.namespace}"
+        scheme, address = self.node_url.split("://")
+        return f"{scheme.replace('http', 'raftq')}://:{token}@{address}/{self.namespace}"
 
     def app(self, *grants, options=None, **settings):
         app = self.stack.enter_context(Celery(broker=self.url(*grants), set_as_current=False, fixups=[]))
@@ -45,6 +54,11 @@ class Site:
 
 
 @pytest.fixture
-def site(node):
+def site(request):
     with ExitStack() as stack:
-        yield Site(node, stack)
+        if request.node.get_closest_marker("cluster") or os.environ.get("CELERY_TESTS") == "real":
+            real = request.getfixturevalue("node")
+            yield Site(stack, real.nodes()[0].api_url, real.access.token, str(real.folder / "secure" / "ca.crt"))
+        else:
+            fake = stack.enter_context(running_fake_node())
+            yield Site(stack, fake.url, fake.token)

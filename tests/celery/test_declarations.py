@@ -1,4 +1,4 @@
-"""Many bindings, temporary queues and priorities. `make test SUITE=celery` runs these in CI."""
+"""Many bindings, temporary queues and priorities."""
 
 from __future__ import annotations
 
@@ -16,8 +16,6 @@ from raftq.celery.settings import read_settings
 from raftq.client.client import AsyncClient
 from raftq.client.errors import Unavailable
 from tests.celery.helpers import SHOP, receive
-
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
 
 def temporary(name="listener", key="order.*"):
@@ -166,6 +164,7 @@ def test_the_next_consumer_opens_a_queue_whose_removal_was_interrupted(site, mon
 def test_a_consumer_restores_a_queue_that_its_predecessor_has_just_deleted(site, monkeypatch):
     monkeypatch.setattr(temporary_queues, "RENEWAL_SECONDS", 9000)
     monkeypatch.setattr("raftq.celery.receiver._MISSING_QUEUE_SECONDS", 0.01)
+    monkeypatch.setattr("raftq.client.consuming.consumer.WAIT_SECONDS", 0.05)
     with site.app().connection() as connection, connection.Consumer([temporary()], callbacks=[print]):
         [topic] = [each["name"] for each in site.client.topics()]
         site.client.delete_queue("listener")

@@ -1,4 +1,4 @@
-"""What waits in a worker's memory is neither doubled nor lost. `make test SUITE=celery` runs these in CI."""
+"""What waits in a worker's memory is neither doubled nor lost."""
 
 from __future__ import annotations
 
@@ -15,8 +15,6 @@ from raftq.bench.cluster import wait_until
 from raftq.celery import declare
 from raftq.celery.broadcasts import Broadcasts
 from tests.celery.helpers import receive
-
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
 
 def test_a_naive_eta_is_utc_and_waits_in_the_cluster(site):

@@ -6,8 +6,6 @@ import pytest
 
 from raftq.celery.broker import Broker
 
-pytestmark = pytest.mark.cluster
-
 
 def test_a_reused_message_is_sent_again_unless_its_publish_has_failed(site, monkeypatch):
     publish, properties = Broker.publish, {}

@@ -1,4 +1,4 @@
-"""A task that crashes have brought close to `max_failures` runs alone. `make test SUITE=celery` runs these in CI."""
+"""A task that crashes have brought close to `max_failures` runs alone."""
 
 from __future__ import annotations
 
@@ -12,8 +12,6 @@ from kombu import Queue
 from raftq.bench.cluster import wait_until
 from raftq.celery.broadcasts import Broadcasts
 from raftq.requests import DIED_ALONE
-
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""Celery's producers and kombu's consumers against a real node. `make test SUITE=celery` runs these in CI."""
+"""Celery's producers and kombu's consumers against a node."""
 
 from __future__ import annotations
 
@@ -21,8 +21,6 @@ from raftq.bench.cluster import wait_until
 from raftq.celery import declare, envelope, large_replies, routing
 from raftq.celery.broker import close_brokers
 from tests.celery.helpers import SHOP, receive
-
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
 ROUTED = [Queue("one", SHOP, "a.*"), Queue("many", [binding(SHOP, "a.#"), binding(SHOP, "b")])]
 
@@ -299,6 +297,8 @@ def test_a_message_of_another_program_is_kept(site):
     assert [message.body for message in site.client.peek("celery", state="any").messages] == ["hello"]
 
 
+@pytest.mark.cluster
+@pytest.mark.extended
 def test_a_purge_is_archived_and_control_messages_are_not(site):
     declare(app := site.app())
     app.send_task("job")

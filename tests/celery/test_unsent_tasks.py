@@ -15,11 +15,9 @@ from celery.worker.request import Request
 from kombu.exceptions import OperationalError
 
 from raftq import Busy
-from raftq.celery import broker, declare, receiver
+from raftq.celery import broker, receiver
 from raftq.celery.routing import NoRoute
 from tests.celery.helpers import receive
-
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
 NO_ROUTE = {"exchange": "shop", "routing_key": "unbound"}
 #: The options of a signature that cannot be sent. Headers are not compressed.
@@ -44,8 +42,7 @@ class Shop:
             self.errors.append(type(error))
 
         self.job, self.on_error = job, on_error.s()
-        declare(app, "full")
-        site.client.change_queue("celery", {"dead_letter_queue": "dead"})
+        site.client.define_queue("celery", {"dead_letter_queue": "dead"})
 
     def run_next_task(self, fault=None):
         """fault: the options to add to each signature that follows the task."""
@@ -89,6 +86,7 @@ def make_shop(site, monkeypatch):
 
     monkeypatch.setattr(broker.AsyncClient, "enqueue", enqueue)
     monkeypatch.setattr(receiver, "BACKOFF_SECONDS", (900, 900))
+    monkeypatch.setattr("celery.app.backends.load_extension_class_names", lambda _: ())  # it reads every package
 
     def make(**settings):
         shop = Shop(site, task_publish_retry=False, **settings)
