@@ -1,0 +1,75 @@
+"""The code that decides a message's fate, and the tests that should notice its bugs."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+
+class Area(NamedTuple):
+    #: Patterns of files in `src/raftq/`.
+    sources: list[str]
+    #: Files and folders in `tests/`.
+    tests: list[str]
+
+
+AREAS = {
+    "settling": Area(
+        [
+            "client/consuming/settlements.py",
+            "client/worker/failures/decision.py",
+            "client/worker/failures/poison.py",
+            "client/worker/settler.py",
+        ],
+        [
+            "client/consuming",
+            "client/producing/test_batch_cancellation.py",
+            "client/worker/failures",
+            "client/worker/simulation",
+            "client/worker/test_failures.py",
+            "client/worker/test_handler.py",
+            "client/worker/test_isolation.py",
+            "client/worker/test_pause_group.py",
+            "client/worker/test_pause_queue.py",
+            "client/worker/test_results.py",
+            "client/worker/test_settler.py",
+            "client/worker/test_worker.py",
+            "mutation/test_surviving_bugs.py",
+        ],
+    ),
+    "bulk": Area(
+        [
+            "client/worker/bulk/call.py",
+            "client/worker/bulk/named_failures.py",
+            "client/worker/bulk/result.py",
+            "client/worker/bulk/splitting.py",
+            "client/worker/bulk/unfinished.py",
+        ],
+        ["client/worker/bulk"],
+    ),
+    "celery": Area(["celery/*.py"], ["celery", "mutation/test_surviving_bugs.py"]),
+    "coalescer": Area(
+        ["api/state/coalescer.py", "api/state/shared_commands.py", "queues/features/coalesced_*.py"],
+        [
+            "api/routes/messages/test_ack_with_lease.py",
+            "api/state/test_coalesced_enqueues.py",
+            "api/state/test_coalesced_jobs.py",
+            "mutation/test_surviving_bugs.py",
+            "queues/features/test_coalesced_enqueues.py",
+            "queues/features/test_coalesced_jobs.py",
+        ],
+    ),
+    "signals": Area(
+        ["queues/features/signal*.py"],
+        [
+            "api/archive/test_signals.py",
+            "api/diagnosis/test_incident_rules.py",
+            "api/routes/test_signalled_follow_ups.py",
+            "api/routes/test_signals.py",
+            "cli/test_overdue_waits.py",
+            "cli/test_signal_repairs.py",
+            "cli/test_signals.py",
+            "client/test_signals.py",
+            "queues/features/test_signals.py",
+        ],
+    ),
+}
