@@ -24,7 +24,7 @@ async def test_no_response_of_any_route_is_stored(client: Client) -> None:
         if 304 in route.responses:
             continue
         for path in (re.sub(r"\{\w+\}", "jobs", route.pattern), re.sub(r"\{\w+\}", "%20", route.pattern)):
-            reply = await client(route.method, path)
+            reply = await client(route.method, path, {"wait": False} if path.endswith("/forget") else None)
             if reply.headers.getall("Cache-Control", []) != ["no-store"]:
                 stored.append((route.method, path, reply.status))
     assert not stored

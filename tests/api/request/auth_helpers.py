@@ -11,6 +11,7 @@ BODIES: dict[str, Any] = {
     "PUT /v1/schedules/{schedule}": {"queue": "jobs", "interval_seconds": 5, "message": {"body": 1}},
     "POST /v1/queues/{queue}/messages": {"body": 1},
     "POST /v1/queues/{queue}/copies": {"messages": [{"body": 1}]},
+    "POST /v1/queues/{queue}/archive/forget": {"wait": False},  # a fake node runs no sweep
     "POST /v1/queues/{queue}/move": {"to": "target"},
     "POST /v1/topics/{topic}/messages": {"body": 1},
     "POST /v1/transactions": {"operations": [{"enqueue": {"queue": "jobs", "messages": [{"body": 1}]}}]},
