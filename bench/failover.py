@@ -91,7 +91,7 @@ def build_table(pauses: dict[str, list[dict[str, float]]]) -> BenchmarkResult:
         worst = min(max(longest), OBSERVED_SECONDS_MAX)
         thresholds.append(at_most(f"longest pause, {name}", worst, FAULTS[name].seconds_max, "s"))
     text = (
-        "Each value is the longest time without a success, in the worst run. Each program enqueues or handles one "
+        "Each value is the longest time without a success in any run. Each program enqueues or handles one "
         f"message about every {STEP_SECONDS * 1e3:.0f} ms, with the default settings. A stream that ends is opened "
         'again. "cluster" is measured with plain HTTP requests to a follower. Proxies cut the network by holding back '
         "all data, and disks are slowed by delaying the syncs of the log. The idle worker gets no message before the "
