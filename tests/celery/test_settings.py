@@ -43,6 +43,8 @@ def test_a_url_keeps_its_meaning_when_kombu_reconnects(monkeypatch, url, expecte
         ({"transport_options": {"token": "rq_token"}}, ":TOKEN@"),
         ({"transport": "raftq.celery.transport:Transport"}, "unset broker_transport"),
         ({"transport_options": {"lease_seconds": "60"}}, "positive number"),
+        ({"transport_options": {"timeout_seconds": 0}}, "positive number"),
+        ({"transport_options": {"lease_seconds": 1, "password": "secret"}}, ":TOKEN@"),
         ({"ssl": True}, "raftqs://"),
         ({"userid": "rq_token"}, "after a colon"),
     ],
@@ -87,7 +89,7 @@ def test_the_settings_that_inspect_shows_have_no_token():
     app.conf.update(broker_read_url="raftq://:rq_1@a;raftq://:rq_1@b", broker_write_url=["raftqs://:rq_1@a"])
     worker_hooks.install()
     shown = str(app.conf.table()) + app.bugreport()
-    assert ("rq_1" in shown, "broker_read_url" in shown) == (False, True)
+    assert ("rq_1" in shown, "raftqs://:********@a" in shown) == (False, True)
 
 
 async def test_the_first_route_through_many_keys_reads_only_a_few_topics_at_a_time():
@@ -108,3 +110,44 @@ async def test_the_first_route_through_many_keys_reads_only_a_few_topics_at_a_ti
 
     assert await route(Client(), "many-keys", "a") == ["jobs"]
     assert (len(reading), max(reading)) == (51, 4)
+
+
+def test_the_own_options_are_read_and_the_ca_comes_from_the_environment_by_default(monkeypatch, caplog):
+    monkeypatch.setenv("RAFTQ_CA", "env.crt")
+    options = {"lease_seconds": 0.5, "timeout_seconds": 1, "reverse_priorities": False, "max_retries": 3}
+    assert read_settings(Connection("raftqs://a", transport_options=options))[3:] == ("env.crt", 0.5, 1, False)
+    assert read_settings(Connection("raftqs://a", transport_options={"ca_file": "own.crt"})).ca_file == "own.crt"
+    assert caplog.messages == []
+
+
+@pytest.mark.parametrize(
+    ("url", "arguments"),
+    [
+        ("raftq://:t@a/X/", {}),
+        ("raftq://a/;raftq://:t@b/X", {}),
+        ("raftq://:t@a/X/;raftq://b/X", {}),
+        ("raftq://a;raftq://b", {"password": "t", "virtual_host": "X"}),
+    ],
+)
+def test_any_node_of_a_url_may_name_the_namespace_and_the_token(url, arguments):
+    assert read_settings(Connection(url, **arguments))[1:3] == ("X", "t")
+
+
+@pytest.mark.parametrize("url", ["raftq://a;redis://b", "raftq://a;raftq://"])
+def test_each_node_needs_the_scheme_and_a_host(url):
+    with pytest.raises(ImproperlyConfigured, match="write each node"):
+        read_settings(Connection(url))
+
+
+def test_tls_options_that_ask_for_nothing_more_are_accepted(caplog):
+    checks = {"cert_reqs": 2, "ssl_cert_reqs": 2, "ssl_check_hostname": True}
+    read_settings(Connection("raftqs://a", ssl=checks, transport_options={"ssl": True, "priority_steps": [0]}))
+    assert ["Its options are ca_file, lease_seconds" in text for text in caplog.messages] == [True, False]
+
+
+def test_a_namespace_that_an_earlier_node_hides_is_warned_of(caplog):
+    for url in "raftq://a//;raftq://b//", "raftq://a/mail;raftq://b//":
+        read_settings(Connection(url))
+    assert caplog.messages == []
+    assert read_settings(Connection("raftq://a//;raftq://b/shop")).namespace is None
+    assert "ignores the namespace shop" in caplog.text

@@ -67,9 +67,15 @@ def read_settings(connection: Connection) -> Settings:
     if nodes := [url_to_parts(url) for url in connection.alt]:
         urls = ",".join(_node_url(node.scheme, node.hostname, node.port) for node in nodes)
         token = next((node.password for node in nodes if node.password), connection.password)
-        if len({node.path.strip("/") for node in nodes if node.path} - {""}) > 1:
+        namespaces = {node.path.strip("/") for node in nodes if node.path} - {""}
+        if len(namespaces) > 1:
             raise ImproperlyConfigured("the nodes of the broker URL name different namespaces: give all the same one")
         path = next((node.path for node in nodes if node.path), connection.virtual_host)
+        if namespaces and not path.strip("/"):  # using the namespace would strand the tasks of older releases
+            _log.warning_once(
+                f"raftq ignores the namespace {namespaces.pop()} in the broker URL, since an earlier node ends with "
+                "//: give all nodes the same namespace"
+            )
     elif connection.hostname and connection.transport_cls not in ("raftq", "raftqs"):
         raise ImproperlyConfigured("unset broker_transport: it hides whether the broker URL is raftq:// or raftqs://")
     else:
