@@ -4,12 +4,13 @@ These tests run Celery's own request, tracer and pool `solo` in this process.
 """
 
 import pickle
+from unittest.mock import Mock
 
 import pytest
 from celery import _state, chord, group
 from celery.app import trace
 from celery.concurrency.solo import TaskPool
-from celery.exceptions import ChordError
+from celery.exceptions import ChordError, Reject
 from celery.worker import state
 from celery.worker.request import Request
 from kombu.exceptions import OperationalError
@@ -213,6 +214,7 @@ def test_a_group_after_a_failed_step_fails_too(make_shop, unsent, has_body):
     shop.run_next_task()
     results = [result, *result.parent.results] if has_body else result.results
     assert {each.state for each in results} == {"FAILURE"}
+    assert all("no queue is bound" in str(each.result) for each in results)
 
 
 def test_an_unsent_error_callback_that_is_given_by_name_leaves_the_error_of_its_task(site, make_shop):
@@ -220,3 +222,52 @@ def test_an_unsent_error_callback_that_is_given_by_name_leaves_the_error_of_its_
     result = shop.job.apply_async(kwargs={"fails": True}, link_error="report")
     shop.run_next_task()
     assert (type(result.result), site.tasks()) == (ZeroDivisionError, [])
+
+
+def test_a_refusal_in_the_code_of_a_task_is_its_own_failure(site, make_shop):
+    shop = make_shop()
+
+    @shop.app.task(name="sender", shared=False)
+    def sender():
+        shop.job.s().apply_async(**NO_ROUTE)
+
+    result = sender.delay()
+    shop.run_next_task()
+    assert (type(result.result), site.tasks(), site.tasks("dead")) == (NoRoute, [], [])
+
+
+@pytest.mark.parametrize("requeue", [False, True])
+def test_a_task_that_rejects_itself_decides_whether_it_is_requeued(site, make_shop, requeue):
+    shop = make_shop()
+
+    @shop.app.task(name="picky", shared=False)
+    def picky():
+        raise Reject(NoRoute() if requeue else "unwanted", requeue=requeue)
+
+    result = picky.delay()
+    shop.run_next_task()
+    assert (result.state, site.tasks("celery" if requeue else "dead", "ready")) == ("PENDING", ["picky"])
+
+
+def test_an_error_that_is_not_from_raftq_is_left_to_celery(site, make_shop, monkeypatch):
+    shop = make_shop()
+    last = (shop.job.s() | shop.job.s()).delay()
+    monkeypatch.setattr(shop.job, "apply_async", Mock(side_effect=OperationalError("another broker")))
+    with pytest.warns(RuntimeWarning, match="another broker"):
+        shop.run_next_task()
+    assert (str(last.parent.result), site.tasks(state="delayed")) == ("another broker", [])
+
+
+def test_a_step_that_is_requeued_keeps_the_reason(site, make_shop):
+    shop = make_shop()
+    (shop.job.s() | shop.job.s()).delay()
+    shop.run_next_task("no route")
+    assert "no queue is bound" in site.client.peek("celery", state="delayed").messages[0].nack_reason
+
+
+def test_a_chain_without_a_result_backend_fails_too(site, make_shop):
+    shop = make_shop(result_backend=None)
+    site.client.change_queue("celery", {"max_failures": 1})
+    (shop.job.s() | shop.job.s()).delay()
+    shop.run_next_task("no route")
+    assert (shop.events.count("task-failed"), site.tasks("dead")) == (1, ["job"])

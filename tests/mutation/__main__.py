@@ -17,7 +17,6 @@ from tests.mutation.areas import AREAS
 from tests.mutation.mutants import PACKAGE, Mutant, mutants_of
 from tests.mutation.runs import notices, run
 
-#: `coverage report -m --data-file` shows from this file which lines and branches no test has executed.
 COVERAGE_FILE = "build/mutants.coverage"
 
 
@@ -26,7 +25,7 @@ class LineRecorder:
 
     def __init__(self, mutants: list[Mutant]) -> None:
         files = {str(mutant.path.resolve()) for mutant in mutants}
-        self._coverage = Coverage(COVERAGE_FILE, branch=True, include=files)
+        self._coverage = Coverage(COVERAGE_FILE, include=files)
         self._coverage.start()
 
     @pytest.hookimpl(wrapper=True)
@@ -61,6 +60,7 @@ class Campaign:
         for area, count in sorted(Counter(mutant.area for mutant in self._mutants).items()):
             print(f"{area}: {caught[area]} of {count}")
         print(f"caught {caught.total()} of {len(self._mutants)} mutants")
+        session.config.pluginmanager.getplugin("capturemanager").read_global_capture()  # drop what killed tests wrote
         return True
 
     def _is_caught(self, mutant: Mutant) -> bool:

@@ -23,6 +23,7 @@ AREAS = {
         [
             "client/consuming",
             "client/producing/test_batch_cancellation.py",
+            "client/worker/arguments/test_json_round_trip.py",
             "client/worker/failures",
             "client/worker/simulation",
             "client/worker/test_failures.py",
@@ -53,6 +54,7 @@ AREAS = {
             "api/routes/messages/test_ack_with_lease.py",
             "api/state/test_coalesced_enqueues.py",
             "api/state/test_coalesced_jobs.py",
+            "api/state/test_shared_commands.py",
             "mutation/test_surviving_bugs.py",
             "queues/features/test_coalesced_enqueues.py",
             "queues/features/test_coalesced_jobs.py",
@@ -69,6 +71,7 @@ AREAS = {
             "cli/test_signal_repairs.py",
             "cli/test_signals.py",
             "client/test_signals.py",
+            "queues/features/test_signal_store.py",
             "queues/features/test_signals.py",
         ],
     ),

@@ -17,6 +17,7 @@ import libcst
 from mutmut.mutation.file_mutation import Mutation, create_mutations, deep_replace
 
 PACKAGE = Path("src/raftq")
+_FUNCTION = ast.FunctionDef | ast.AsyncFunctionDef
 
 
 @dataclass
@@ -35,8 +36,10 @@ class Mutant:
     def lines(self) -> range:
         """A test must execute one of these lines to notice the mutant."""
         statement = self._statements[-1]
-        if isinstance(statement, ast.FunctionDef | ast.AsyncFunctionDef):  # the default of a parameter
-            return range(statement.lineno, statement.end_lineno + 1)
+        function = [each for each in self._statements if isinstance(each, _FUNCTION)][-1]
+        # The default of a parameter is on no executed line. A hook is installed only by the first test that needs it.
+        if statement is function or any(isinstance(each, _FUNCTION) for each in function.body):
+            return range(function.lineno, function.end_lineno + 1)
         return range(statement.lineno, self.mutation.source_span.end_line + 1)
 
     def diff(self) -> str:

@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import logging
 from contextlib import suppress
 from types import SimpleNamespace
 
 import pytest
 
-from raftq import Delivery, Worker
+from raftq import Delivery, NewMessage, NextMessage, PauseQueue, Refused, Rejected, Worker
 from raftq.client.connection.transport import NotSent
 from raftq.client.worker.failures.settings_cache import SettingsCache
 from tests.client.memory_node import MemoryNode
-from tests.client.worker.helpers import QUEUE, enqueued
+from tests.client.worker.helpers import QUEUE, at_work, enqueued
 from tests.client.worker.memory_worker import dead_bodies, drain, with_memory_node
 from tests.client.worker.virtual_time import now
 
@@ -164,3 +165,133 @@ async def test_the_late_polls_of_closed_consumers_lease_nothing(client, monkeypa
     await send(*delayed[0])
     await waiting
     assert (await client.stats(QUEUE))["leased"] == 0
+
+
+@pytest.mark.parametrize(
+    ("action", "error", "retries", "outcome", "levels", "reason"),
+    [
+        (None, None, 0, "acked", [], None),
+        (None, OSError("bad"), 1, "nacked", ["WARNING"], "OSError: bad"),
+        (None, OSError("bad"), 0, "rejected", ["ERROR", "WARNING"], "OSError: bad"),
+        ("ack", None, 0, "settled", [], None),
+        ("ack", OSError("bad"), 0, "settled", ["ERROR"], None),
+        ("ack", PauseQueue(9), 0, "settled", ["ERROR"], None),
+        ("nack", None, 0, "settled", ["ERROR"], "nacked by"),
+    ],
+)
+@with_memory_node
+async def test_the_end_of_a_job_is_counted_logged_and_explained(
+    client, caplog, action, error, retries, outcome, levels, reason
+):
+    worker = Worker(client, retries=retries, dead_letter_queue="dead")
+
+    @worker.handler(QUEUE, backoff_seconds=60)
+    async def pay(delivery: Delivery) -> int:
+        if action:
+            await getattr(delivery, action)()
+        if error:
+            raise error
+        return 1
+
+    await enqueued(client, 1)
+    async with at_work(worker):
+        await asyncio.sleep(1)
+    assert (worker.counts.ended, logged_levels(caplog)) == ({(QUEUE, outcome): 1}, levels)
+    reasons = [each.nack_reason for each in (await client.peek(QUEUE, state="any")).messages]
+    reasons += [each.dead_letter.reason for each in (await client.peek("dead")).messages]
+    assert [reason in each for each in reasons] == [True] * bool(reason)
+
+
+def logged_levels(caplog):
+    return [record.levelname for record in caplog.records if record.levelno >= logging.WARNING]
+
+
+@with_memory_node
+async def test_only_the_failure_that_reaches_max_failures_is_an_error_and_it_keeps_its_traceback(client, caplog):
+    worker = Worker(client)
+
+    @worker.handler(QUEUE)
+    async def pay(_number: int) -> None:
+        raise OSError
+
+    await client.define_queue(QUEUE, {"max_failures": 3, "dead_letter_queue": "dead"})
+    await enqueued(client, 1)
+    await drain(worker)
+    assert logged_levels(caplog) == ["WARNING", "WARNING", "ERROR"]
+    assert "in pay" in (await client.peek("dead")).messages[0].dead_letter.traceback
+
+
+@pytest.mark.parametrize(("acked", "returned", "errors"), [({}, 1, 1), ({}, None, 0), ({"result": 1}, 1, 0)])
+@with_memory_node
+async def test_a_result_that_comes_after_the_ack_is_reported(client, caplog, acked, returned, errors):
+    worker = Worker(client)
+
+    @worker.handler(QUEUE, result_seconds=60)
+    async def pay(delivery: Delivery) -> int | None:
+        await delivery.ack(**acked)
+        return returned
+
+    await enqueued(client, 1)
+    await drain(worker)
+    assert logged_levels(caplog) == ["ERROR"] * errors
+
+
+@pytest.mark.parametrize(
+    ("status", "is_needed", "outcome", "follow_ups", "levels"),
+    [
+        (507, True, "acked", 1, ["WARNING"]),
+        (507, False, "acked", 0, ["ERROR"]),
+        (413, True, "rejected", 0, ["ERROR", "WARNING"]),
+    ],
+)
+@with_memory_node
+async def test_a_needed_result_waits_for_disk_space_and_is_never_dropped(
+    client, monkeypatch, caplog, status, is_needed, outcome, follow_ups, levels
+):
+    async def refuse_results(delivery, real=Delivery.ack_with_others, **options):
+        if options and now() < 5:
+            raise Refused(status, {"detail": "no room"})
+        await real(delivery, **options)
+
+    worker = Worker(client, dead_letter_queue="dead")
+
+    @worker.handler(QUEUE, result_seconds=60)
+    async def double(number: int) -> int:
+        return 2 * number
+
+    monkeypatch.setattr(Delivery, "ack_with_others", refuse_results)
+    await client.define_queue("next")
+    await client.enqueue(QUEUE, [NewMessage(body=21, then=[NextMessage(queue="next", takes_result=True)] * is_needed)])
+    await drain(worker)
+    assert (worker.counts.ended, logged_levels(caplog)) == ({(QUEUE, outcome): 1}, levels)
+    assert "no room" in caplog.text
+    assert [each.body for each in (await client.peek("next")).messages] == [42] * follow_ups
+
+
+@with_memory_node
+async def test_a_dead_letter_queue_that_was_unset_during_a_job_is_restored_for_its_reject(client):
+    worker = Worker(client, retries=30, dead_letter_queue="dead")
+
+    @worker.handler(QUEUE)
+    async def pay(_number: int) -> None:
+        await client.change_queue(QUEUE, {"dead_letter_queue": None, "max_failures": None})
+        raise Rejected("no such user")
+
+    await enqueued(client, 1)
+    await drain(worker)
+    assert (await dead_bodies(client), worker.counts.ended.total()) == ([1], 1)
+    assert (await client.queue_settings(QUEUE))["max_failures"] > 30
+
+
+@with_memory_node
+async def test_a_reject_without_a_dead_letter_queue_is_retried_with_one_warning(client, caplog):
+    worker = Worker(client)
+
+    @worker.handler(QUEUE)
+    async def pay(_number: int) -> None:
+        raise Rejected("no such user")
+
+    await client.define_queue(QUEUE, {"max_failures": 3})
+    await enqueued(client, 1)
+    await drain(worker)
+    assert (worker.counts.ended, caplog.text.count("discarded after failure 3")) == ({(QUEUE, "nacked"): 3}, 1)

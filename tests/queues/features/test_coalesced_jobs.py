@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 
 from raftq.queues import commands as c
-from raftq.queues.replies import DONE, GONE, Refused
-from tests.queues.conftest import QUEUE, Driver
+from raftq.queues.hooks import Feature
+from raftq.queues.replies import DONE, GONE, Refused, SinglesLeased
+from tests.queues.conftest import QUEUE, Driver, blob
 
 KEEP_MS = 1_000
 IDS = [f"r{number}" if number % 10 else "" for number in range(40)]
@@ -94,3 +95,67 @@ def test_a_queue_that_has_become_partitioned_refuses_both_commands() -> None:
     lease = driver.lease(1)
     ack = c.AckSingles(QUEUE, lease.queue_number, [c.Slots(lease.lease_id, [0])], None, ["a"], KEEP_MS)
     assert [driver.do(command).reason for command in (lease_singles(["a"]), ack)] == ["partitioned"] * 2
+
+
+class AckObserver(Feature):
+    def __init__(self) -> None:
+        self.acks = []
+
+    def on_worker_ack(self, meta, queue, ranges, worker, since_ms) -> None:
+        self.acks.append((meta.wall_ms, queue.key, repr(ranges), worker, since_ms))
+
+
+def test_shared_acks_of_a_queue_without_features_equal_separate_acks() -> None:
+    """A nack or a release would give the queue a history, and its acks would leave the fast path."""
+    together, alone = drivers = Driver(), Driver()
+    for driver in drivers:
+        driver.machine._state.hooks.observers = (AckObserver(),)
+        driver.enqueue(b"1", b"22", b"333", b"4", b"55")
+        driver.enqueue(b"6", b"77", b"8", b"9", b"10", b"11")
+        driver.do(lease_singles(IDS[:8]))
+        driver.do(c.LeaseBy(QUEUE, 2, worker="pair"))
+        driver.lease(1)
+    receipts = [c.Slots(lease_id, [0]) for lease_id in (3, 1, 99, 2, 5, 6, 7, 7, 9, 10)]
+    receipts += [c.Slots(4, [1]), c.CheckedSlots(8, [0], [1])]
+    for number, ids in (2, IDS[20:32]), (1, IDS[:12]):
+        acks = [c.Ack(QUEUE, number, [each], key(name)) for each, name in zip(receipts, ids, strict=True)]
+        results = together.do(c.AckSingles(QUEUE, number, receipts, None, ids, KEEP_MS)).results
+        assert results == [reply.results[0] for reply in alone.together(*acks)]
+        assert together.txn.values == alone.txn.values
+    assert together.info().acked == 8
+    first, second = (driver.machine._state.hooks.observers[0].acks for driver in drivers)
+    assert first == second
+    first, second = (driver.machine.view().active_leases(QUEUE, 20, 0) for driver in drivers)
+    assert first == second
+
+
+@pytest.mark.parametrize("count", [0, 2, 3])
+def test_the_shared_reply_describes_all_messages_as_one_lease_would(count: int) -> None:
+    together, alone = Driver(), Driver()
+    for driver in together, alone:
+        driver.enqueue(*[b"1"] * (count + 1))
+        driver.lease(1)
+    shared, single = together.do(lease_singles(["a", "b"])), alone.lease(2)
+    last_id = shared.replies[-1].lease_id if count else 0
+    assert shared == SinglesLeased(1, last_id, single.ranges, single.deadline_ms, replies=shared.replies)
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        lease_singles(["a"], request=key("a")),
+        lease_singles(["a"], settle=True),
+        lease_singles(["a"], groups=[]),
+        lease_singles(["a"], replay_only=True),
+        c.LeaseSingles(QUEUE, 2, request_ids=["a"], workers=["a"]),
+        c.LeaseSingles(QUEUE, 1, request_ids=["a"]),
+        c.AckSingles(QUEUE, 1, [c.Slots(1, [0])], None, []),
+        c.AckSingles(QUEUE, 1, [c.Slots(1, [0])], key("a"), ["a"]),
+        c.EnqueueSingles(QUEUE, c.EnqueuePart(0, None, blob(b"1")), ["a", "b"], KEEP_MS),
+    ],
+)
+def test_a_malformed_shared_command_is_refused(driver: Driver, command: c.Command) -> None:
+    assert driver.do(command) == driver.do(c.Lease(QUEUE, 1)), "the queue is unknown"
+    driver.enqueue(b"1", b"2")
+    driver.lease(1)
+    assert (driver.do(command).reason, driver.info().ready, driver.info().leased) == ("invalid", 1, 1)

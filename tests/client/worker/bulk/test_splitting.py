@@ -6,11 +6,15 @@ from dataclasses import dataclass
 from random import Random
 from types import SimpleNamespace
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftq.client.worker.bulk.splitting import FAILURES_FOR_OUTAGE, RetrySize, Splitter
+from raftq import PauseQueue
+from raftq.client.worker.bulk.splitting import FAILURES_FOR_OUTAGE, RetrySize, Splitter, is_last_attempt
 from raftq.client.worker.bulk.unfinished import PauseHistory
+from raftq.client.worker.failures.decision import Retries
+from raftq.requests import DIED_ALONE
 
 
 @dataclass(eq=False)
@@ -18,6 +22,7 @@ class Message:
     is_bad: bool = False
     failures: int = 0
     nack_reason: str | None = None
+    group: str | None = None
     #: How often the message was settled in the current list.
     settlements: int = 0
     is_acked: bool = False
@@ -81,3 +86,42 @@ def test_retries_share_calls_of_growing_size_except_for_last_attempts() -> None:
 
 def test_bad_messages_are_not_searched_for_again() -> None:
     assert [len(call) for call in work([Message(True, failures=1) for _ in range(6)], Random(1))] == [1] * 6
+
+
+def splitter_of(messages: list[Message], size: RetrySize | None = None) -> Splitter:
+    return Splitter(messages, lambda _: True, Random(1), size or RetrySize(), lambda _: False, PauseHistory())
+
+
+def test_calls_that_return_only_failures_count_towards_an_outage_until_one_succeeds() -> None:
+    splitter = splitter_of([Message(failures=1) for _ in range(50)], RetrySize(4))
+    sizes = []
+    while call := splitter.next_call():
+        sizes.append(len(call))
+        splitter.on_return(call, has_success=len(sizes) == 5)
+    assert sizes == [4, 1, 1, 1, 1, 2] + [1] * (FAILURES_FOR_OUTAGE - 1)
+    assert len(splitter.remaining()) == 50 - sum(sizes)
+
+
+@pytest.mark.parametrize(
+    ("groups", "is_for_group", "calls"), [("aba", True, ["aa", "b"]), ("aa", True, []), ("ab", False, [])]
+)
+def test_the_pause_of_a_group_splits_a_call_with_several_groups(groups, is_for_group, calls) -> None:
+    splitter = splitter_of([Message(group=group) for group in groups])
+    assert splitter.split_by_group(splitter.next_call(), PauseQueue(1, group=is_for_group)) == bool(calls)
+    assert ["".join(each.group for each in call) for call in iter(splitter.next_call, [])] == calls
+
+
+@pytest.mark.parametrize(
+    ("settings", "retries", "reason", "first_alone"),
+    [
+        ({"max_failures": 4}, None, "failed", 3),
+        ({"max_failures": 1}, None, "failed", 1),
+        ({}, 2, "failed", 2),
+        ({}, 1, None, 2),
+        ({}, 2, DIED_ALONE, 3),
+        ({"dead_letter_queue": None}, 2, "failed", 6),
+    ],
+)
+def test_a_last_retry_runs_alone_and_a_crash_earns_another(settings, retries, reason, first_alone) -> None:
+    messages = [Message(failures=failures, nack_reason=reason) for failures in range(6)]
+    assert [each for each in messages if is_last_attempt(each, Retries(retries), settings)] == messages[first_alone:]
