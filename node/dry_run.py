@@ -50,6 +50,8 @@ _HANDLERS: dict[str, Handler] = {
 }
 #: Reasons of refusals that depend on the progress of workers, or on objects that a test need not create.
 _INCONCLUSIVE = ("full", "signals_full", "too_many_batches", "batch_ended", "unknown_batch", "unknown_queue")
+#: In the year 4199.
+_WALL_MS_MAX = 2**46
 
 
 class _Inconclusive(Exception):
@@ -72,7 +74,7 @@ class DryRun:
     def __init__(self, wall_ms: Callable[[], int]) -> None:
         self.replica = self
         self.limits = Limits()
-        self.wall_ms = wall_ms
+        self._simulated_ms = wall_ms
         self._lock = threading.Lock()  # each blocking client has its own thread
         self._machine = Machine(MemoryTxn())
         self._index = 0
@@ -125,6 +127,10 @@ class DryRun:
         reply, _ = self._machine.run(meta, command)
         self._machine.end_entry(meta)
         return reply
+
+    def wall_ms(self) -> int:
+        """Return a time that the tables can store. A test may have replaced the clock by a mock, or set any date."""
+        return min(max(int(self._simulated_ms()), 0), _WALL_MS_MAX)
 
     def leads(self) -> bool:
         return True

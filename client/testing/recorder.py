@@ -177,7 +177,7 @@ class Recorder:
     def _handle_once(self, method: str, path: str, data: bytes, namespace: str | None) -> Any:
         """Handle the request, or repeat the first response to its request id."""
         body = msgspec.msgpack.decode(data) if data else {}
-        refusal, tag = self._dry_run.check(method, path, data, namespace, self.batch_messages)
+        refusal, tag = self._verdict(method, path, data, namespace)
         request = namespace or "default", path, tag, str(body.get("request_id", ""))
         first = self._responses.get(request)
         if first is not None and first.expires_seconds > self._jobs.now_seconds:
@@ -195,8 +195,17 @@ class Recorder:
 
     def _check(self, method: str, path: str, data: bytes, namespace: str | None) -> None:
         """Warn if a node would refuse the request."""
-        if refusal := self._dry_run.check(method, path, data, namespace, self.batch_messages).refusal:
+        refusal, _ = self._verdict(method, path, data, namespace)
+        if refusal is not None:
             self._jobs.unsimulated.refuse(f"{method} {path}", refusal)
+
+    def _verdict(self, method: str, path: str, data: bytes, namespace: str | None) -> tuple[str | None, int | None]:
+        """Like `DryRun.check`, but never raises: the test's mocks also apply to the node's code, and may break it."""
+        try:
+            return self._dry_run.check(method, path, data, namespace, self.batch_messages)
+        except Exception as error:
+            self._jobs.unsimulated.warn_unchecked(f"{method} {path}", error)
+            return None, None
 
     def _handle_request(self, method: str, path: str, body: Mapping[str, Any], namespace: str | None) -> Any:
         if found := _BATCH.fullmatch(path):

@@ -35,6 +35,9 @@ class Unsimulated:
         self.refusals.append(text)
         self._log.warning_once(text)
 
+    def warn_unchecked(self, call: str, error: Exception) -> None:
+        self._log.warning_once(f"the Recorder could not check {call}, which a node may refuse: {error!r}")
+
     def check_settings(self, queue: str, settings: Mapping[str, Any]) -> None:
         defaults = QueueSettings()
         changed = (name for name, value in settings.items() if value not in (None, getattr(defaults, name, None)))

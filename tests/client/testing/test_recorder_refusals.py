@@ -9,6 +9,7 @@ from collections import Counter
 from pathlib import Path
 from random import Random
 from typing import Any
+from unittest.mock import MagicMock, patch
 
 import pytest
 
@@ -164,9 +165,12 @@ MORE_SEEDS = [pytest.param(seed, marks=[pytest.mark.long, pytest.mark.extended])
 
 
 @pytest.mark.parametrize("seed", [*range(6), *MORE_SEEDS])
-def test_generated_calls_end_as_on_a_node(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_generated_calls_end_as_on_a_node(
+    seed: int, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
     monkeypatch.setattr(guard, "_can_start_processes", lambda: False)
     virtual_time.run(compare(seed))
+    assert "could not check" not in caplog.text
 
 
 def test_the_outbox_and_the_transactions_of_handlers_are_checked_too(caplog: pytest.LogCaptureFixture) -> None:
@@ -221,6 +225,25 @@ def test_only_a_client_without_a_namespace_sees_the_jobs_of_another(caplog: pyte
         with Client(URL) as unnamed:
             assert unnamed.message("jobs", job.id).body == 1
     assert "jobs without a namespace is in shop" in caplog.text
+
+
+@pytest.mark.parametrize("now", [MagicMock(), -1e8, 1e18], ids=["mock", "1966", "far future"])
+def test_calls_are_checked_whatever_time_the_test_has_set(now: Any) -> None:
+    with patch("time.time", return_value=now):
+        recorder = Recorder()
+    with recorder, Client(URL) as client:
+        client.queue("jobs").enqueue(1)
+        client.queue("jobs").enqueue(2, group="")
+    assert len(recorder.messages) == 2
+    assert len(recorder.refusals) == 1
+
+
+def test_a_mock_that_breaks_the_check_does_not_fail_the_call(caplog: pytest.LogCaptureFixture) -> None:
+    with Recorder() as recorder, patch("asyncio.sleep", side_effect=AssertionError("must not sleep")):
+        recorder.record("jobs", NewMessage(body=list(range(100_000))))
+    assert len(recorder.messages) == 1
+    assert recorder.refusals == []
+    assert "could not check POST /v1/queues/jobs/messages" in caplog.text
 
 
 USERS_TEST = """
