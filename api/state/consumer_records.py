@@ -30,7 +30,8 @@ GAP_SECONDS = 300.0
 _PERIODS_MAX = 8
 _USER_AGENT_CHARACTERS_MAX = 40
 _APPLICATION_CHARACTERS_MAX = 400
-_KINDS_CHARACTERS_MAX = 2048
+#: Room for the longest headers of two versions of a worker.
+_KINDS_CHARACTERS_MAX = 2 * (2048 + 1)
 #: Number of queues that are read before yielding to the event loop.
 _QUEUES_PER_STEP = 500
 #: Interval at which the active periods are saved to disk.
@@ -73,7 +74,7 @@ class _QueueConsumers:
         self.starts = starts
         #: The queue's only handler, as the worker that appeared last has named it.
         self.handler: str | None = None
-        #: The `Rq-Kinds` header of the last worker that sent one.
+        #: The `Rq-Kinds` headers of the workers, joined with the newest first. They differ during a deployment.
         self.kinds = ""
 
 
@@ -146,8 +147,8 @@ class ConsumerTracker:
         consumer.user_agent = user_agent[:_USER_AGENT_CHARACTERS_MAX] if user_agent.isascii() else ""
         if application and application != consumer.application:
             _record_application(tracked, consumer, application, wall_ms)
-        if kinds and kinds.isascii():
-            tracked.kinds = kinds[:_KINDS_CHARACTERS_MAX]
+        if kinds and kinds not in tracked.kinds and kinds.isascii():
+            tracked.kinds = f"{kinds}&{tracked.kinds}"[:_KINDS_CHARACTERS_MAX]
         now = consumer.asked_at = wall_ms / 1000
         periods = tracked.periods
         if periods and now - periods[-1].ended <= GAP_SECONDS:
@@ -220,7 +221,7 @@ class ConsumerTracker:
         return {key: queue.handler for key, queue in self._queues.items() if queue.handler and key.startswith(prefix)}
 
     def kinds(self, prefix: str) -> dict[str, str]:
-        """Return queue key -> the `Rq-Kinds` header of its workers, for each queue whose key has the prefix."""
+        """Return queue key -> its joined `Rq-Kinds` headers, for each queue whose key has the prefix."""
         return {key: queue.kinds for key, queue in self._queues.items() if queue.kinds and key.startswith(prefix)}
 
     def last_request_times(self, queue: str) -> dict[str, float]:

@@ -92,22 +92,27 @@ class JobReader:
 
 async def query_handlers(ctx: RequestContext) -> dict[str, str]:
     """Return queue key -> the name of its only handler, as workers have told any node. Older nodes know none."""
-    return await _query_all_nodes(ctx, HANDLERS_CALL, ctx.shared.consumers.handlers)
+    return dict(await _query_all_nodes(ctx, HANDLERS_CALL, ctx.shared.consumers.handlers))
 
 
 async def query_kinds(ctx: RequestContext) -> dict[str, str]:
-    """Return queue key -> the `Rq-Kinds` header that its workers have sent to any node. Older nodes know none."""
-    return await _query_all_nodes(ctx, KINDS_CALL, ctx.shared.consumers.kinds)
+    """Return queue key -> the joined `Rq-Kinds` headers that any node has received. Older nodes know none."""
+    joined: dict[str, str] = {}
+    for key, headers in await _query_all_nodes(ctx, KINDS_CALL, ctx.shared.consumers.kinds):
+        joined[key] = f"{headers}&{joined.get(key, '')}"
+    return joined
 
 
-async def _query_all_nodes(ctx: RequestContext, call: str, local: Callable[[str], dict[str, str]]) -> dict[str, str]:
+async def _query_all_nodes(
+    ctx: RequestContext, call: str, local: Callable[[str], dict[str, str]]
+) -> list[tuple[str, str]]:
     prefix = f"{identifiers.namespace()}/"
-    found: dict[str, str] = {}
+    found: list[tuple[str, str]] = []
     with suppress(TimeoutError):
         async with asyncio.timeout(_HANDLERS_SECONDS):
             for data in (await query_peers(ctx.node, call, msgspec.msgpack.encode(prefix))).payloads:
-                found |= msgspec.msgpack.decode(data, type=dict[str, str])
-    return found | local(prefix)
+                found += msgspec.msgpack.decode(data, type=dict[str, str]).items()
+    return [*found, *local(prefix).items()]
 
 
 def scan_dead_letter_settings(ctx: RequestContext, found: dict[str, str | None]) -> Iterator[int]:

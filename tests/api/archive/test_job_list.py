@@ -126,6 +126,20 @@ async def test_a_job_with_a_kind_is_also_found_by_the_function_that_a_worker_has
     assert await bodies(client, "ready", handler="bill") == ["Bill"]
 
 
+@pytest.mark.parametrize("node_of_old_worker", [0, 1])
+async def test_a_new_function_is_found_while_an_old_worker_still_runs(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, node_of_old_worker: int
+) -> None:
+    monkeypatch.setattr(job_reader, "_HANDLERS_SECONDS", 120.0)
+    client = await cluster.start(2)
+    await client("POST", "/v1/queues/jobs/messages", {"body": 1, "attributes": {"kind": "Notice"}})
+    consumers = [member.client.node.api.shared.consumers for member in cluster.members]
+    consumers[1].record_request("default/jobs", "new", 1, kinds="Bill=charge&Notice=send_reminder&Sale=book")
+    for _ in range(1000):
+        consumers[node_of_old_worker].record_request("default/jobs", "old", 1, kinds="Bill=charge&Sale=book")
+    assert await bodies(client, "ready", handler="reminder") == ["1"]
+
+
 async def test_a_token_sees_only_the_jobs_that_it_may_read(cluster: Cluster) -> None:
     client = await cluster.start()
     for queue in ("jobs", "mail"):
