@@ -296,6 +296,7 @@ MEANWHILE = {
     "cancelled batch": Steps(second=cancel_batch),
     "cancelled job": Steps(second=watch_and_cancel),
     "waiting poll": Steps(waiting_poll.start, waiting_poll.finish),
+    "waiting consumer": Steps(waiting_poll.start_consumer, waiting_poll.finish_consumer),
     "check": Steps(check, check),
     "export + apply": Steps(second=export_and_apply),
 }

@@ -90,7 +90,7 @@ INEXPRESSIBLE = [
     "handler=Recorder, queue=fair|partitioned|ordered partitions|no dedup window|SQS FIFO",
     "handler=Recorder, event=*",
     "handler=Recorder, failure=lease compared with holds|lone attempt|redrive|edit|event hits dead letters",
-    "handler=Recorder, meanwhile=worker|waiting poll|check|export + apply",
+    "handler=Recorder, meanwhile=worker|waiting poll|waiting consumer|check|export + apply",
 ]
 
 #: The manual says what is lost here. Each has three rows or more, so other scenarios still test all of its pairs.

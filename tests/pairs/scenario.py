@@ -11,6 +11,7 @@ import tempfile
 import time
 import uuid
 from collections.abc import Awaitable, Callable, Iterator
+from concurrent.futures import Future
 from contextlib import ExitStack, closing, contextmanager
 from functools import cached_property
 from http.client import HTTPConnection
@@ -23,6 +24,7 @@ from click.testing import CliRunner
 from raftq import AsyncClient, Client, Grant, NewMessage, NotFound, RaftqError, Worker, outbox
 from raftq.cli.backups.restore_queue import open_backup
 from raftq.cli.main import run as run_command
+from raftq.client.sync import SyncConsumer, SyncDelivery
 from raftq.outbox.schema import TABLE
 from raftq.testing import Recorder
 from tests.pairs import celery_tasks, services, sqs_consumer
@@ -65,6 +67,9 @@ class Scenario(Program):
 
     #: The connection of the row `waiting poll`.
     poll: HTTPConnection
+    #: The state of the row `waiting consumer`.
+    consumer: SyncConsumer
+    next_delivery: Future[SyncDelivery]
 
     def __init__(self, shared: Services, root: Client, stack: ExitStack, arguments: list[Any]) -> None:
         super().__init__(*arguments)

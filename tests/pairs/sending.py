@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import multiprocessing
 import sqlite3
+import warnings
 from collections.abc import Callable
 from contextlib import closing
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -56,11 +58,25 @@ def in_chunks(scenario: Scenario, numbers: list[int]) -> None:
     scenario.job.enqueue_many([scenario.message(n) for n in numbers], atomic=False)
 
 
+def _in_forked_child(work: Callable[[], object]) -> None:
+    child = multiprocessing.get_context("fork").Process(target=work)
+    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # of a fork with threads
+        child.start()
+    child.join(services.WAIT_SECONDS)
+    child.kill()
+    assert child.exitcode == 0
+
+
 def by_client(scenario: Scenario, numbers: list[int]) -> None:
+    """A forked child sends the third message with the same client, and the parent continues after it."""
     queue = scenario.producer.queue(scenario.queue)
     scenario.producer.enqueue(scenario.queue, [scenario.new_message(n) for n in numbers[:2]])
-    if numbers[2:]:
-        queue.enqueue_many([scenario.new_message(n) for n in numbers[2:5]])
+    messages = [scenario.new_message(n) for n in numbers[2:5]]
+    if messages and not Recorder.running:  # a Recorder sees only its own process
+        third = messages.pop(0)
+        _in_forked_child(lambda: queue.enqueue_many([third]))
+    if messages:
+        queue.enqueue_many(messages)
     for n in numbers[5:]:
         options = scenario.options(n)
         options.pop("encoding", None)  # only `NewMessage` has it

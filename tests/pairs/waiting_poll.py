@@ -1,10 +1,11 @@
-"""The row `waiting poll`: a long poll with `wait_for_queue` begins while the event has emptied or deleted the queue."""
+"""The rows `waiting poll` and `waiting consumer` use `wait_for_queue` on a queue that is emptied or deleted."""
 
 from __future__ import annotations
 
 import json
 import select
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from http.client import HTTPConnection
 from typing import TYPE_CHECKING
@@ -41,6 +42,23 @@ def finish(scenario: Scenario, queue: str) -> None:
     assert response.status == 200, content
     [message] = content["messages"]
     assert [each.status for each in scenario.admin.release(queue, [message["receipt"]])] == ["done"]
+
+
+def start_consumer(scenario: Scenario, queue: str) -> None:
+    scenario.consumer = scenario.receiver.queue(queue).consume(
+        prefetch=0, lease_seconds=NEVER_SECONDS, wait_for_queue=True
+    )
+    thread = ThreadPoolExecutor(1)
+    scenario.next_delivery = thread.submit(next, scenario.consumer)
+    thread.shutdown(wait=False)
+
+
+def finish_consumer(scenario: Scenario, queue: str) -> None:
+    with closing(scenario.consumer):
+        if _can_deliver(scenario, queue):
+            scenario.next_delivery.result(WAIT_SECONDS).release()
+        else:
+            assert not scenario.next_delivery.done(), f"the consumer has not kept waiting: {scenario.next_delivery}"
 
 
 def _can_deliver(scenario: Scenario, queue: str) -> bool:
