@@ -196,3 +196,10 @@ async def test_only_the_invalid_event_of_a_request_is_dropped(client):
         )
     await broadcasts.flush_events()
     assert "".join(each.body["body"] for each in (await client.peek("events")).messages) == "abcdfg"
+
+
+@with_memory_node
+async def test_a_refused_reply_is_only_logged(client, monkeypatch, caplog):
+    monkeypatch.setattr(client, "enqueue", raising(Busy(429, {"detail": "no room for replies"})))
+    await Broadcasts(client).send_reply("replies", packed(), "1")
+    assert [record.levelname for record in caplog.records] == ["WARNING"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from types import SimpleNamespace
 
 import pytest
@@ -258,3 +259,13 @@ def test_a_task_is_leased_for_the_configured_time(site, monkeypatch):
         publish(connection.default_channel, "job", routing_key="jobs")
         receive(connection, [Queue("jobs")], 1)
     assert durations == {9000}
+
+
+def test_a_drain_waits_only_for_the_rest_of_its_timeout(connection, monkeypatch):
+    waits = []
+    monkeypatch.setattr(Inbox, "wait", lambda _, seconds: waits.append(seconds))
+    monkeypatch.setattr("raftq.celery.transport.time", SimpleNamespace(monotonic=itertools.count(100).__next__))
+    for timeout in None, 0, 5:
+        with pytest.raises(TimeoutError):
+            connection.drain_events(timeout=timeout)
+    assert waits == [None, 0, 4]

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftq import Forbidden
+from raftq import Delivery, Forbidden, Unavailable
 from raftq.celery.broadcasts import Broadcasts
 from raftq.celery.receiver import BACKOFF_SECONDS, LAST_ATTEMPT, Receiver
 from raftq.client.connection.transport import NotSent
@@ -291,3 +291,17 @@ async def test_a_queue_that_allows_no_lone_attempt_is_warned_of(client, caplog, 
     await send(client, "ab", "fragile", max_failures)
     async with consuming(client, "fragile"):
         assert caplog.text.count("with max_failures 1") == warnings
+
+
+@with_memory_node
+async def test_a_poison_task_whose_reject_has_failed_is_rejected_later(client, monkeypatch):
+    async def fail_once(*_, **__):
+        monkeypatch.undo()
+        raise Unavailable("no leader")
+
+    await send(client, "a", max_failures=2)
+    [message] = await client.lease("jobs")
+    await client.nack("jobs", [message.receipt], reason=poison.expiry_reason("jobs"))
+    monkeypatch.setattr(Delivery, "reject", fail_once)
+    async with consuming(client) as celery:
+        assert (celery.received, list(await tasks(client, "ready", "dead"))) == ([], ["a"])

@@ -83,7 +83,9 @@ async def test_a_declaration_keeps_the_settings_of_a_queue_that_was_created_mean
 
     monkeypatch.setattr(client, "define_queue", define_late)
     assert await routing.declare_queue(client, "jobs") == 0
-    assert (await client.queue_settings("jobs"))["max_failures"] == 7
+    await listener(client).declare()
+    for queue in "jobs", "listener", register_of("listener"):
+        assert (await client.queue_settings(queue))["max_failures"] == 7
 
 
 @pytest.mark.parametrize("is_held_first", [False, True])
@@ -183,4 +185,19 @@ async def test_a_queue_whose_removal_was_called_off_leaves_nothing_behind_later(
     assert await routing.route(client, "shop", "order.new") == ["listener"]
     assert await client.purge_queue("listener") == 1
     await queue.remove_if_unused()
+    assert await names(client) == []
+
+
+@pytest.mark.parametrize("method", ["delete_topic", "delete_queue"])
+@with_memory_node
+async def test_two_listeners_may_remove_the_same_queue(client, monkeypatch, method):
+    async def delete_twice(name):
+        await real(name)
+        await real(name)
+
+    real = getattr(client, method)
+    queue = listener(client)
+    await queue.join()
+    monkeypatch.setattr(client, method, delete_twice)
+    await queue.leave()
     assert await names(client) == []

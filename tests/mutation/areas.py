@@ -58,6 +58,7 @@ AREAS = {
             "mutation/test_surviving_bugs.py",
             "queues/features/test_coalesced_enqueues.py",
             "queues/features/test_coalesced_jobs.py",
+            "queues/test_command_weights.py",
         ],
     ),
     "signals": Area(

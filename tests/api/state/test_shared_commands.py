@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from raftq.queues import commands as c
-from raftq.replication.replica import NotLeader
+from raftq.replication.replica import NotLeader, OutcomeUnknown
 from tests.api.fake_node import LocalNode
 from tests.queues.conftest import QUEUE, blob
 from tests.support.waiting import until
@@ -144,3 +144,11 @@ async def test_clients_that_send_again_at_once_join_the_waiting_group(monkeypatc
     await asyncio.gather(*later)
     assert [len(command.request_ids) for command in node.replica.applied[1:]] == [5, 6]
     await asyncio.gather(*propose(node, [ENQUEUE]))  # nothing is in flight, so it waits for nothing
+
+
+async def test_a_cancelled_request_does_not_keep_an_unknown_outcome_from_the_others():
+    node = started()
+    node.replica.unsure = OutcomeUnknown()
+    futures = propose(node, [ENQUEUE] * 3)
+    futures.pop(1).cancel()
+    assert await asyncio.gather(*futures, return_exceptions=True) == [node.replica.unsure] * 2

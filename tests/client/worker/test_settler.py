@@ -295,3 +295,21 @@ async def test_a_reject_without_a_dead_letter_queue_is_retried_with_one_warning(
     await enqueued(client, 1)
     await drain(worker)
     assert (worker.counts.ended, caplog.text.count("discarded after failure 3")) == ({(QUEUE, "nacked"): 3}, 1)
+
+
+@pytest.mark.parametrize("is_for_group", [False, True])
+@with_memory_node
+async def test_the_log_says_whether_a_group_or_the_queue_is_paused(client, caplog, is_for_group):
+    worker = Worker(client)
+
+    @worker.handler(QUEUE)
+    async def pay(_number: int) -> None:
+        raise PauseQueue(60, group=is_for_group)
+
+    caplog.set_level(logging.INFO, "raftq.worker")
+    await client.define_queue(QUEUE, {"max_leased_per_group": 1})
+    await client.queue(QUEUE).enqueue(1, group="a")
+    async with at_work(worker):
+        await asyncio.sleep(1)
+    assert worker.counts.ended == {(QUEUE, "paused"): 1}
+    assert any("group" in text for text in caplog.messages) == is_for_group

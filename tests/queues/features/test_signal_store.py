@@ -12,7 +12,7 @@ from raftq.queues.features import signal_copies, signals
 from raftq.queues.features.signal_copies import SignalsCopied
 from raftq.queues.features.signals import SignalCopy
 from raftq.requests import ID_BYTES_MAX
-from tests.queues.conftest import QUEUE, Driver
+from tests.queues.conftest import QUEUE, Driver, blob
 from tests.queues.model.batch_rules import raw
 
 OTHER = "default/other"
@@ -214,3 +214,25 @@ def test_unreadable_signals_count_as_lost_and_towards_the_limit_of_a_step(driver
     monkeypatch.setattr(table_audit, "check", lambda _: None)
     replies = [driver.do(c.MoveMessages(QUEUE, OTHER)) for _ in range(2)]
     assert [(reply.lost_signals, reply.done) for reply in replies] == [(3, False), (1, True)]
+
+
+def test_a_signal_is_not_delivered_to_messages_that_earlier_signals_have_reached(driver, monkeypatch):
+    monkeypatch.setattr(signals, "WOKEN_MAX", 1)
+    for value in b"1", b"2":
+        wait(driver, "aa")
+        send(driver, "a", value=value)
+        driver.do(c.DeleteSignal(QUEUE, "a"))
+    assert send(driver, "a", value=b"3")[0].outcome == "stored"
+    driver.do(c.Expire())
+    assert sorted(received(driver)) == [b"1", b"1", b"2", b"2"]
+
+
+def test_a_message_without_a_delay_or_a_name_does_not_wait(driver):
+    parts = [c.EnqueuePart(0, delay_ms, blob(b"1")) for delay_ms in (None, 9000)]
+    driver.do(c.EnqueueWithOptions(QUEUE, parts, options=[c.AppliedOption(raw(c.Waits()))]))
+    assert (received(driver), driver.keys(signals.WAITER)) == ([None], [])
+
+
+def test_a_signal_creates_no_queue_beyond_the_limit(driver, monkeypatch):
+    monkeypatch.setattr("raftq.queues.queue_store.QUEUES_MAX", 1)
+    assert (send(driver, "a", OTHER)[0].reason, driver.keys(signals.SIGNAL)) == ("too_many_queues", [])
