@@ -9,10 +9,40 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
-from collections.abc import Callable
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 
 CLOSED = "the client is closed: create another one"
 FORKED = "the client was used before this process was forked: create one in each process"
+
+#: A fork waits at most this long, since its thread may hold a lock that the other thread needs.
+_FORK_DELAY_SECONDS_MAX = 10.0
+_threads_in_set_up: list[int] = []
+
+
+@contextmanager
+def delaying_forks() -> Iterator[None]:
+    """Make other threads wait with a fork. A client's first call imports modules and fills cached properties, and a
+    child that inherited their locks could never make a call.
+    """
+    thread = threading.get_native_id()
+    _threads_in_set_up.append(thread)
+    try:
+        yield
+    finally:
+        _threads_in_set_up.remove(thread)
+
+
+def _wait_for_set_ups() -> None:
+    deadline = time.monotonic() + _FORK_DELAY_SECONDS_MAX
+    while set(_threads_in_set_up) - {threading.get_native_id()} and time.monotonic() < deadline:
+        time.sleep(0.005)
+
+
+if hasattr(os, "register_at_fork"):  # missing on Windows, which has no fork
+    os.register_at_fork(before=_wait_for_set_ups)
 
 
 def running_loop() -> asyncio.AbstractEventLoop:
@@ -58,7 +88,8 @@ class EventLoopBinding:
                     "loop, or share one raftq.Client between threads"
                 )
         self._loop, self._pid = loop, os.getpid()
-        self._on_new_loop()
+        with delaying_forks():
+            self._on_new_loop()
 
     def has_ended(self) -> bool:
         """Return whether the bound loop is closed or the client was never used, so that there is nothing

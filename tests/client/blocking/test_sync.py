@@ -265,3 +265,55 @@ async def test_a_used_client_reconnects_after_a_fork_and_leaves_its_parent_alone
     assert bodies == ["before", *["child"] * 4, "grandchild", "pending", "after"]
     totals = (await client.stats("held"))["totals"]
     assert (totals["delivered"], totals["acked"], totals["released"]) == (2, 2, 0)
+
+
+IN_A_CHILD = """
+import multiprocessing, os, sys, threading, warnings
+from raftq import Client
+warnings.simplefilter("ignore", DeprecationWarning)
+queue = Client(sys.argv[1]).queue("jobs")
+
+def in_child(work):
+    child = multiprocessing.get_context("fork").Process(target=work)
+    child.start()
+    child.join()
+    assert child.exitcode == 0
+"""
+
+
+@pytest.mark.long
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="this system does not fork")
+async def test_a_child_of_multiprocessing_releases_its_messages_at_its_exit(node: Node, client: AsyncClient) -> None:
+    await client.enqueue("jobs", [NewMessage(body=number) for number in range(3)])
+    program = """
+consumer = queue.consume(prefetch=10, lease_seconds=600)
+
+def handle_one():
+    next(consumer).ack()
+    while queue.stats()["ready"]:
+        pass
+
+in_child(handle_one)
+"""
+    assert await run(IN_A_CHILD + program, node.url) == (0, "", "")
+    assert (await client.stats("jobs"))["ready"] == 2
+
+
+@pytest.mark.long
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="this system does not fork")
+async def test_a_child_works_if_it_was_forked_during_the_first_call_of_another_thread(node: Node) -> None:
+    program = """
+importing, forking = threading.Event(), threading.Event()
+
+def hold_the_import(event, arguments):
+    if event == "exec" and getattr(arguments[0], "co_filename", "").endswith("connection/resolver.py"):
+        importing.set()
+        forking.wait()
+
+sys.addaudithook(hold_the_import)
+os.register_at_fork(before=forking.set)
+threading.Thread(target=queue.enqueue, args=[1]).start()
+importing.wait()
+in_child(lambda: queue.enqueue(2))
+"""
+    assert await run(IN_A_CHILD + program, node.url) == (0, "", "")
