@@ -96,6 +96,8 @@ class RecordedLease:
 
     #: Callback that records the messages of a transaction. None while no recorder is active.
     record_transaction: ClassVar[Callable[[Sequence[dict[str, Any]], str | None], Transacted] | None] = None
+    #: Callback that warns of a call that a node refuses, with the reason. None while no recorder is active.
+    refuse: ClassVar[Callable[[str, str], None] | None] = None
     #: Callback that returns the value of the signal that a message has got. None while no recorder is active.
     find_signal: ClassVar[Callable[[RecordedMessage], Any] | None] = None
 
@@ -114,6 +116,8 @@ class RecordedLease:
     async def transact(self, operations: Sequence[Any]) -> Transacted:
         if RecordedLease.record_transaction is None:
             raise RuntimeError("the recorder has ended: call the handler within its block")
+        if self.settlement is not None and RecordedLease.refuse is not None:
+            RecordedLease.refuse("delivery.transact()", "the message is already settled: use one transaction")
         request = [to_api_operation(operation) for operation in operations]
         named = named_namespaces(request)
         namespace = self._namespace or min(named, default=None)

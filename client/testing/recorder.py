@@ -99,6 +99,7 @@ class Recorder:
             patch.object(AiohttpTransport, "_opened", _refuse_connection),
             patch.object(PayloadCodec, "is_suspended", True),
             patch.object(RecordedLease, "record_transaction", self.transacted),
+            patch.object(RecordedLease, "refuse", self._jobs.unsimulated.refuse),
             patch.object(RecordedLease, "find_signal", self._signal_of),
         )
 

@@ -162,7 +162,10 @@ class SimulatedWorker:
             warn(["the middlewares"], "the worker")
         if worker._on_start or worker._on_stop:
             warn(["the hooks"], "the worker")
-        for (queue, _), handlers in self._handlers.items():
+        for (queue, groups), handlers in self._handlers.items():
+            settings = self._jobs.settings.get(self._jobs.names.key(self._namespace, queue)) if groups else None
+            if settings is not None and not settings.get("max_leased_per_group"):
+                self._jobs.unsimulated.refuse(f"a lease of groups from {queue}", "it has no max_leased_per_group")
             for handler in cast("list[Handler]", handlers):
                 if handler.work.timeout_seconds:
                     warn(["timeout_seconds"], f"the handler {handler.name}")

@@ -187,6 +187,23 @@ def test_the_outbox_and_the_transactions_of_handlers_are_checked_too(caplog: pyt
     assert caplog.messages == recorder.refusals
 
 
+def test_a_second_transaction_and_groups_without_a_limit_cause_warnings() -> None:
+    worker = Worker(URL)
+
+    @worker.handler("a", groups=["x"])
+    def forward(delivery: SyncDelivery) -> None:
+        for body in (1, 2):
+            delivery.transact([Enqueue("b", [NewMessage(body=body)])])
+
+    with Recorder() as recorder, Client(URL) as client:
+        client.define_queue("a", {})
+        client.queue("a").enqueue(0, group="x")
+        recorder.work(worker)
+    groups, transaction = recorder.refusals
+    assert "max_leased_per_group" in groups
+    assert "already settled" in transaction
+
+
 def test_calls_that_a_cluster_may_accept_cause_no_warning() -> None:
     worker = Worker(URL)
     job = worker.handler("jobs")(lambda: None)
