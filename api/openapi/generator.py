@@ -30,7 +30,7 @@ from raftq.api.openapi.route_metadata import NAME, PATH, PROBLEM_NOTES, PROBLEMS
 from raftq.api.request.context import RequestContext
 from raftq.api.request.routing import Handler, Permission, Route
 
-_BYTES = {"type": "string", "format": "binary"}
+_MEDIA_SCHEMAS = {"application/octet-stream": {"type": "string", "format": "binary"}}
 
 #: Fragment of a route's path -> the problem type that is returned if the named resource does not exist.
 _UNKNOWN = {
@@ -244,7 +244,8 @@ def problem_description(kind: str) -> str:
 def _failure(status: int, types: list[str]) -> dict[str, Any]:
     only = {"properties": {"type": {"enum": [problems.TYPES + kind for kind in types]}, "status": {"const": status}}}
     about = " ".join(f"`{kind}`: {problem_description(kind)}" for kind in types)
-    schema = {"allOf": [{"$ref": _REF.format(name=ProblemResponse.__name__)}, only]}
+    # With `allOf`, client generators omit the response, or create a class for each error of each route.
+    schema = {"$ref": _REF.format(name=ProblemResponse.__name__)} | only
     headers = {
         307: "Location",
         401: "WWW-Authenticate",
@@ -286,7 +287,7 @@ class _Schemas:
         if isinstance(request_schema, MediaBody):
             return {
                 "description": request_schema.description,
-                "content": {media: {"schema": {} if media == JSON else _BYTES} for media in request_schema.types},
+                "content": {media: {"schema": _MEDIA_SCHEMAS.get(media, {})} for media in request_schema.types},
             }
         ref = self._refs[request_schema.struct]
         component = self.components[request_schema.struct.__name__]

@@ -28,6 +28,7 @@ EXPECTED = [{"to": "ada"}, "done"]
 def run(*command: str | Path) -> str:
     ended = subprocess.run(command, capture_output=True, text=True, check=False)
     assert ended.returncode == 0, ended.stdout + ended.stderr
+    assert "will be omitted" not in ended.stdout + ended.stderr  # a generator has skipped a part of the document
     return ended.stdout
 
 
