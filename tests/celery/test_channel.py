@@ -269,3 +269,21 @@ def test_a_drain_waits_only_for_the_rest_of_its_timeout(connection, monkeypatch)
         with pytest.raises(TimeoutError):
             connection.drain_events(timeout=timeout)
     assert waits == [None, 0, 4]
+
+
+def test_a_consumer_restores_all_bindings_of_its_temporary_queue(site, connection, channel):
+    listener = connection.Consumer([Queue("mine", SHOP, "a", auto_delete=True)])
+    listener.queues[0].bind_to(SHOP, "b")
+    site.client.delete_queue("mine")
+    listener.consume()
+    for key in "ab":
+        publish(channel, key, exchange="shop", routing_key=key)
+    assert site.tasks("mine") == ["a", "b"]
+
+
+def test_a_refused_binding_is_named_in_its_error(site):
+    with (
+        site.app("read:*").connection() as connection,
+        pytest.raises(OperationalError, match="jobs to the exchange shop"),
+    ):
+        connection.default_channel.queue_bind("jobs", "shop")

@@ -117,10 +117,18 @@ async def leave_behind(client, name, monkeypatch):
 
 
 @with_memory_node
-async def test_a_listener_sweeps_away_any_number_of_abandoned_queues(client, monkeypatch):
+async def test_a_sweep_removes_any_number_of_abandoned_queues(client, monkeypatch):
     for number in range(12):
         await leave_behind(client, f"killed{number}", monkeypatch)
         await client.define_queue(f"tasks{number}")
+    await asyncio.sleep(2)
+    await temporary_queues.sweep(client)
+    assert [name for name in await names(client) if not name.startswith("tasks")] == []
+
+
+@with_memory_node
+async def test_a_listener_sweeps_and_ignores_tokens_that_do_not_belong_to_their_register(client, monkeypatch):
+    await leave_behind(client, "killed", monkeypatch)
     await client.queue(register_of("foreign")).enqueue("no token")
     await client.queue(register_of("misplaced")).enqueue({"queue": "starting", "exchanges": []})
     await client.lease(register_of("misplaced"), lease_seconds=1)
@@ -200,4 +208,12 @@ async def test_two_listeners_may_remove_the_same_queue(client, monkeypatch, meth
     await queue.join()
     monkeypatch.setattr(client, method, delete_twice)
     await queue.leave()
+    assert await names(client) == []
+
+
+@with_memory_node
+async def test_a_temporary_queue_that_never_got_its_token_is_removed_too(client):
+    queue = listener(client)
+    await queue.declare()
+    await queue.remove_if_unused()
     assert await names(client) == []

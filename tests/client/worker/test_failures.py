@@ -52,6 +52,7 @@ async def test_a_message_that_keeps_failing_without_a_dead_letter_queue_stays_an
     await worker.run(signals=False, until_empty=True)
     [error] = [record.getMessage() for record in caplog.records if record.levelno == logging.ERROR]
     assert "has failed 20 times, and is retried forever" in error
+    assert ("nacked by" if nacks else "KeyError") in error
     assert (await client.stats(QUEUE))["totals"]["acked"] == 1
 
 
