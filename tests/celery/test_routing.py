@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 
 import pytest
 
@@ -217,3 +218,12 @@ async def test_a_temporary_queue_that_never_got_its_token_is_removed_too(client)
     await queue.declare()
     await queue.remove_if_unused()
     assert await names(client) == []
+
+
+@with_memory_node
+async def test_renewals_end_without_an_error_when_the_client_closes_at_the_exit_of_a_program(client, caplog):
+    await listener(client).join()
+    await client.close()
+    await asyncio.sleep(RENEWAL_SECONDS + 1)
+    gc.collect()  # asyncio logs the error of a task only when the task is freed
+    assert "the client is closed" not in caplog.text

@@ -100,11 +100,15 @@ class TemporaryQueue:
         return Token(self.name, sorted({exchange for exchange, _, _ in self.bindings}))
 
     async def _renew_forever(self) -> None:
-        while True:
-            with _tolerating_errors(self.name):
-                await sweep(self.client)
-            await asyncio.sleep(RENEWAL_SECONDS)
-            await self.renew()
+        try:
+            while True:
+                with _tolerating_errors(self.name):
+                    await sweep(self.client)
+                await asyncio.sleep(RENEWAL_SECONDS)
+                await self.renew()
+        except RuntimeError:
+            if not self.client._loop.is_closed:  # a program may exit without closing its connections
+                raise
 
     async def renew(self) -> None:
         """Declare again, because the previous consumer may have removed the queue while this one was starting."""
