@@ -52,6 +52,7 @@ def run_typescript(program: str, *arguments: str) -> str:
 def access(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[str, str]]:
     """Save a node's document in the working directory. Yield the node's URL, and a token of the namespace `shop`."""
     monkeypatch.chdir(tmp_path)
+    monkeypatch.delenv("SSL_CERT_FILE")  # httpx refuses the empty file that the other tests use
     monkeypatch.setenv("PATH", str(tmp_path / "venv/bin"), prepend=os.pathsep)
     file = tmp_path / "first-token.json"
     admin = run(sys.executable, "-m", "raftq.cli", "tokens", "first", file).strip()
