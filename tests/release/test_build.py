@@ -19,7 +19,20 @@ from tests.release.lock import ROOT
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
 #: The subpackages of `raftq` in the wheel.
-PACKAGES = {"api", "celery", "chaos", "cli", "client", "django", "node", "outbox", "queues", "replication", "storage"}
+PACKAGES = {
+    "api",
+    "celery",
+    "chaos",
+    "cli",
+    "client",
+    "common",
+    "django",
+    "node",
+    "outbox",
+    "queues",
+    "replication",
+    "storage",
+}
 
 
 def metadata(wheel: Path) -> str:
