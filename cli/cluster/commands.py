@@ -119,10 +119,15 @@ def _describe_standby(node: ClusterNode) -> str:
     return f"standby {node.id}: lag {lag}, has all changes up to {format_utc(node.recovery_point_ms)}{disk}"
 
 
+async def _read_restarts(client: AsyncClient) -> Restarts:
+    await client.cluster(of_leader=True)  # finds the leader, since a follower of 0.3.0 or older lacks the route
+    return await client.read("/v1/cluster/restarts", Restarts)
+
+
 def _check_restarts() -> list[Restart]:
     return check_restarts(
         lambda: call_cluster(lambda client: client.cluster(of_leader=True)),
-        lambda: call_cluster(lambda client: client.read("/v1/cluster/restarts", Restarts)),
+        lambda: call_cluster(_read_restarts),
     )
 
 

@@ -14,6 +14,7 @@ import pytest
 from raftq.cli.cluster import cluster_members
 from raftq.cli.cluster.restart_safety import check_restarts
 from raftq.cli.common import copy_progress
+from raftq.client.connection.transport import AiohttpTransport
 from raftq.client.models import Cluster, ClusterNode, Restart, Restarts
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.folder_lock import FolderLock
@@ -47,6 +48,24 @@ async def test_scripts_wait_until_a_node_can_be_restarted(raftq: Raftq) -> None:
     raftq.node.replica.members = [peer("n2"), peer("n3")]
     assert await raftq("cluster", "can-restart", "n2") == (0, "n2 can be restarted\n", "")
     assert (await raftq("cluster", "can-restart", "n9")).code == Exit.REFUSED
+
+
+async def test_restarts_are_checked_by_the_leader_because_an_older_follower_lacks_the_route(
+    raftq: Raftq, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    send = AiohttpTransport.send
+    follower = "http://follower.invalid"
+    asked = []
+
+    async def record(transport, exchange):
+        asked.append(exchange.url)
+        return await send(transport, exchange._replace(url=exchange.url.replace(follower, raftq.node.url)))
+
+    monkeypatch.setattr(AiohttpTransport, "send", record)
+    raftq.node.replica.members = [peer("n2"), peer("n3")]
+    ended = await raftq("cluster", "can-restart", "n2", "--url", f"{raftq.node.url},{follower}")
+    assert ended.code == 0
+    assert [url for url in asked if url.endswith("/restarts")] == [f"{raftq.node.url}/v1/cluster/restarts"]
 
 
 async def test_the_nodes_are_shown_as_the_leader_sees_them(raftq: Raftq, node: Node) -> None:
