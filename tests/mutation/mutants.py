@@ -81,7 +81,7 @@ class Mutant:
             old = getattr(old, attribute, old)
         old = inspect.unwrap(old)
         names = dict(vars(self.module))
-        exec("class Holder:\n" + textwrap.indent(source, "    "), names)  # noqa: S102 - `super()` needs a class
+        exec("class Holder:\n" + textwrap.indent(source, "    "), names)  # noqa: S102 - super() needs a class
         new = vars(names["Holder"])[name]
         old.__code__ = new.__code__
         old.__defaults__ = new.__defaults__
