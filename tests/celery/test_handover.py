@@ -1,4 +1,4 @@
-"""What waits in a worker's memory is neither doubled nor lost."""
+"""Tasks that wait in a worker's memory are neither doubled nor lost."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What becomes of the tasks that a channel has received, in virtual time. The tests play the part of Celery."""
+"""How a channel holds and settles its received tasks, in virtual time. The tests play the part of Celery."""
 
 from __future__ import annotations
 
