@@ -17,6 +17,7 @@ from raftq.queues import commands, message_format
 from raftq.queues.commands import VERSION_MAX, Enqueue, EnqueuePart
 from raftq.queues.features import clock_entries
 from raftq.replication import health_checks, raft_replica
+from raftq.replication.applier import Applier
 from raftq.replication.commands import UnknownCommand
 from raftq.replication.members.peer_roster import Roster
 from raftq.replication.raft import proposal_batching, slow_disk_detector
@@ -56,6 +57,23 @@ async def test_a_new_leader_is_ready_when_it_has_the_newest_rules(tmp_path: Path
         assert replica.stale().version == VERSION_MAX
     finally:
         await cluster.kill("n1")
+
+
+@pytest.mark.parametrize(("size", "reader"), [(1, "n1"), (3, "n1"), (3, "n2")])
+async def test_the_first_read_of_a_new_cluster_sees_the_newest_rules(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, size: int, reader: str
+) -> None:
+    monkeypatch.setattr(Applier, "_append_entry", lambda *_: None)
+    async with replicas(tmp_path, size) as cluster:
+        replica, appliers = cluster.running[reader], [each._applier for each in cluster.running.values()]
+        await until(lambda: replica.accepts_commands() and any(each.is_switching_version for each in appliers))
+        read = replica.read()
+        raft = cluster.running[replica.status().leader]._raft
+        later_round = raft.round + 3
+        await until(lambda: read.done() or raft.round > later_round)
+        assert not read.done()
+        monkeypatch.undo()
+        assert (await read).version == VERSION_MAX
 
 
 async def test_the_cluster_has_the_newest_rules_as_soon_as_the_last_node_is_there(
