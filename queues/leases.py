@@ -118,8 +118,14 @@ class Settle(QueueCommand):
 
 def subject_of(queue_number: int, leases: Sequence[LeaseSlots], results: bytes) -> object:
     """A retry may have its receipts in another order, as long as each gets its own result."""
-    if len(leases) == len(results) == 1 == len(leases[0].slots):  # fast path
-        return queue_number, leases[0].lease_id, leases[0].slots[0]
+    if len(leases) == 1 and len(slots := leases[0].slots) == len(results):  # fast paths
+        if len(slots) == 1:
+            return queue_number, leases[0].lease_id, slots[0]
+        if slots and results == results[:1] * len(slots):
+            return queue_number, leases[0].lease_id, sorted(slots)
+    elif len(leases) > 1 and len({lease.lease_id for lease in leases}) == 1:
+        merged = Slots(leases[0].lease_id, [slot for lease in leases for slot in lease.slots])
+        return subject_of(queue_number, [merged], results)
     receipts = [(lease.lease_id, slot) for lease in leases for slot in lease.slots]
     return queue_number, len(receipts), sorted(zip(receipts, results, strict=False))
 

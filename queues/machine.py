@@ -45,6 +45,7 @@ from raftq.queues.invariants import InvariantBroken, raise_invariant_broken
 from raftq.queues.leases import Leased
 from raftq.queues.reads.deliveries import deliveries_of_range, deliveries_still_leased
 from raftq.queues.records import QueueRecord
+from raftq.queues.repeated_requests import SDK_MARK
 from raftq.queues.state import NO_LEASE, State
 from raftq.queues.views.view import Delivery, View
 from raftq.replication.state_machine import Meta, Tables
@@ -96,7 +97,7 @@ class Machine:
             handler = refusals.guarded(state, command, handler)
         request, key = getattr(command, "request", None), None
         if request is not None and (key := repeated_requests.request_key(state, command)) is not None:
-            cached = repeated_requests.find(state, key)
+            cached = repeated_requests.find(state, key) if SDK_MARK in request.id else state.reply_cache.find(key)
             if cached is not None and cached.expires_ms > meta.wall_ms:
                 return repeated_requests.replay(state, key, command, cached), []
         reply, effects = handler(state, meta, command)

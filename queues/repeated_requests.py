@@ -97,12 +97,16 @@ def replay(state: State, key: bytes, command: IdempotentCommand, cached: CachedR
 
 def store(state: State, key: bytes, command: IdempotentCommand, reply: Reply) -> None:
     """Cache the reply of a command that has had an effect."""
-    keep_ms = command.request.keep_ms
-    if _is_from_sdk(state, key):
-        _record_attempt(state, key, keep_ms, reply)
+    request = command.request
+    if SDK_MARK in request.id and _is_from_sdk(state, key):
+        _record_attempt(state, key, request.keep_ms, reply)
         key = key.rpartition(b"\0")[0]
         state.reply_cache.discard_shared(key)
-    state.reply_cache.put(key, keep_ms, with_subject(state, command.request_subject(reply), reply))
+    subject = command.request_subject(reply)
+    if subject is not None and state.cluster.version >= versions.REQUEST_SUBJECTS:
+        # A CRC suffices to notice a mistake. The reply is encoded with the record, and only decoded as `Raw`.
+        reply = ReplyWithSubject(crc32(records.encode(subject)), reply)  # type: ignore[arg-type]
+    state.reply_cache.put(key, request.keep_ms, reply)
 
 
 def _record_attempt(state: State, key: bytes, keep_ms: int, reply: Reply) -> None:
@@ -112,16 +116,8 @@ def _record_attempt(state: State, key: bytes, keep_ms: int, reply: Reply) -> Non
         state.reply_cache.put(key, keep_ms, reply)
 
 
-def with_subject(state: State, subject: object, reply: Reply) -> Reply:
-    """Return the reply in the form in which it is cached."""
-    if subject is None or state.cluster.version < versions.REQUEST_SUBJECTS:
-        return reply
-    # A CRC suffices to notice a mistake. The reply is encoded with the record, and only decoded as `Raw`.
-    return ReplyWithSubject(crc32(records.encode(subject)), reply)  # type: ignore[arg-type]
-
-
 def with_subjects(state: State, subjects: Iterable[object], replies: Iterable[Reply]) -> Iterable[Reply]:
-    """Like `with_subject` for each reply, but faster. No subject may be None."""
+    """Return the replies in the form in which `store` caches them. No subject may be None."""
     if state.cluster.version < versions.REQUEST_SUBJECTS:
         return replies
     return map(ReplyWithSubject, map(crc32, map(records.encode, subjects)), replies)  # type: ignore[arg-type]

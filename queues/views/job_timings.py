@@ -83,9 +83,12 @@ class _Minute:
     def add(self, kind: int, samples: Iterable[Sample]) -> None:
         for queue, duration_ms, messages in samples:
             shift = duration_ms.bit_length() - 5
-            bin_ms = (
-                max(duration_ms, 0) if shift <= 0 or duration_ms < 0 else (duration_ms >> shift << 1 | 1) << shift - 1
-            )
+            if duration_ms < 0:
+                bin_ms = 0
+            elif shift <= 0:
+                bin_ms = duration_ms
+            else:
+                bin_ms = (duration_ms >> shift << 1 | 1) << shift - 1
             total = self.histograms[_ALL][kind]
             total[bin_ms] = total.get(bin_ms, 0) + messages
             if self.bins >= BINS_MAX:
@@ -215,7 +218,9 @@ class JobTimings:
 
 def _spread(items: Sequence[T], meta: Meta) -> tuple[Sequence[T], int]:
     """Return at most `_ITEMS_MAX` evenly spaced items, and the number of items that each stands for."""
-    step = -(-len(items) // _ITEMS_MAX) or 1
+    if len(items) <= _ITEMS_MAX:
+        return items, 1
+    step = -(-len(items) // _ITEMS_MAX)
     return items[(meta.index + meta.position) % step :: step], step
 
 

@@ -53,8 +53,9 @@ class Trend:
         if not self.samples:
             self.period_ms = now_ms
         self.samples += 1
-        self.log_sum += log(max(run_ms, 1))
-        if self.samples >= _PERIOD_SAMPLES and now_ms - self.period_ms >= _PERIOD_MS:
+        if run_ms > 1:
+            self.log_sum += log(run_ms)
+        if now_ms - self.period_ms >= _PERIOD_MS and self.samples >= _PERIOD_SAMPLES:
             self._end_period(now_ms, self.log_sum / self.samples)
 
     def _end_period(self, now_ms: int, mean: float) -> None:

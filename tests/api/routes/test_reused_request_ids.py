@@ -97,6 +97,12 @@ async def test_reordered_receipts_do_not_get_the_results_of_each_other(client):
     assert [(await post(client, "ack", receipts=each)).status for each in ([a, b], [b, a], [a, b])] == [200, 409, 200]
 
 
+async def test_receipts_with_equal_results_may_be_reordered_but_not_exchanged(client):
+    a, b, c = (each["receipt"] for each in await leased(client, 3))
+    calls = [a, b], [b, a], [a, c], [a, b, c]
+    assert [(await post(client, "ack", receipts=each)).status for each in calls] == [200, 200, 409, 409]
+
+
 async def test_only_the_settlements_of_a_transaction_must_match(client):
     a, b = ([each["receipt"]] for each in await leased(client, 2))
     calls = ("nack", a), ("nack", a, "same", 2), ("nack", b), ("ack", a)
