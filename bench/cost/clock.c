@@ -3,9 +3,11 @@
    ends the counts of callgrind. */
 #define _GNU_SOURCE
 #include <fcntl.h>
+#include <malloc.h>
 #include <signal.h>
 #include <stdint.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/epoll.h>
 #include <sys/mman.h>
 #include <sys/syscall.h>
@@ -50,3 +52,17 @@ int clock_gettime(clockid_t clock, struct timespec *result) {
     return 0;
 }
 
+
+void *__libc_realloc(void *old, size_t size);
+
+/* Whether a buffer can grow in place depends on what earlier loads have left in the heap. So always count the copy. */
+void *realloc(void *old, size_t size) {
+    size_t old_size = malloc_usable_size(old);
+    if (old_size < 4096 || size <= old_size) return __libc_realloc(old, size);
+    void *moved = malloc(size);
+    if (moved) {
+        memcpy(moved, old, old_size);
+        free(old);
+    }
+    return moved;
+}
