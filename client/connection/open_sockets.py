@@ -1,4 +1,4 @@
-"""Closes the sockets that aiohttp has forgotten.
+"""Closes the sockets that aiohttp has forgotten, and the sockets that a forked child has inherited.
 
 When a request is cancelled, as the node lookup is when a client closes, aiohttp starts a TLS shutdown and drops the
 connection from its pool. The socket stays open until the node responds, and the event loop may have ended by then.
@@ -21,6 +21,25 @@ if TYPE_CHECKING:
 #: The event loop needs a few iterations to notice the end of a connection, and to close its socket.
 _LOOP_ITERATIONS_MAX = 20
 
+_sockets_of_process: WeakSet[socket.socket] = WeakSet()
+
+
+def _drop_inherited_sockets() -> None:
+    """Otherwise a node would not notice the parent's death, and would lease messages to its long polls and streams.
+
+    Each descriptor is replaced instead of closed, because the inherited event loop still refers to its number.
+    """
+    descriptors = {each.fileno() for each in _sockets_of_process} - {-1}
+    _sockets_of_process.clear()
+    if descriptors:
+        with suppress(OSError), socket.socket() as unconnected:
+            for descriptor in descriptors:
+                os.dup2(unconnected.fileno(), descriptor, inheritable=False)
+
+
+if hasattr(os, "register_at_fork"):  # missing on Windows, which has no fork
+    os.register_at_fork(after_in_child=_drop_inherited_sockets)
+
 
 class OpenSockets:
     def __init__(self) -> None:
@@ -30,6 +49,7 @@ class OpenSockets:
     def create(self, address: AddrInfoType) -> socket.socket:
         """The `socket_factory` for aiohttp."""
         self._sockets.add(created := socket.socket(*address[:3]))
+        _sockets_of_process.add(created)
         tcp_keepalive.enable(created)
         return created
 

@@ -22,6 +22,7 @@ from raftq.client.errors import NotFound
 from raftq.client.models import NewMessage
 from raftq.client.sync import Client
 from tests.client.fake_nodes import Node, without_delays
+from tests.support.waiting import until
 
 
 async def test_a_message_from_enqueue_to_ack(node: Node) -> None:
@@ -265,6 +266,38 @@ async def test_a_used_client_reconnects_after_a_fork_and_leaves_its_parent_alone
     assert bodies == ["before", *["child"] * 4, "grandchild", "pending", "after"]
     totals = (await client.stats("held"))["totals"]
     assert (totals["delivered"], totals["acked"], totals["released"]) == (2, 2, 0)
+
+
+POLLING_PARENT = """
+import os, sys, threading
+from raftq import Client
+client = Client(sys.argv[1])
+threading.Thread(target=lambda: client.lease("jobs", wait_seconds=60)).start()
+sys.stdin.readline()
+if os.fork() == 0:
+    print("forked", flush=True)
+    sys.stdin.read()
+os._exit(0)
+"""
+
+
+def start_polling_parent(url: str) -> subprocess.Popen[bytes]:
+    command = [sys.executable, "-Wignore", "-c", POLLING_PARENT, url]
+    return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0)
+
+
+@pytest.mark.long
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="this system does not fork")
+async def test_the_connections_of_a_dead_parent_do_not_live_on_in_its_child(node: Node, client: AsyncClient) -> None:
+    await client.define_queue("jobs", {})
+    with start_polling_parent(node.url) as parent:
+        await until(node.api.has_polls)
+        parent.stdin.write(b"\n")
+        assert await asyncio.to_thread(parent.stdout.readline) == b"forked\n"
+        await asyncio.to_thread(parent.wait)
+        await client.queue("jobs").enqueue(1)
+        await until(lambda: not node.api.has_polls())
+        assert (await client.stats("jobs"))["leased"] == 0
 
 
 IN_A_CHILD = """
