@@ -430,14 +430,14 @@ class SimulatedWorker:
                     return await function()
 
         async def in_a_task() -> Outcome:
-            return await _outcome(asyncio.create_task(call_async()))
+            return await asyncio.create_task(_outcome(call_async()))
 
         try:
             outcome = (yield in_a_task()) if handler.is_async else Outcome(copy_context().run(call))
             if has_type(outcome.value, Awaitable) and not has_type(outcome.value, CompletedAwaitable):
                 outcome = yield _outcome(outcome.value)
             refuse_lazy(handler.name, outcome.value)
-        except Exception as error:
+        except (Exception, SystemExit) as error:
             return Outcome(error=error)
         return outcome
 
@@ -523,7 +523,7 @@ async def _outcome(work: Awaitable[Any]) -> Outcome:
         result = await work
         while has_type(result, Awaitable):
             result = await result
-    except Exception as error:
+    except (Exception, SystemExit) as error:
         return Outcome(error=error)
     return Outcome(result)
 

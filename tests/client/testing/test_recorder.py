@@ -400,6 +400,24 @@ def test_work_follows_the_settings_that_the_program_has_defined(recorder: Record
         call.result(job.id)
 
 
+@pytest.mark.parametrize("is_async", [False, True])
+def test_an_exit_in_a_handler_is_a_failure(recorder: Recorder, is_async: bool) -> None:
+    def exits(code: int) -> None:
+        raise SystemExit(code)
+
+    async def exits_async(code: int) -> None:
+        raise SystemExit(code)
+
+    worker = Worker(NOWHERE)
+    worker.handler("calls", retries=3, dead_letter_queue="dead")(exits_async if is_async else exits)
+    with Client(NOWHERE) as client:
+        client.queue("calls").enqueue(7)
+    with pytest.raises(SystemExit):
+        recorder.work(worker)
+    recorder.work(worker, follow_failures=True)
+    assert bodies(recorder.enqueued("dead")) == [7]
+
+
 def start_workflows(url: str) -> tuple[Worker, list[Any]]:
     """Enqueue chains and batches that end in different ways. Return their worker, and the list of its calls."""
     worker, calls = Worker(url), list[Any]()
