@@ -33,6 +33,15 @@ class Steps(NamedTuple):
     second: Callable[[Scenario, str], object] = nothing
 
 
+def fail_and_ask_why(scenario: Scenario, queue: str) -> None:
+    """`raftq why` must not pass over failed attempts, even if their retries have succeeded."""
+    scenario.work("fail")
+    if scenario.rows["handler"] != "Recorder" and (nacked := scenario.root.stats(queue)["totals"]["nacked"]):
+        report = scenario.root.read(f"/v1/queues/{queue}/causes", dict)
+        counted = sum(each["failed"] for each in report.get("recent_failures", []))
+        assert report["causes"] or counted >= nacked, f"{nacked} attempts have failed, and the report is {report}"
+
+
 def reject(scenario: Scenario, queue: str) -> None:
     scenario.work("reject")
     scenario.rejected_ids += [origin.id for origin in _origins(scenario)]
@@ -157,8 +166,8 @@ def replay(scenario: Scenario, queue: str) -> None:
     scenario.count(queue, lambda: scenario.admin.replay_archived(queue).enqueued)
 
 
-def move(scenario: Scenario, queue: str, to: str) -> None:
-    scenario.count(to, lambda: scenario.command("move", queue, "--to", to)["moved"])
+def move(scenario: Scenario, queue: str, to: str, *flags: str) -> None:
+    scenario.count(to, lambda: scenario.command("move", queue, "--to", to, *flags)["moved"])
 
 
 def back_up_and(step: Callable[[Scenario, str], None]) -> Callable[[Scenario, str], None]:
@@ -264,7 +273,7 @@ def watch_and_cancel(scenario: Scenario, queue: str) -> None:
 #: The steps come before the event and after it.
 FAILURE = {
     "none": Steps(),
-    "retry": Steps(second=lambda scenario, _: scenario.work("fail")),
+    "retry": Steps(second=fail_and_ask_why),
     "pause": Steps(second=lambda scenario, _: scenario.work("pause")),
     "pause of a group": Steps(second=lambda scenario, _: scenario.work("pause group")),
     "release with a reason": Steps(second=lambda scenario, _: scenario.work("release")),
@@ -281,7 +290,7 @@ EVENT = {
     "ack + replay": Steps(ack, replay),
     "move and back": Steps(
         lambda scenario, queue: move(scenario, queue, scenario.spare_queue),
-        lambda scenario, queue: move(scenario, scenario.spare_queue, queue),
+        lambda scenario, queue: move(scenario, scenario.spare_queue, queue, "--partial"),
     ),
     "edit in place": Steps(edit_all),
     "delete + restore": Steps(back_up_and(delete), restore),
