@@ -23,6 +23,7 @@ from raftq.api.http import identifiers
 from raftq.api.http.response_schemas import Action
 from raftq.api.interfaces import Node
 from raftq.api.state.monitoring_file import MonitoringFile
+from raftq.queues.views.view import View
 from raftq.replication.replica import ReplicaError
 
 #: Maximum number of entries in the history of causes (reasons why work was stuck).
@@ -41,6 +42,7 @@ _POLL_INTERVAL_MS: Final = 30_000
 _PAUSE_FACTOR: Final = 50
 #: The file is saved at least this often, even if no cause began or ended.
 _SAVE_INTERVAL_MS: Final = 300_000
+ERASED_TEXT: Final = "`raftq archive forget` has erased this text."
 
 SubjectKind = Literal["queue", "topic", "schedule", "batch", "node"]
 _SUBJECT_KINDS: Final[tuple[SubjectKind, ...]] = ("queue", "topic", "schedule", "batch", "node")
@@ -124,6 +126,14 @@ def condense(causes: Iterable[PastCause]) -> list[PastCause]:
     return rows
 
 
+def _is_forgotten(view: View, cause: PastCause) -> bool:
+    key = f"{cause.namespace}/{cause.name}"
+    parent, _, number = key.rpartition(".")  # the view no longer knows the partitions of a deleted queue
+    records = map(view.forgotten, [key, parent] if number.isdecimal() else [key])
+    # The first poll after an erasure may still get a cached text.
+    return any(record.index and cause.until_ms <= record.wall_ms + _POLL_INTERVAL_MS for record in records)
+
+
 class SavedCauses(msgspec.Struct):
     causes: list[PastCause]
 
@@ -162,9 +172,26 @@ class CauseHistory:
             await asyncio.sleep(max(next_ms / 1000, _PAUSE_FACTOR * elapsed))
             started = monotonic()
             with suppress(ReplicaError):  # for example while a snapshot replaces the tables
-                if self.record(await find()) or self._node.replica.wall_ms() - self._saved_ms >= _SAVE_INTERVAL_MS:
-                    await self._save()
+                await self.update(await find())
             elapsed = monotonic() - started
+
+    async def update(self, causes: Iterable[PastCause]) -> None:
+        """Record the current causes, and save the file if that is due. Raises ReplicaError."""
+        has_changed = self.record(causes)
+        self._erase_texts()
+        if has_changed or self._node.replica.wall_ms() - self._saved_ms >= _SAVE_INTERVAL_MS:
+            await self._save()
+
+    def _erase_texts(self) -> None:
+        """Erase the texts from before a queue's `raftq archive forget`. They quote errors, group keys and signal names.
+
+        Raises ReplicaError while a snapshot replaces the tables.
+        """
+        view = self._node.replica.stale()
+        for cause in self._causes:
+            if cause.kind == "queue" and cause.text != ERASED_TEXT and _is_forgotten(view, cause):
+                cause.text = ERASED_TEXT
+                self._saved_ms = 0
 
     def record(self, causes: Iterable[PastCause]) -> bool:
         """Update the history with the current causes. Return whether any cause began or ended."""
@@ -181,6 +208,8 @@ class CauseHistory:
                 previous.times += cause.until_ms - previous.until_ms > _GAP_MS
                 changed = True
             previous.text, previous.until_ms, previous.stuck = cause.text, cause.until_ms, previous.stuck or cause.stuck
+            # The text of a summary may now be about another queue.
+            previous.kind, previous.namespace, previous.name = cause.kind, cause.namespace, cause.name
             previous.others = max(previous.others, cause.others)
         for identity, cause in self._latest.items():
             if not cause.is_over and identity not in active:
@@ -209,6 +238,8 @@ class CauseHistory:
 
         With a queue key, return only causes of that queue.
         """
+        with suppress(ReplicaError):
+            self._erase_texts()
 
         def is_relevant(cause: PastCause) -> bool:
             if cause.since_ms > until_ms or (cause.is_over and cause.until_ms < since_ms):

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from raftq.api.diagnosis.cause_history import (
     CAUSES_MAX,
+    ERASED_TEXT,
     ROWS_PER_TYPE_MAX,
     CauseHistory,
     PastCause,
@@ -94,6 +96,30 @@ async def test_a_node_that_restarts_goes_on(tmp_path: Path) -> None:
     known = CauseHistory(node)
     known.record([cause(4, "b")])
     assert seen(known) == [("a", 1, 1, 1), ("b", 2, None, 1)]
+
+
+async def test_an_erasure_reaches_the_earlier_texts_of_its_queue_and_their_file(client: Client, tmp_path: Path) -> None:
+    history = CauseHistory(SimpleNamespace(folder=tmp_path, replica=client.replica))
+    now = client.replica.clock_ms // MINUTE
+    ongoing = [cause(now, "jobs", text="ada"), cause(now, "jobs.3", text="ada"), cause(now, "jobs2", text="bob")]
+    await history.update([*ongoing, cause(now, "jobs", namespace="shop", text="eve")])
+    await history.update([])
+    assert b"ada" in (tmp_path / "causes.msgpack").read_bytes()
+
+    assert (await client("POST", "/v1/queues/jobs/archive/forget", {})).status == 200
+    assert [each.text for each in history.between(0, 2**62)] == [ERASED_TEXT, "eve", ERASED_TEXT, "bob"]
+    await history.update([])
+    assert b"ada" not in (tmp_path / "causes.msgpack").read_bytes()
+
+    await history.update([cause(now + 2, "jobs", text="later")])
+    assert history.between(0, 2**62, "default/jobs")[0].text == "later"
+
+
+async def test_a_summary_names_the_queue_of_its_text() -> None:
+    history = CauseHistory(LocalNode())
+    for name in ("a", "b"):
+        history.record([cause(1, name, text=f"about {name}", others=5)])
+    assert [(each.name, each.text) for each in history.between(0, 2**62)] == [("b", "about b")]
 
 
 async def test_every_node_knows_what_the_leader_found(serve: Serve) -> None:
