@@ -54,6 +54,7 @@ class Server:
     def __enter__(self) -> Server:
         self.folder = Path(tempfile.mkdtemp(prefix="raftq-", dir=_tmpfs_folder()))
         self._log = self.folder / "log"
+        self._owner_pid = os.getpid()
         # A shell deletes the folder when its standard input closes, so that the data is removed even if this process is
         # killed. The node also holds that pipe open, so the shell waits until both processes have exited.
         self._cleaner = subprocess.Popen(  # noqa: S603 - only rm
@@ -174,6 +175,8 @@ class Server:
     def _kill(self) -> None:
         """Kill the node and delete its folder. No graceful shutdown is needed, since the data is discarded."""
         self._url = ""
+        if os.getpid() != self._owner_pid:  # a forked child is leaving the block
+            return
         for process in (self._cleaner, self._process):
             process.kill()
             process.communicate()

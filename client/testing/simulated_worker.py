@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import os
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager
@@ -44,6 +45,7 @@ from raftq.client.worker.failures.failure_log import one_line
 from raftq.client.worker.handler import Handler
 from raftq.client.worker.kind_routing import select_handler
 from raftq.client.worker.lifespan import LifespanRunner
+from raftq.client.worker.threads.forks import call_and_end_forks
 from raftq.client.worker.threads.thread_pool import Outcome, has_type, refuse_lazy
 from raftq.client.worker.worker import Worker
 
@@ -433,7 +435,7 @@ class SimulatedWorker:
             return await asyncio.create_task(_outcome(call_async()))
 
         try:
-            outcome = (yield in_a_task()) if handler.is_async else Outcome(copy_context().run(call))
+            outcome = (yield in_a_task()) if handler.is_async else Outcome(copy_context().run(call_and_end_forks, call))
             if has_type(outcome.value, Awaitable) and not has_type(outcome.value, CompletedAwaitable):
                 outcome = yield _outcome(outcome.value)
             refuse_lazy(handler.name, outcome.value)
@@ -519,11 +521,14 @@ def _worker_context(context: AbstractContextManager[None]) -> Iterator[None]:
 
 
 async def _outcome(work: Awaitable[Any]) -> Outcome:
+    pid = os.getpid()
     try:
         result = await work
         while has_type(result, Awaitable):
             result = await result
     except (Exception, SystemExit) as error:
+        if os.getpid() != pid:  # a process that the handler has forked must not run the other jobs
+            raise
         return Outcome(error=error)
     return Outcome(result)
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import math
+import subprocess
+import sys
 import threading
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -416,6 +418,30 @@ def test_an_exit_in_a_handler_is_a_failure(recorder: Recorder, is_async: bool) -
         recorder.work(worker)
     recorder.work(worker, follow_failures=True)
     assert bodies(recorder.enqueued("dead")) == [7]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("keyword", ["def", "async def"])
+def test_a_process_that_a_handler_has_forked_does_not_retry_the_job(keyword: str) -> None:
+    program = f"""
+import os, sys
+from raftq import Worker
+from raftq.testing import Recorder
+worker = Worker()
+
+@worker.handler("jobs", retries=1, dead_letter_queue="dead")
+{keyword} job(body):
+    print("ran", flush=True)
+    if not os.fork():
+        sys.exit()
+    os.wait()
+
+with Recorder() as recorder:
+    job.enqueue(1)
+    recorder.work(worker, follow_failures=True)
+print("done")
+"""
+    assert subprocess.check_output([sys.executable, "-c", program], text=True) == "ran\ndone\n"
 
 
 def start_workflows(url: str) -> tuple[Worker, list[Any]]:

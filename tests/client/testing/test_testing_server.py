@@ -41,6 +41,21 @@ def test_the_folder_of_a_killed_process_is_deleted() -> None:
         time.sleep(0.01)
 
 
+def test_the_exit_of_a_forked_child_leaves_the_server_running() -> None:
+    program = """
+import os, sys
+from raftq import Client
+from raftq.testing import Server
+with Server() as server:
+    if not os.fork():
+        sys.exit()
+    os.wait()
+    assert server.folder.exists()
+    Client(server.url).queue("jobs").enqueue(1)
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)
+
+
 def test_two_servers_are_independent() -> None:
     with Server() as one, Server() as other:
         assert one.url != other.url
