@@ -128,8 +128,9 @@ def condense(causes: Iterable[PastCause]) -> list[PastCause]:
 
 def _is_forgotten(view: View, cause: PastCause) -> bool:
     key = f"{cause.namespace}/{cause.name}"
-    parent, _, number = key.rpartition(".")  # the view no longer knows the partitions of a deleted queue
-    records = map(view.forgotten, [key, parent] if number.isdecimal() else [key])
+    parent, _, number = key.rpartition(".")
+    may_be_deleted_partition = number.isdecimal() and view.settings(key) is None
+    records = map(view.forgotten, [key, parent] if may_be_deleted_partition else view.names(key))
     # The first poll after an erasure may still get a cached text.
     return any(record.index and cause.until_ms <= record.wall_ms + _POLL_INTERVAL_MS for record in records)
 

@@ -100,8 +100,9 @@ async def test_a_node_that_restarts_goes_on(tmp_path: Path) -> None:
 
 async def test_an_erasure_reaches_the_earlier_texts_of_its_queue_and_their_file(client: Client, tmp_path: Path) -> None:
     history = CauseHistory(SimpleNamespace(folder=tmp_path, replica=client.replica))
+    await client("PUT", "/v1/queues/jobs.9", {})
     now = client.replica.clock_ms // MINUTE
-    ongoing = [cause(now, "jobs", text="ada"), cause(now, "jobs.3", text="ada"), cause(now, "jobs2", text="bob")]
+    ongoing = [cause(now, "jobs", text="ada"), cause(now, "jobs.3", text="ada"), cause(now, "jobs.9", text="bob")]
     await history.update([*ongoing, cause(now, "jobs", namespace="shop", text="eve")])
     await history.update([])
     assert b"ada" in (tmp_path / "causes.msgpack").read_bytes()
