@@ -268,6 +268,23 @@ async def test_a_used_client_reconnects_after_a_fork_and_leaves_its_parent_alone
     assert (totals["delivered"], totals["acked"], totals["released"]) == (2, 2, 0)
 
 
+@pytest.mark.long
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="this system does not fork")
+async def test_a_forked_child_exits_cleanly_in_a_program_that_uses_uvloop(node: Node) -> None:
+    program = """
+import asyncio, os, sys, uvloop, warnings
+from raftq import Client
+warnings.simplefilter("ignore")
+asyncio.set_event_loop_policy(uvloop.EventLoopPolicy())
+client = Client(sys.argv[1])
+client.queue("jobs").enqueue(1)
+if os.fork():
+    print(os.wait()[1])
+    client.queue("jobs").enqueue(2)
+"""
+    assert await run(program, node.url) == (0, "0\n", "")
+
+
 POLLING_PARENT = """
 import os, sys, threading
 from raftq import Client
