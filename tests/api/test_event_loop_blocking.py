@@ -53,6 +53,8 @@ T = TypeVar("T")
 
 #: Enough queues that a read of all of them is far more work than the steps of a scan.
 QUEUES = 2_500
+#: One iteration may do the work of an undivided read, divided by this number.
+STEPS_MIN = 8
 #: Ends of the routes that copy a page of messages in one iteration, however many records there are.
 COPYING = ("/archive/undo", "/archive/replay", "/move")
 #: Routes that diagnose every queue, which takes seconds.
@@ -169,7 +171,7 @@ def _filled(
         apart.loop.begin_anew(counts_calls)
         began = apart.loop.work()
         read(replica)
-        most = (apart.loop.work() - began) / 8
+        most = (apart.loop.work() - began) / STEPS_MIN
         apart.loop.begin_anew()
         txn = cast("MemoryTxn", replica.machine._state.txn)
 
@@ -208,6 +210,17 @@ def many(apart: Apart) -> Tables:
     return _filled(apart, fill, lambda replica: replica.stale().counters_page(None, limit=QUEUES), counts_calls=True)
 
 
+def _read_large() -> list[bytes]:
+    return [LARGE.lower() for _ in range(32)]
+
+
+def _current_limit_ms() -> float:
+    """Measure `large.most` again. The CPU time of the same work can almost double while the other cores are busy."""
+    began = thread_time()
+    _read_large()
+    return (thread_time() - began) * 1000 / STEPS_MIN
+
+
 @pytest.fixture(scope="module")
 def large(apart: Apart, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Tables]:
     """Return tables with large messages, on disk."""
@@ -223,7 +236,7 @@ def large(apart: Apart, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ta
         for number in range(500):
             replica.apply(commands.DefineSchedule(f"default/s{number:03}", schedule, replica.clock_ms + 3_600_000))
 
-    tables = _filled(apart, fill, lambda _: [LARGE.lower() for _ in range(32)], counts_calls=False)
+    tables = _filled(apart, fill, lambda _: _read_large(), counts_calls=False)
     database = Database(tmp_path_factory.mktemp("tables"))
     save(database, tables.copy().scan(b"", b"\xff"))
     overlays: list[Overlay] = []
@@ -601,17 +614,17 @@ def test_no_pass_takes_a_whole_frame(
                 answers += encoder.decode((await socket.receive()).data)
             assert all("answer" in answer for answer in answers)
 
-    took: list[float] = []
-    while not took or (took[-1] > 2 * large.most and len(took) < 6):
+    ratios: list[float] = []
+    while not ratios or (ratios[-1] > 2 and len(ratios) < 6):
         node = apart.run(_started(large))
         try:
             gc.disable()
             asyncio.run(send(node.port))
-            took.append(apart.loop.longest)
+            ratios.append(apart.loop.longest / _current_limit_ms())
         finally:
             gc.enable()
             apart.run(node.api.stop())
-    assert min(took) <= 2 * large.most, took  # msgspec reads a large operation in one call
+    assert min(ratios) <= 2, ratios  # msgspec reads a large operation in one call
 
 
 @pytest.mark.parametrize("path", WEBSOCKETS)
