@@ -21,6 +21,9 @@ const END_BUTTON_DELAY_MS = 10000;
 
 const keyOf = (worker) => `${worker.queue} ${worker.worker}`;
 
+/** Pad the numbers, so that 0.10.0 sorts after 0.9.0. */
+const versionSortKey = (version) => (version ?? "").replace(/\d+/g, (digits) => digits.padStart(20, "0"));
+
 /** Return a function to call with all workers after each poll. It sets each worker's `speed`, in messages per second. */
 const rateTracker = () => {
   let samplesByWorker = new Map();
@@ -65,9 +68,9 @@ export const allWorkers = ({ filter: initial }) => {
         value: (worker) => `${rank(worker)} ${worker.worker}`,
         cell: (worker) => [h("strong", { class: isLive(worker) || worker.silent ? null : "quiet", title: worker.worker }, worker.worker), h("span", { class: "note narrow" }, worker.app_version && `${worker.app_version} · `, state(worker))],
       },
-      { name: "app", label: "App version", kind: "app-version", value: (worker) => worker.app_version ?? "", cell: (worker) => h("span", { title: worker.app_version }, worker.app_version ?? "–") },
+      { name: "app", label: "App version", kind: "app-version", value: (worker) => versionSortKey(worker.app_version), cell: (worker) => h("span", { title: worker.app_version }, worker.app_version ?? "–") },
       { name: "started", label: "Started", number: true, kind: "started minor", value: (worker) => worker.started_at_ms, cell: startedAgo },
-      { name: "version", label: "raftq", kind: "version", value: (worker) => worker.version ?? "", cell: (worker) => worker.version ?? "–" },
+      { name: "version", label: "raftq", kind: "version", value: (worker) => versionSortKey(worker.version), cell: (worker) => worker.version ?? "–" },
       { name: "queue", label: "Queue", kind: "short lead", value: (worker) => worker.queue, cell: (worker) => queueLink(worker.queue) },
       { name: "holds", label: "Leased", number: true, kind: "lead", unit: "leased", value: (worker) => worker.holds, cell: (worker) => runningJobsLink(worker.queue, worker) },
       { name: "speed", label: "Lease rate", number: true, kind: "minor", value: (worker) => worker.speed, cell: (worker) => (worker.speed === null ? "–" : rate(worker.speed)) },
