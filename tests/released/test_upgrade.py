@@ -13,6 +13,7 @@ import re
 from pathlib import Path
 
 import pytest
+from packaging.version import Version
 
 from raftq import Client
 from raftq.node.exit_codes import Exit
@@ -97,7 +98,7 @@ def test_the_upgrade_of_the_manual_works_as_printed(old: Installation, nodes: No
                 for installation in (old, new):
                     installation.run(f"{show} && {backup}", nodes.urls[node])
         count, refused = int(load.communicate()[0]), json.loads(worker.communicate()[0])
-    lacks_ack_field = request.node.callspec.params["old"] < "0.8.0"
+    lacks_ack_field = Version(request.node.callspec.params["old"]) < Version("0.8.0")
     assert (refused[1], refused[-1]) == (lacks_ack_field, False)
     versions = {node["version"] for node in json.loads(new.run("raftq cluster --json", everyone))["nodes"]}
     assert len(versions) == 1

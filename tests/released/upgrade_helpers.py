@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from packaging.version import Version
 
 from raftq.chaos.alarms import find_alarms
 from raftq.common.node_process import spawn_node, wait_until_ready
@@ -27,8 +28,10 @@ RELEASES = {
     "0.6.0": "61d5ba06",
     "0.7.0": "f6dcb25c",
     "0.8.0": "92a8715e",
+    "0.9.0": "2fc4513c",
 }
-TESTED = list(RELEASES) if os.environ.get("UPGRADE_TESTS") == "all" else ["0.3.0", max(RELEASES)]
+NEWEST = max(RELEASES, key=Version)
+TESTED = list(RELEASES) if os.environ.get("UPGRADE_TESTS") == "all" else ["0.3.0", NEWEST]
 NODES = ("n1", "n2", "n3")
 
 

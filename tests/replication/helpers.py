@@ -21,6 +21,7 @@ from tests.replication.frames import (
     wire_0_6_0,
     wire_0_7_0,
     wire_0_8_0,
+    wire_0_9_0,
 )
 
 #: A command of the replica itself.
@@ -63,6 +64,7 @@ WIRES = [
     wire_0_6_0,
     wire_0_7_0,
     wire_0_8_0,
+    wire_0_9_0,
 ]
 
 

@@ -117,6 +117,7 @@ class Story:
         self._backups()
         self._signals()
         self._edits()
+        self._moved_signals()
         self._topics()
         self._schedules()
         self._tokens()
@@ -365,6 +366,19 @@ class Story:
         self._do("POST", f"{edited}/messages/{wrong['id']}/edit", {"body": "corrected"})
         self._ask_later("POST", f"{edited}/ack", {"receipts": [single["receipt"]]})
         self._ask_later("POST", f"{edited}/lease", {"max": 2})
+
+    def _moved_signals(self) -> None:
+        """A stored signal that a move has copied, and a request id that may not be used for another signal."""
+        old, new = "/v1/queues/NAME.left", "/v1/queues/NAME.entered"
+        self._do("POST", f"{old}/messages", {"body": "waiting", "wait_for": "late", "delay_seconds": HALF_DAY})
+        self._do("POST", f"{old}/signals", {"name": "early", "value": 1})
+        while not self._do("POST", f"{old}/move", {"to": "NAME.entered"})["done"]:
+            pass
+        late = {"name": "late", "value": 2, "request_id": "NAME-late", "request_seconds": MONTH}
+        self._do("POST", f"{new}/signals", late)
+        self._ask_later("GET", f"{new}/signals")
+        self._ask_later("POST", f"{new}/signals", late | {"name": "other"})
+        self._ask_later("POST", f"{new}/lease", {"max": 2})
 
     def _topics(self) -> None:
         self._do("PUT", "/v1/topics/NAME.events")
