@@ -6,6 +6,7 @@ Programs pass structs, which have the same defaults as a node. Responses are dic
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from datetime import tzinfo
 from typing import Any, Literal, NotRequired, TypedDict
 
 import msgspec
@@ -221,6 +222,12 @@ class Schedule(GenericSchedule[NewMessage], frozen=True, kw_only=True):
 
     def __post_init__(self) -> None:
         check_seconds(interval_seconds=self.interval_seconds)
+        if isinstance(self.time_zone, tzinfo):
+            name = getattr(self.time_zone, "key", None) or "Europe/Berlin"
+            raise TypeError(f"time_zone takes the name of a time zone: write time_zone={name!r}")
+        if callable(self.message):
+            name = getattr(self.message, "__name__", "handler")
+            raise TypeError(f"message takes a message, not a function: write message={name}.message(body)")
         if isinstance(self.message, NextMessage):
             if self.topic is not None or self.queue not in (None, self.message.queue):
                 raise ValueError(f"the message names the queue {self.message.queue}: leave out `queue` and `topic`")

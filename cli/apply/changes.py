@@ -104,7 +104,7 @@ class Plan:
 
 async def create_queue(name: str, settings: Table, client: AsyncClient) -> None:
     """Create the queue. If a program has created it since the plan was made, change only the given settings."""
-    state: Any = await client.define_queue(name, settings, if_missing=True)
+    state: Any = await client._define_if_missing(name, settings)
     if any(state.get(key) != value for key, value in settings.items()):
         await client.change_queue(name, settings)
 

@@ -116,6 +116,10 @@ class Discovery:
         limit = asyncio.get_running_loop().time() - _AVOID_SECONDS
         return next((url for url in rotation if self._failed_at.get(url, limit) <= limit), rotation[0])
 
+    def adopt_nodes(self, other: Discovery) -> None:
+        """Take over the nodes that another client of the cluster has discovered. Any thread may call this."""
+        self._known = list(other._known) or self._known
+
     def nodes(self) -> list[str]:
         return list(dict.fromkeys([*self._known, *self.seeds]))
 

@@ -7,6 +7,7 @@ Empty variables count as unset, since Docker Compose sets a variable without a v
 from __future__ import annotations
 
 import os
+from pathlib import Path
 from typing import NamedTuple, Protocol
 from urllib.request import proxy_bypass_environment  # type: ignore[attr-defined]
 from weakref import WeakSet
@@ -48,6 +49,11 @@ def urls() -> str:
 def access() -> Access:
     """Raises ValueError."""
     return Access(*map(variable, ("RAFTQ_NAMESPACE", "RAFTQ_TOKEN", "RAFTQ_CA")))
+
+
+def absolute_path(file: str | Path | None) -> str | None:
+    """Return the path by which a client still finds the file after the program has changed its working directory."""
+    return None if file is None else str(Path(file).absolute())
 
 
 def variable(name: str) -> str | None:

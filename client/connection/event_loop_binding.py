@@ -7,12 +7,14 @@ operation of a client calls `EventLoopBinding.enter` first.
 from __future__ import annotations
 
 import asyncio
+import inspect
 import os
 import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from types import FrameType
 
 CLOSED = "the client is closed: create another one"
 FORKED = "the client was used before this process was forked: create one in each process"
@@ -20,6 +22,18 @@ FORKED = "the client was used before this process was forked: create one in each
 #: A fork waits at most this long, since its thread may hold a lock that the other thread needs.
 _FORK_DELAY_SECONDS_MAX = 10.0
 _threads_in_set_up: list[int] = []
+
+_ASYNC_FLAGS = inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR | inspect.CO_ITERABLE_COROUTINE
+#: (module, function) of the frames under which an event loop runs its callbacks. uvloop has no frames of its own.
+_LOOP_FRAMES = frozenset([("asyncio.events", "Handle._run"), ("asyncio.runners", "Runner.run")])
+#: The frames that call a logging handler, and that run an imported module.
+_PLAIN_FRAMES = frozenset(
+    [
+        ("logging", "Handler.handle"),
+        ("logging", "Logger.callHandlers"),
+        ("importlib._bootstrap", "_call_with_frames_removed"),
+    ]
+)
 
 
 @contextmanager
@@ -58,6 +72,32 @@ def running_loop() -> asyncio.AbstractEventLoop:
     )
 
 
+def can_await() -> bool:
+    """Return whether the caller runs in a task or a callback of this thread's event loop.
+
+    A running loop does not prove that. Greenlets share a thread, so Playwright's sync API and gevent run plain code
+    while the loop of another greenlet counts as running. The stack decides instead, since each greenlet has its own.
+
+    A logging handler, a destructor and an imported module are plain code wherever they run, since nothing awaits their
+    results. uvicorn, for example, imports the application in a task. If in doubt, the result is False: a blocking call
+    is slower, whereas a coroutine that is never awaited does nothing.
+    """
+    if asyncio._get_running_loop() is None:
+        return False
+    frame: FrameType | None = sys._getframe(1)
+    while frame is not None:
+        code = frame.f_code
+        if code.co_flags & _ASYNC_FLAGS:
+            return True
+        function = frame.f_globals.get("__name__"), code.co_qualname
+        if function in _LOOP_FRAMES:
+            return True
+        if function in _PLAIN_FRAMES or code.co_name == "__del__":
+            return False
+        frame = frame.f_back
+    return "greenlet" not in sys.modules
+
+
 class EventLoopBinding:
     def __init__(self, on_new_loop: Callable[[], None]) -> None:
         """`on_new_loop` is called whenever the client is first used in an event loop.
@@ -87,9 +127,9 @@ class EventLoopBinding:
                     "this client works in another event loop, which is still open: create an AsyncClient in each event "
                     "loop, or share one raftq.Client between threads"
                 )
-        self._loop, self._pid = loop, os.getpid()
         with delaying_forks():
             self._on_new_loop()
+        self._loop, self._pid = loop, os.getpid()  # last, so that the next operation repeats a setup that has failed
 
     def has_ended(self) -> bool:
         """Return whether the bound loop is closed or the client was never used, so that there is nothing

@@ -128,6 +128,13 @@ class Consumer:
             raise StopAsyncIteration
         return delivery
 
+    @staticmethod
+    def _take_back(delivery: Delivery) -> None:
+        """Called by the blocking client to release a delivery whose caller was interrupted before it got it."""
+        delivery._is_open = False
+        if not delivery.lost:
+            delivery._leases.release([delivery])
+
     def serve(self, work: WorkSpec, *, is_shared: bool = False) -> None:
         """Called by a worker to set the name and timeout of the handler that processes the messages.
 

@@ -56,6 +56,19 @@ def producer_span(destination: str, count: int = 1) -> Iterator[None]:
         yield
 
 
+def no_new_http_trace() -> AbstractContextManager[None]:
+    """Keep OpenTelemetry's instrumentation of aiohttp from tracing the block, unless a span is being recorded.
+
+    Otherwise each long poll, probe and lease extension of an idle worker would start a trace.
+    """
+    utilities: Any = sys.modules.get("opentelemetry.instrumentation.utils")
+    suppress = getattr(utilities, "suppress_http_instrumentation", None)
+    if suppress is None or sys.modules[OPENTELEMETRY].get_current_span().is_recording():
+        return _NO_SPAN
+    suppressed: AbstractContextManager[None] = suppress()
+    return suppressed
+
+
 def consumer_span(queue: str, message_id: str, attributes: Mapping[str, Attribute]) -> AbstractContextManager[None]:
     """Run the block in the message's trace, and in a consumer span if the program uses OpenTelemetry."""
     if not attributes and OPENTELEMETRY not in sys.modules and not _current.get(None):

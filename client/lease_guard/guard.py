@@ -10,6 +10,7 @@ passed through a pipe, so that it never appears in a process list.
 
 from __future__ import annotations
 
+import inspect
 import json
 import math
 import mmap
@@ -200,7 +201,8 @@ def _can_start_processes() -> bool:
 
 
 def _spawn(file: int) -> subprocess.Popen[bytes] | _NativeProcess:
-    command = [_interpreter(), "-I", "-S", process.__file__]
+    is_file = Path(process.__file__).is_file()  # false if raftq is imported from a zip file
+    command = [_interpreter(), "-I", "-S", *([process.__file__] if is_file else ["-c", inspect.getsource(process)])]
     monkey: Any = sys.modules.get("gevent.monkey")
     # These signals may be sent to all processes of a terminal or service while the program is still finishing its work,
     # and the helper process that extends its leases must survive them. A child process inherits the signal mask of the

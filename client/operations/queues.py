@@ -43,18 +43,27 @@ class QueueOperations(BaseOperations):
 
         Args:
             settings: A QueueSettings, or a mapping with the API's field names.
-            if_missing: Leave an existing queue unchanged, and return its settings.
+            if_missing: Leave an existing queue unchanged, and return its settings. Logs a warning if they differ from
+                the given ones, as they do if an enqueue has created the queue.
         """
-        path = queue_path(queue, "?if_missing=true" if if_missing else "")
+        path = queue_path(queue)
         before: Mapping[str, Any] = {}
         if isinstance(settings, Mapping):
             check_fields(settings)
-        if not if_missing and not self._coding.is_suspended:  # a Recorder cannot read settings
+        if if_missing:
+            state = await self._define_if_missing(queue, settings or {})
+            _warn_of_ignored_settings(queue, state, settings or {})
+            return state
+        if not self._coding.is_suspended:  # a Recorder cannot read settings
             with suppress(Refused):  # the queue is new, or the definition will be refused too
                 before = await self.queue_settings(queue)
         after = await self._put(path, settings or {}, QueueState)
         _warn_of_reset_settings(queue, before, after, settings or {})
         return after
+
+    async def _define_if_missing(self, queue: str, settings: QueueSettings | Mapping[str, Any]) -> QueueState:
+        """Like `define_queue` with `if_missing`, for callers that deal with differing settings themselves."""
+        return await self._put(queue_path(queue, "?if_missing=true"), settings, QueueState)
 
     async def change_queue(self, queue: str, settings: Mapping[str, Any]) -> QueueState:
         """Change some settings of a queue, and return all settings.
@@ -197,6 +206,29 @@ class QueueOperations(BaseOperations):
             NotFound: There was no redrive.
         """
         return await self._exchange(ApiRequest("DELETE", queue_path(queue, "/redrive"), idempotent=True), Redrive)
+
+
+def _warn_of_ignored_settings(queue: str, state: Mapping[str, Any], given: QueueSettings | Mapping[str, Any]) -> None:
+    named = msgspec.to_builtins(given if isinstance(given, QueueSettings) else dict(given), enc_hook=str)
+    state = {**msgspec.structs.asdict(QueueSettings()), **state}  # a Recorder leaves the defaults out
+    ignored = [
+        f"{name} is {state.get(name)!r}, not {value!r}"
+        for name, value in named.items()
+        if value is not None and not _is_applied(value, state.get(name))
+    ]
+    if ignored:
+        _log.warning_once(
+            f"define(if_missing=True) has changed nothing, because {queue} already exists, perhaps since its first "
+            f"enqueue: {'; '.join(ignored)}. To apply the settings, pass them to change()"
+        )
+
+
+def _is_applied(given: Any, actual: Any) -> bool:
+    if isinstance(given, dict) and isinstance(actual, dict):
+        return all(_is_applied(value, actual.get(name)) for name, value in given.items())
+    if isinstance(given, int | float) and isinstance(actual, int | float):
+        return math.isclose(given, actual, rel_tol=0, abs_tol=0.001)  # nodes store milliseconds
+    return bool(given == actual)
 
 
 def _warn_of_reset_settings(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import sys
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from copy import deepcopy
@@ -10,6 +9,7 @@ from typing import Any, ClassVar, NoReturn, TypeVar, cast
 
 import msgspec
 
+from raftq.client.connection.event_loop_binding import can_await
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.consuming.leases import Leases
 from raftq.client.encoding.body_encoding import encode
@@ -146,13 +146,10 @@ class _InlineLoop(WorkerLoop):
 
     @property
     def is_current_thread(self) -> bool:
-        """True if an event loop is running: the handler is then async, and awaits the delivery's methods itself."""
-        try:
-            return asyncio.get_running_loop() is not None
-        except RuntimeError:
-            return False
+        """True in async code, which awaits the delivery's methods itself."""
+        return can_await()
 
-    def run(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
+    def run(self, coroutine: Coroutine[Any, Any, Any], _on_unclaimed: object = None) -> Any:
         try:
             coroutine.send(None)
         except StopIteration as done:

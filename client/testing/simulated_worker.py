@@ -46,7 +46,7 @@ from raftq.client.worker.handler import Handler
 from raftq.client.worker.kind_routing import select_handler
 from raftq.client.worker.lifespan import LifespanRunner
 from raftq.client.worker.threads.forks import call_and_end_forks
-from raftq.client.worker.threads.thread_pool import Outcome, has_type, refuse_lazy
+from raftq.client.worker.threads.thread_pool import Outcome, check_result, has_type
 from raftq.client.worker.worker import Worker
 
 #: The simulation reports an endless loop after this many handler runs in a row, each caused by the previous one, for
@@ -438,7 +438,7 @@ class SimulatedWorker:
             outcome = (yield in_a_task()) if handler.is_async else Outcome(copy_context().run(call_and_end_forks, call))
             if has_type(outcome.value, Awaitable) and not has_type(outcome.value, CompletedAwaitable):
                 outcome = yield _outcome(outcome.value)
-            refuse_lazy(handler.name, outcome.value)
+            check_result(handler.name, outcome.value)
         except (Exception, SystemExit) as error:
             return Outcome(error=error)
         return outcome

@@ -60,6 +60,9 @@ if TYPE_CHECKING:
     class AwaitableMessages(list[EnqueuedMessage], Coroutine[Any, Any, list[EnqueuedMessage]]):
         """The same for `enqueue_many`."""
 
+    class AwaitableBool(int, Coroutine[Any, Any, bool]):
+        """The same for `cancel`."""
+
 
 _AsyncResult = Coroutine[Any, Any, Any]
 _Bodies = Iterable[B | NextMessage]
@@ -183,11 +186,11 @@ class HandlerFunction(Protocol[P, R_co]):
         ...
 
     @overload
-    def cancel(self: _Returning[_AsyncResult], message_id: str, /) -> Coroutine[Any, Any, bool]: ...
+    def cancel(self: _Returning[_AsyncResult], message_id: str, /) -> AwaitableBool: ...
     @overload
     def cancel(self: _Returning[Any], message_id: str, /) -> bool:
-        """Cancel the message with this `message_id`, so that it is not delivered again. If the function is async, await
-        this call.
+        """Cancel the message with this `message_id`, so that it is not delivered again. Call it in plain code, whether
+        or not the function is async. In async code, await `acancel` instead.
 
         Return True if the message was waiting and is now removed. Return False if its job is running: the job is told
         to stop, but may still succeed.
@@ -463,6 +466,12 @@ class EnqueueTarget(NamedTuple):
             bodies = ()
         if "body" in options:
             bodies = (*bodies, options.pop("body"))
+        if not bodies and self.body is not None and self.body.kind is not NoneType:
+            for option in sorted(options.keys() - known.__annotations__.keys() - _OPTION_HINTS.keys()):
+                raise TypeError(
+                    f"{self.name}.{method}() has no {option}: pass the body by position, as in "
+                    f"{self.name}.{method}(body), and {_ONE_BODY}"
+                )
         self._check_options(method, options, known)
         if not bodies and (self.body is None or self.body.kind is NoneType):
             return None

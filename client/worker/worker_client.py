@@ -1,15 +1,14 @@
 """Chooses the client that a worker and its handlers' methods, such as `enqueue` and `result`, use to reach the cluster.
 
-While the worker runs, they use the AsyncClient that leases its messages. Programs that only import a handler, such as a
-web server that enqueues for it, use a separate client.
+While the worker runs, async code uses the AsyncClient that leases its messages. Programs that only import a handler,
+such as a web server that enqueues for it, use a separate client. So does plain code in a running worker: it may hold a
+lock for which the worker's event loop waits, such as the lock of a logging handler.
 """
 
 from __future__ import annotations
 
-import asyncio
 import inspect
 import os
-import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Sequence, Sized
 from contextlib import asynccontextmanager, suppress
 from functools import partial
@@ -19,6 +18,7 @@ import msgspec
 
 from raftq.client.client import AsyncClient
 from raftq.client.connection import environment
+from raftq.client.connection.event_loop_binding import can_await
 from raftq.client.connection.request_retries import Patience
 from raftq.client.encoding.codec import Codec, require_decoded
 from raftq.client.errors import JobFailed, NotFound
@@ -52,22 +52,23 @@ class WorkerClient:
         self._urls, self._patience, self._codec = urls, patience, codec
         #: While the worker runs: (its process id, (its client, its event loop)). Otherwise None.
         self._opened: tuple[int, tuple[AsyncClient, WorkerLoop]] | None = None
-        self._lock = threading.Lock()
-        #: The blocking client that is used while the worker is not running in this process, as ((process id, client
-        #: arguments), client). It is replaced when the process id or the arguments change.
+        #: The separate client, as ((process id, client arguments, the running worker's client), client). It is replaced
+        #: when that key changes.
         self._separate: tuple[Any, Client] | None = None
+        #: The value of RAFTQ_CA -> its absolute path at the first use. A daemon changes its working directory later.
+        self._ca_files: dict[str, str | None] = {}
 
     @asynccontextmanager
     async def opened(self) -> AsyncIterator[tuple[AsyncClient, WorkerLoop]]:
         """Open the client for a run of the worker. It is closed on exit, unless the program supplied it."""
         urls = self._urls()
         client = urls if isinstance(urls, AsyncClient) else AsyncClient(**self._arguments(urls))
-        running = client, WorkerLoop()
+        running = client, WorkerLoop((client._patience or Patience()).timeout_seconds)
         self._opened = os.getpid(), running
         try:
             yield running
         finally:
-            self._opened = None
+            self._opened = self._separate = None
             if client is not urls:
                 await client.close()
 
@@ -125,7 +126,7 @@ class WorkerClient:
         no_results = f"{name} keeps no results, so the end of a job cannot be watched: give its handler result_seconds"
         return {
             "watch": partial(_refuse, ValueError, no_results) if read is None else partial(self._watch, queue),
-            "cancel": partial(self._cancel if is_async else self._cancel_in_a_thread, queue),
+            "cancel": _AsyncCancel(self._cancel, queue) if is_async else partial(self._cancel_in_a_thread, queue),
             "acancel": partial(self._cancel, queue),
             "signal": partial(self._signal_in_a_thread, queue),
             "asignal": partial(self._signal, queue),
@@ -200,32 +201,51 @@ class WorkerClient:
     def needs_loop(self) -> bool:
         """Whether requests can only be sent from an event loop.
 
-        That is so if the worker is not running and was given an AsyncClient with a custom transport, since no blocking
-        client can be created from such a client.
+        That is so if the worker was given an AsyncClient with a custom transport, since no blocking client can be
+        created from such a client. Only other threads can then wait for the running worker's loop.
         """
-        urls = self._urls()
-        return self._running is None and isinstance(urls, AsyncClient) and urls.arguments is None
+        urls, running = self._urls(), self._running
+        has_custom_transport = isinstance(urls, AsyncClient) and urls.arguments is None
+        return has_custom_transport and (running is None or running[1].is_current_thread)
 
-    async def _result(self, queue: str, read: Callable[[Any], Any], message: str, *, wait_seconds: float = 0.0) -> Any:
+    async def _result(
+        self, queue: str, read: Callable[[Any], Any], message: str, *, wait_seconds: float = 0.0, **unknown: Any
+    ) -> Any:
+        _refuse_options("result", unknown)
         job = await self._with_client(lambda client: client.job(queue, message, wait_seconds=wait_seconds))
         return _job_result(queue, read, job)
 
     def _result_in_a_thread(
-        self, queue: str, read: Callable[[Any], Any], message: str, *, wait_seconds: float = 0.0
+        self, queue: str, read: Callable[[Any], Any], message: str, *, wait_seconds: float = 0.0, **unknown: Any
     ) -> Any:
+        _refuse_options("result", unknown)
         _refuse_in_a_loop("result", "handler.aresult(id)")
         job = self._with_client_blocking(lambda client: client.job(queue, message, wait_seconds=wait_seconds))
         return _job_result(queue, read, job)
 
     async def _results(
-        self, queue: str, read: Callable[[Any], Any], messages: Sequence[str], *, wait_seconds: float = 0.0
+        self,
+        queue: str,
+        read: Callable[[Any], Any],
+        messages: Sequence[str],
+        *,
+        wait_seconds: float = 0.0,
+        **unknown: Any,
     ) -> list[Any]:
+        _refuse_options("results", unknown)
         jobs = await self._with_client(lambda client: client.jobs(queue, messages, wait_seconds=wait_seconds))
         return [_job_result(queue, read, job) for job in jobs]
 
     def _results_in_a_thread(
-        self, queue: str, read: Callable[[Any], Any], messages: Sequence[str], *, wait_seconds: float = 0.0
+        self,
+        queue: str,
+        read: Callable[[Any], Any],
+        messages: Sequence[str],
+        *,
+        wait_seconds: float = 0.0,
+        **unknown: Any,
     ) -> list[Any]:
+        _refuse_options("results", unknown)
         _refuse_in_a_loop("results", "handler.aresults(ids)")
         jobs = self._with_client_blocking(lambda client: client.jobs(queue, messages, wait_seconds=wait_seconds))
         return [_job_result(queue, read, job) for job in jobs]
@@ -237,9 +257,9 @@ class WorkerClient:
             return lambda client: poller.poll(client._exchange, wait_seconds)
 
         def read_blocking(wait_seconds: float) -> Any:
-            if _has_loop():
+            if can_await():
                 raise RuntimeError("`for` would block this event loop: write `async for job in handler.watch(id)`")
-            if (running := self._running) is not None:
+            if (running := self._running) is not None and running[0].arguments is None:
                 return running[1].run(poll(wait_seconds)(running[0]))
             return self._separate_client()._call(poll(wait_seconds))
 
@@ -272,41 +292,54 @@ class WorkerClient:
         return await self._separate_client()._acall(operation)
 
     def _with_client_blocking(self, operation: Callable[[Any], Any]) -> Any:
-        if self._running is not None:
-            client, loop = self._running
-            return loop.run(operation(client))
+        if (running := self._running) is not None and running[0].arguments is None:
+            return running[1].run(operation(running[0]))
         return operation(self._separate_client())
 
     def _separate_client(self) -> Client:
-        urls = self._urls()
+        """Return the separate client. This takes no lock, since a signal handler may interrupt it and call it again."""
+        running = self._running
+        workers_client = None if running is None else running[0]
+        urls = workers_client or self._urls()
         arguments = urls.arguments if isinstance(urls, AsyncClient) else self._arguments(urls)
         if arguments is None:
             raise RuntimeError("other threads cannot use the transport of your AsyncClient: give the worker URLs")
-        key = os.getpid(), arguments  # include the process id, since a client does not work after a fork
-        with self._lock:
-            if self._separate is None or self._separate[0] != key:
-                self._separate = key, Client(**arguments)
-            return self._separate[1]
+        key, separate = (os.getpid(), arguments, workers_client), self._separate
+        if separate is None or separate[0] != key:
+            created = Client(**arguments)
+            if workers_client is not None:
+                created._wrapped._caller.identify(workers_client._caller._headers)
+            separate = self._separate  # another thread may have been faster
+            if separate is None or separate[0] != key:
+                separate = self._separate = key, created
+        if workers_client is not None:  # the nodes that the worker was given may be down by now
+            separate[1]._wrapped._caller.discovery.adopt_nodes(workers_client._caller.discovery)
+        return separate[1]
 
     def _arguments(self, urls: str | Sequence[str] | None) -> dict[str, Any]:
+        access = environment.access()
+        if access.ca_file is not None:
+            if access.ca_file not in self._ca_files:
+                self._ca_files[access.ca_file] = environment.absolute_path(access.ca_file)
+            access = access._replace(ca_file=self._ca_files[access.ca_file])
         return {
             "urls": urls or environment.urls(),
             "patience": self._patience,
             "codec": self._codec,
-            **environment.access()._asdict(),
+            **access._asdict(),
         }
 
 
 class _AsyncEnqueue(HandlerMethod):
     """The `enqueue` method of an async handler.
 
-    Inside an event loop it returns a coroutine. Outside of one it sends the message at once and blocks, since a
-    coroutine might never be awaited there.
+    In async code it returns a coroutine. In plain code it sends the message at once and blocks, since a coroutine might
+    never be awaited there.
     """
 
     def __call__(self, /, *bodies: Any, **options: Any) -> Any:
         client: WorkerClient = self.func.__self__  # type: ignore[attr-defined]
-        if _has_loop() or client.needs_loop:
+        if can_await() or client.needs_loop:
             return super().__call__(*bodies, **options)
         return self._send_now(client, *self.args, *bodies, **options)
 
@@ -317,6 +350,26 @@ class _AsyncEnqueue(HandlerMethod):
 class _AsyncEnqueueMany(_AsyncEnqueue):
     def _send_now(self, client: WorkerClient, /, *arguments: Any, **options: Any) -> Any:
         return _ManyEnqueuedNow(client.enqueue_many_in_a_thread(*arguments, **options))
+
+
+class _AsyncCancel(partial[Any]):
+    """The `cancel` method of an async handler. Like `_AsyncEnqueue`, it acts at once in plain code."""
+
+    def __call__(self, /, *arguments: Any, **options: Any) -> Any:
+        client: WorkerClient = self.func.__self__  # type: ignore[attr-defined]
+        if can_await() or client.needs_loop:
+            return super().__call__(*arguments, **options)
+        return _CancelledNow(client._cancel_in_a_thread(*self.args, *arguments, **options))
+
+
+class _CancelledNow(int, CompletedAwaitable):
+    """Like `EnqueuedNow`, for the result of `cancel`. It equals True or False, since `bool` cannot be subclassed."""
+
+    def __repr__(self) -> str:
+        return repr(bool(self))
+
+    def _await_result(self) -> bool:
+        return bool(self)
 
 
 class _ManyEnqueuedNow(list[EnqueuedMessage], CompletedAwaitable):
@@ -330,10 +383,9 @@ class _ManyEnqueuedNow(list[EnqueuedMessage], CompletedAwaitable):
 
 
 class EnqueuedNow(EnqueuedMessage, CompletedAwaitable):
-    """The result of an async handler's `enqueue` that was called outside an event loop, and has already sent the
-    message.
+    """The result of an async handler's `enqueue` that was called in plain code, and has already sent the message.
 
-    It can still be awaited, like the coroutine that `enqueue` returns inside an event loop. Awaiting it returns a plain
+    It can still be awaited, like the coroutine that `enqueue` returns in async code. Awaiting it returns a plain
     `EnqueuedMessage`, and not this object. A worker keeps awaiting a handler's return value for as long as that is
     awaitable, so it would otherwise never finish.
     """
@@ -347,6 +399,11 @@ class EnqueuedNow(EnqueuedMessage, CompletedAwaitable):
 
 def _refuse(kind: type[Exception], text: str, /, *_arguments: Any, **_options: Any) -> NoReturn:
     raise kind(text)
+
+
+def _refuse_options(method: str, unknown: dict[str, Any]) -> None:
+    for name in unknown:
+        raise TypeError(f"{method}() has no {name}: to wait for the job, pass wait_seconds")
 
 
 def _job_result(queue: str, read: Callable[[Any], Any], job: Job) -> Any:
@@ -373,17 +430,8 @@ def _job_result(queue: str, read: Callable[[Any], Any], job: Job) -> Any:
 
 
 def _refuse_in_a_loop(method: str, instead: str) -> None:
-    """Raises RuntimeError if a blocking method is called inside an event loop."""
-    if _has_loop():
+    """Raises RuntimeError if a blocking method is called in async code."""
+    if can_await():
         raise RuntimeError(
             f"{method}() of a handler that is not async would block this event loop: write `await {instead}`"
         )
-
-
-def _has_loop() -> bool:
-    """Return whether an event loop runs in this thread."""
-    try:
-        asyncio.get_running_loop()
-    except RuntimeError:
-        return False
-    return True

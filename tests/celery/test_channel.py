@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import itertools
+import os
+import stat
 from types import SimpleNamespace
 
 import pytest
@@ -206,6 +208,7 @@ def test_an_event_loop_gets_the_messages_until_the_connection_closes(connection,
 
 def test_an_inbox_is_readable_exactly_while_it_may_have_messages():
     inbox = Inbox()
+    assert stat.S_ISSOCK(os.fstat(inbox.fileno()).st_mode)  # on Windows, `select` takes only sockets
     for _ in range(2):
         assert not inbox.deliver_next()
         assert not inbox.wait(0)

@@ -140,7 +140,7 @@ def dedup_until_option(_ctx: RequestContext, message: MessageRequest, field: str
     if message.dedup_until is None:
         return None
     if message.dedup_id is None:
-        raise problems.invalid(f"{field}dedup_until", "says how long a dedup_id counts: give one")
+        raise problems.invalid(f"{field}dedup_until", "needs a dedup_id: pass one, or leave out dedup_until")
     if message.replace_key is not None:
         raise problems.invalid(f"{field}dedup_until", "keeps the first message, and replace_key the last: give one")
     return HoldsId()

@@ -53,7 +53,7 @@ async def ensure_result_retention(client: AsyncClient, queue: str, seconds: floa
         try:
             state = await client.queue_settings(queue)
         except NotFound:
-            state = await client.define_queue(queue, {"result_seconds": seconds}, if_missing=True)
+            state = await client._define_if_missing(queue, {"result_seconds": seconds})
         is_set = state.get("result_seconds") is not None
         return state if is_set else await client.change_queue(queue, {"result_seconds": seconds})
 
@@ -128,7 +128,7 @@ async def _set_dead_letter_queue(client: AsyncClient, queue: str, dead: str, ret
     try:
         state = await client.queue_settings(queue)
     except NotFound:
-        state = await client.define_queue(queue, wanted, if_missing=True)
+        state = await client._define_if_missing(queue, wanted)
     if state["dead_letter_queue"] is None:
         if state["max_failures"] is not None:
             wanted.pop("max_failures", None)

@@ -37,7 +37,7 @@ from raftq.client.encoding.codec import for_another_process
 from raftq.client.log import Log
 from raftq.client.sync import SyncDelivery
 from raftq.client.worker import log_fields, per_job_context, signals, unawaited_coroutines
-from raftq.client.worker.delivery import HandlerDelivery
+from raftq.client.worker.delivery import CompletedAwaitable, HandlerDelivery
 from raftq.client.worker.kind_routing import select_handler
 from raftq.client.worker.processes import worker_import
 from raftq.client.worker.processes.messages import (
@@ -53,7 +53,7 @@ from raftq.client.worker.processes.messages import (
 from raftq.client.worker.processes.pipe import Pipe, encode
 from raftq.client.worker.processes.shared_state import SharedState
 from raftq.client.worker.processes.worker_import import ChildBulkHandler, ChildHandler, WorkerLocation
-from raftq.client.worker.threads.thread_pool import name_of, outcome_of, refuse_lazy
+from raftq.client.worker.threads.thread_pool import check_result, has_type, name_of, outcome_of
 from raftq.common.terminals import flush_each_line
 
 #: Signal that interrupts a job at its timeout. The OS sends the same signal when a CPU time limit is exceeded.
@@ -252,9 +252,11 @@ def _finish(name: str, value: Any) -> Any:
     """Return the result of a handler that has returned `value`. Raises TypeError if its work was not done."""
     while isinstance(value, Future):
         value = value.result()
+    if has_type(value, CompletedAwaitable):  # such as the result of an async handler's `cancel`
+        value = value._await_result()
     if inspect.iscoroutine(value):
         raise TypeError(f"{name} returned a coroutine: async functions do not run in a process")
-    refuse_lazy(name, value)
+    check_result(name, value)
     return value
 
 
@@ -374,7 +376,7 @@ class _InlineLoop(LoopThread):
 
     def __init__(self) -> None: ...
 
-    def run(self, coroutine: Any) -> Any:
+    def run(self, coroutine: Any, _on_unclaimed: object = None) -> Any:
         if not isinstance(coroutine, Coroutine):
             return coroutine
         try:

@@ -23,7 +23,9 @@ from queue import SimpleQueue
 from types import AsyncGeneratorType, GeneratorType
 from typing import Any, NamedTuple
 
+from raftq.client.errors import Rejected
 from raftq.client.log import Log
+from raftq.client.pauses import PauseQueue
 from raftq.client.worker.threads.executor_threads import Leftovers, running_calls
 from raftq.client.worker.threads.forks import call_and_end_forks
 
@@ -98,7 +100,7 @@ class ThreadPool:
         except (StopIteration, SystemExit, KeyboardInterrupt) as error:
             raise Escaped(f"{type(error).__name__}: {error}") from error
         if result is not None:
-            refuse_lazy(name_of(function), result)
+            check_result(name_of(function), result)
         return result
 
     def _run(self, call: Callable[[], Any]) -> asyncio.Future[Outcome]:
@@ -183,8 +185,15 @@ def _is_old_coroutine(result: Any) -> bool:
     return has_type(result, GeneratorType) and inspect.isawaitable(result)
 
 
-def refuse_lazy(name: str, result: Any) -> None:
-    """Raises TypeError if the function `name` returned a lazy iterator, since its work was then not done."""
+def check_result(name: str, result: Any) -> None:
+    """Raises TypeError if the function `name` returned a lazy iterator, since its work was then not done.
+
+    Warns if it returned an exception that only has an effect if it is raised.
+    """
+    result_type = result if has_type(result, type) else type(result)
+    if issubclass(result_type, Rejected | PauseQueue):
+        kind = result_type.__name__
+        _log.warning_once(f"{name} returned {kind}, which counts as a success: write `raise {kind}(...)`")
     if has_type(result, *LAZY):
         kind = type(result).__name__
         raise TypeError(f"{name} returned a {kind}, whose work was not done: iterate over it there")

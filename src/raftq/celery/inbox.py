@@ -1,22 +1,21 @@
-"""Passes received messages from the background thread to Celery's, in order. A pipe wakes Celery's event loop."""
+"""Passes received messages from the background thread to Celery's, in order. A socket wakes Celery's event loop."""
 
 from __future__ import annotations
 
-import os
 import selectors
+import socket
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from io import FileIO
 
 
 class Inbox:
     def __init__(self) -> None:
         #: Each call delivers one message, and returns False if its consumer was cancelled meanwhile.
         self._deliveries: deque[Callable[[], bool]] = deque()
-        self._reader, self._writer = map(FileIO, os.pipe(), "rw")
+        self._reader, self._writer = socket.socketpair()  # on Windows, `select` takes no pipe
         for end in self._reader, self._writer:
-            os.set_blocking(end.fileno(), False)
+            end.setblocking(False)
         self._is_awake = False
 
     def fileno(self) -> int:
@@ -29,15 +28,16 @@ class Inbox:
     def wake(self) -> None:
         if not self._is_awake:
             self._is_awake = True
-            with suppress(ValueError, OSError):  # the connection is closed
-                self._writer.write(b".")
+            with suppress(OSError):  # the connection is closed
+                self._writer.send(b".")
 
     def deliver_next(self) -> bool:
-        """Return whether there was a message. The pipe stays readable until the inbox is empty."""
+        """Return whether there was a message. The socket stays readable until the inbox is empty."""
         while self._deliveries:
             if self._deliveries.popleft()():
                 return True
-        self._reader.read(4096)
+        with suppress(BlockingIOError):
+            self._reader.recv(4096)
         self._is_awake = False
         if self._deliveries:
             self.wake()

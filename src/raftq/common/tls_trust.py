@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import functools
 import logging
+import os
 import ssl
+import sys
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Any, Final
 
 _log = logging.getLogger("raftq.client")
 
@@ -22,6 +24,36 @@ _EXTENSION_HINTS: Final = {
     "invalid ca certificate": "the certificate of its CA needs basicConstraints with CA:TRUE",
     "is not valid for": "use a name or address in its subjectAltName, or add this one there",
 }
+
+
+if TYPE_CHECKING:
+    _StandardContext = ssl.SSLContext
+else:  # truststore and gevent replace `ssl.SSLContext` with subclasses
+    _StandardContext = next(base for base in ssl.SSLContext.__mro__ if base.__module__ == "ssl")
+
+
+class _CaFileContext(_StandardContext):
+    """A context of the standard library, even if the program has replaced `ssl.SSLContext`, before or afterwards.
+
+    The replacement of `truststore.inject_into_ssl` would trust the system's certificates too.
+    """
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> type:
+        """aiohttp turns verification off for a context that is no instance of the current `ssl.SSLContext`."""
+        return ssl.SSLContext
+
+    @property  # type: ignore[override]
+    def verify_flags(self) -> ssl.VerifyFlags:
+        return ssl.VerifyFlags(_NATIVE_FLAGS.__get__(self))
+
+    @verify_flags.setter
+    def verify_flags(self, flags: ssl.VerifyFlags) -> None:
+        """The standard setter calls itself forever if `ssl.SSLContext` has been replaced."""
+        _NATIVE_FLAGS.__set__(self, flags)
+
+
+_NATIVE_FLAGS: Any = vars(_StandardContext.__mro__[1])["verify_flags"]
 
 
 class TrustStore:
@@ -39,7 +71,7 @@ class TrustStore:
 
     def context(self) -> ssl.SSLContext:
         if self._file is None:
-            return _system_context()
+            return _system_context(ssl.SSLContext)
         if (found := file_stamp(self._file)) != self._file_stamp:
             self._file_stamp = found
             try:
@@ -60,14 +92,16 @@ def create_context(ca_file: str | Path | None) -> ssl.SSLContext:
         return context
     from raftq.common import text_files  # a client without a CA file does not need it
 
+    context = _CaFileContext(ssl.PROTOCOL_TLS_CLIENT)  # this protocol verifies the chain and the host name
+    if (key_log := os.environ.get("SSLKEYLOGFILE")) and not sys.flags.ignore_environment:
+        context.keylog_filename = key_log  # like a default context
     try:
         data = Path(ca_file).read_bytes()
         # OpenSSL does not find a certificate after a byte-order mark, so decode the file here and pass its text.
         if data.startswith(text_files.BYTE_ORDER_MARKS):
-            # The newline keeps `cadata` from being empty, which would load the system's certificates.
-            context = ssl.create_default_context(cadata=f"{text_files.decode(data)}\n")
+            context.load_verify_locations(cadata=text_files.decode(data))
         else:
-            context = ssl.create_default_context(cafile=ca_file)
+            context.load_verify_locations(cafile=ca_file)
     except (ssl.SSLError, ValueError) as error:
         raise _no_certificate_error(ca_file) from error
     except OSError as error:
@@ -113,7 +147,8 @@ def file_stamp(path: Path) -> tuple[int, ...] | None:
 
 
 @functools.cache
-def _system_context() -> ssl.SSLContext:
+def _system_context(_context_class: type) -> ssl.SSLContext:
+    """Cached for each class, since aiohttp verifies nothing with a context whose class has been replaced."""
     return create_context(None)
 
 

@@ -109,7 +109,7 @@ async def test_the_message_of_an_abandoned_thread_with_its_own_block_is_released
 
 def test_an_abandoned_thread_learns_that_its_worker_has_ended() -> None:
     async def loop_of_a_worker() -> WorkerLoop:
-        return WorkerLoop()
+        return WorkerLoop(30)
 
     loop = asyncio.run(loop_of_a_worker())
     with pytest.raises(RuntimeError, match="the worker has ended"):
