@@ -9,12 +9,13 @@ from __future__ import annotations
 import asyncio
 import inspect
 import os
+import signal
 import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from types import FrameType
+from types import CodeType, FrameType
 
 CLOSED = "the client is closed: create another one"
 FORKED = "the client was used before this process was forked: create one in each process"
@@ -78,24 +79,35 @@ def can_await() -> bool:
     A running loop does not prove that. Greenlets share a thread, so Playwright's sync API and gevent run plain code
     while the loop of another greenlet counts as running. The stack decides instead, since each greenlet has its own.
 
-    A logging handler, a destructor and an imported module are plain code wherever they run, since nothing awaits their
-    results. uvicorn, for example, imports the application in a task. If in doubt, the result is False: a blocking call
-    is slower, whereas a coroutine that is never awaited does nothing.
+    Logging handlers, signal handlers, destructors and imported modules are plain code wherever they run, since nothing
+    awaits their results. uvicorn, for example, imports the application in a task. If in doubt, the result is False: a
+    blocking call is slower, whereas a coroutine that is never awaited does nothing.
     """
     if asyncio._get_running_loop() is None:
         return False
     frame: FrameType | None = sys._getframe(1)
+    signal_handlers = None
     while frame is not None:
         code = frame.f_code
         if code.co_flags & _ASYNC_FLAGS:
             return True
-        function = frame.f_globals.get("__name__"), code.co_qualname
+        module = str(frame.f_globals.get("__name__"))
+        function = module, code.co_qualname
         if function in _LOOP_FRAMES:
             return True
         if function in _PLAIN_FRAMES or code.co_name == "__del__":
             return False
+        if not module.startswith("raftq."):  # a call directly from a coroutine skips the slow search
+            signal_handlers = _signal_handlers() if signal_handlers is None else signal_handlers
+            if code in signal_handlers:
+                return False
         frame = frame.f_back
     return "greenlet" not in sys.modules
+
+
+def _signal_handlers() -> list[CodeType | None]:
+    handlers = (signal.getsignal(number) for number in signal.Signals if number < signal.NSIG)
+    return [getattr(getattr(handler, "func", handler), "__code__", None) for handler in handlers]
 
 
 class EventLoopBinding:

@@ -120,6 +120,15 @@ async def test_a_logging_handler_enqueues_from_async_code(jobs):
     assert jobs.ready() == 3
 
 
+async def test_a_signal_handler_enqueues_from_async_code(jobs):
+    previous = signal.signal(signal.SIGUSR1, lambda *_: jobs.send())
+    try:
+        signal.raise_signal(signal.SIGUSR1)
+    finally:
+        signal.signal(signal.SIGUSR1, previous)
+    assert jobs.ready() == 3
+
+
 async def test_a_destructor_enqueues_from_async_code(jobs):
     class Report:
         def __del__(self):
