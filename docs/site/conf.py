@@ -42,6 +42,7 @@ MENU = {
         "docs/testing",
         "docs/django",
         "docs/client",
+        "docs/hosts",
         "docs/webhooks",
         "examples/recipes",
         "examples/README",
