@@ -23,8 +23,6 @@ pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 SECONDS = 120
 PYTHON = sys.executable
 UWSGI = "uwsgi_python{}{}".format(*sys.version_info)
-#: The exit code of a uWSGI worker after SIGINT. Without a master, it is also that of uWSGI.
-UWSGI_END_CODE = 30
 
 GUNICORN = f"{PYTHON} -m gunicorn --bind unix:socket --workers 2 --timeout {SECONDS} program:wsgi"
 UVICORN = f"{PYTHON} -m uvicorn --uds socket --lifespan off program:asgi"
@@ -43,7 +41,8 @@ SERVERS = {
     "uWSGI": (UWSGI, f"{UWSGI_APP} {REPLACING}", signal.SIGINT),
     "uWSGI with threads": (UWSGI, f"{UWSGI_APP} {REPLACING} --enable-threads", signal.SIGINT),
     "uWSGI with lazy-apps": (UWSGI, f"{UWSGI_APP} {REPLACING} --lazy-apps", signal.SIGINT),
-    "uWSGI without a master": (UWSGI, UWSGI_APP, signal.SIGINT),
+    # This one exits by itself. A signal could arrive while it counts as busy, and it would then run no exit handlers.
+    "uWSGI without a master": (UWSGI, f"{UWSGI_APP} --max-requests 4 --min-worker-lifetime 0", None),
 }
 #: Name -> what must be installed, and the arguments of Python.
 LIBRARIES = {
@@ -71,7 +70,7 @@ def host(raftq_server, tmp_path):
             process = subprocess.Popen(command.split(), cwd=tmp_path, env=environment, process_group=0, **streams)
         try:
             yield process
-            assert process.wait(SECONDS) in (0, UWSGI_END_CODE)
+            assert process.wait(SECONDS) == 0
         finally:
             with suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)
@@ -108,7 +107,8 @@ def test_every_call_in_a_server_is_stored(host, tmp_path, name):
         wait_until(lambda: server.poll() is not None or get(tmp_path, "/idle"), SECONDS, "the server responds")
         for path in "/", "/", "/idle":  # the last response shows that a replaced worker has finished its exit handlers
             assert get(tmp_path, path).endswith(b" 200")
-        server.send_signal(stop)
+        if stop is not None:
+            server.send_signal(stop)
 
 
 @pytest.mark.parametrize("name", LIBRARIES)
