@@ -69,7 +69,12 @@ class MessageOperations(BaseOperations, SettleOperations):
 
             await client.enqueue("mails", [NewMessage(body="ada"), NewMessage(body="bob")])
         """
-        return await self._enqueue(queue, messages, request_id=request_id, request_seconds=request_seconds)
+        try:
+            return await self._enqueue(queue, messages, request_id=request_id, request_seconds=request_seconds)
+        except Refused as error:
+            if error.fields.get("reason") == "too_many_items":  # not a note, which `str` would leave out
+                error.args = (f"{error} To let a queue's enqueue_many send several requests, pass atomic=False.",)
+            raise
 
     async def _enqueue(
         self,

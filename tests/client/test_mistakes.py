@@ -105,3 +105,7 @@ def test_errors_of_a_handler_and_a_schedule_name_the_cure():
 async def test_refusals_name_the_cure(client):
     with pytest.raises(Refused, match="dedup_until: needs a dedup_id"):
         await client.queue("jobs").enqueue(1, dedup_until="done")
+    for count in 1001, 2001:
+        with pytest.raises(Refused) as refused:
+            await client.enqueue("jobs", [NewMessage(body=1)] * count)
+        assert "atomic=False" in str(refused.value)
