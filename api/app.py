@@ -163,6 +163,8 @@ class Api:
                 ctx.attempt = attempts.parse(attempt)
                 if ctx.attempt.number:
                     handler = partial(attempts.run_repetition, handler)
+            elif ctx.token is not None and plan.route.method in ("GET", "HEAD"):
+                handler = partial(reads.run_read, plan.route)
             response = await ctx.run_handler(handler)
         except Exception as error:
             response = await self._error_response(ctx, error)

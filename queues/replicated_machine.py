@@ -27,6 +27,7 @@ from raftq.queues.features.quarantine.failed_commands import FailedCommands
 from raftq.queues.features.results import CompletedRange
 from raftq.queues.features.schedules.tick_proposer import TickProposer
 from raftq.queues.features.signals import SendSignal, Signals
+from raftq.queues.features.tokens import Tokens
 from raftq.queues.features.transactions import Transact
 from raftq.queues.leases import Ack, Lease, Leased, ReleaseLater
 from raftq.queues.machine import Machine
@@ -83,6 +84,7 @@ class QueueMachine(Machine, StateMachine[View]):
         self._needs_token, self._on_effects, self._on_ended = needs_token, on_effects, on_ended
         self._effects: list[Effect] = []
         self._muted = False
+        self._tokens = self._state.component(Tokens)
         self._failed_commands = FailedCommands()
         self._lease_backpressure = LeaseBackpressure(self.view)
         self._streaks = self._state.component(FailureStreaks)
@@ -193,8 +195,8 @@ class QueueMachine(Machine, StateMachine[View]):
     ) -> AppendGuard | None:
         if type(command) is Guarded:
             command = command.command
-        if sender is not None:
-            self._check_token(sender)
+        if sender is not None and (sender.token or self._needs_token):
+            self.check_token(sender.token, sender.digest, lambda: sender.wall_ms)
         if self._quarantined and isinstance(command, QueueCommand):
             self._check_quarantine(command)
         if full is not None and isinstance(command, QueueCommand) and command.needs_disk_space():
@@ -212,16 +214,9 @@ class QueueMachine(Machine, StateMachine[View]):
         if owner is not None and not (getattr(command, "request", None) and self.view().has_cached_reply(command)):
             raise Quarantined(owner)
 
-    def _check_token(self, sender: RemoteClient) -> None:
-        """Raise TokenRefused if the sender's token is missing but required, unknown, or expired."""
-        if not sender.token:
-            if self._needs_token:
-                raise TokenRefused
-            return
-        known = self.view().token(sender.token)
-        if known is None or known.digest != sender.digest:
-            raise TokenRefused
-        if known.expires_ms is not None and known.expires_ms <= sender.wall_ms:
+    def check_token(self, token: str, digest: bytes, wall_ms: Callable[[], int]) -> None:
+        known = self._tokens.find(token)
+        if known is None or known.digest != digest or (known.expires_ms is not None and known.expires_ms <= wall_ms()):
             raise TokenRefused
 
     def due(self, clocks: Clocks, *, has_room: bool, pace: RewritePace = "full") -> DueWork:

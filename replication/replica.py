@@ -336,7 +336,7 @@ class Replica(Protocol[View]):
         """Propose a command for the next log entry that has room for it. The command must not be modified afterwards.
 
         While more commands wait than an entry can hold, the clients are served round robin; the commands of one
-        `client` keep their order. When a follower forwards the command, the leader checks `token` again.
+        `client` keep their order. The leader checks `token` when it admits the command.
 
         Raises ReplicaError immediately or through the future, which always completes. After an error the command was
         certainly not applied, unless the error is OutcomeUnknown.

@@ -207,9 +207,12 @@ class StateMachine(Generic[View]):
         """Check a command before it may enter the log. Raises ReplicaError to refuse it.
 
         - `command` is None if the client requests an administrative operation, such as a leadership transfer.
-        - `sender` is None for a client of this node, whose token this node has already checked.
+        - `sender` is None for a client of this node, whose token goes to `check_token` instead.
         - `full`, if not None, is the error for commands that add data, because a disk is almost full.
         """
+
+    def check_token(self, token: str, digest: bytes, wall_ms: Callable[[], int]) -> None:
+        """Raise TokenRefused unless the token with this id and digest is valid now."""
 
     def due(self, clocks: Clocks, *, has_room: bool, pace: RewritePace = "full") -> DueWork:
         """Return the timer-driven commands that are due at the time `clocks`.

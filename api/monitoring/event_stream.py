@@ -162,6 +162,8 @@ class EventSocket(WebSocket):
         while True:
             await self._has_pending.wait()
             self._has_pending.clear()
+            if self.open_sockets.end_if_invalid(self):
+                return
             events, self._pending = self._pending, []
             if self._dropped:
                 events.append({"event": "lagged", "dropped": self._dropped})

@@ -35,7 +35,12 @@ class Scrape(NamedTuple):
     oldest_seconds: float | None
     #: (type, level) -> number of causes of stuck work. None if the causes are unknown.
     causes: Mapping[tuple[CauseType, Level], int] | None
+    #: The only namespace that the response may name. None: all.
+    namespace: str | None
     timings: Timings = Timings(None, None)
+
+    def may_name(self, namespace: str | None) -> bool:
+        return self.namespace is None or namespace in (None, self.namespace)
 
 
 #: Limit settings for which `raftq_limits_met_total` counts how often they were hit.
@@ -366,14 +371,15 @@ def _causes(scrape: Scrape) -> Iterator[Sample]:
 def _quarantines(scrape: Scrape) -> Iterator[Sample]:
     if scrape.sums is not None:
         for info in scrape.shared.node.replica.stale().quarantines():
-            yield (info.kind, info.namespace or "", info.name, str(info.entry), info.error), 1
+            if scrape.may_name(info.namespace):
+                yield (info.kind, info.namespace or "", info.name, str(info.entry), info.error), 1
 
 
 def _signal_stores(scrape: Scrape) -> Iterator[Sample]:
     if scrape.sums is None:
         return
     view = scrape.shared.node.replica.stale()
-    for namespace in view.signal_namespaces():
+    for namespace in filter(scrape.may_name, view.signal_namespaces()):
         usage = view.signal_usage(namespace)
         yield (namespace, "all"), usage.stored
         yield (namespace, "undelivered"), usage.undelivered
@@ -410,37 +416,40 @@ FAMILIES = (
 )
 
 
-def render(shared: SharedState, causes: Mapping[tuple[CauseType, Level], int] | None) -> bytes:
+def render(shared: SharedState, causes: Mapping[tuple[CauseType, Level], int] | None, namespace: str | None) -> bytes:
     """Return the body of `/metrics`.
 
     causes: (type, level) -> number of causes, or None if they are unknown.
+    namespace: leave out the series that name another namespace. None keeps all.
     """
     registry = CollectorRegistry(auto_describe=False)
-    registry.register(_NodeCollector(shared, causes))
+    registry.register(_NodeCollector(_take_scrape(shared, causes, namespace)))
     ProcessCollector(registry=registry)
     return generate_latest(registry)
 
 
 class _NodeCollector(Collector):
-    def __init__(self, shared: SharedState, causes: Mapping[tuple[CauseType, Level], int] | None) -> None:
-        self._shared, self._causes = shared, causes
+    def __init__(self, scrape: Scrape) -> None:
+        self._scrape = scrape
 
     def describe(self) -> Iterable[Metric]:
         return ()
 
     def collect(self) -> Iterator[Metric]:
-        scrape = _take_scrape(self._shared, self._causes)
+        scrape = self._scrape
         for family in FAMILIES:
             metric = family.collect(scrape)
             if metric is not None:
                 yield metric
-        for name, text, kind, value in self._shared.node.measures():
+        for name, text, kind, value in scrape.shared.node.measures():
             metric = _METRIC_CLASSES[kind](name, text)
             metric.add_metric((), value)
             yield metric
 
 
-def _take_scrape(shared: SharedState, causes: Mapping[tuple[CauseType, Level], int] | None) -> Scrape:
+def _take_scrape(
+    shared: SharedState, causes: Mapping[tuple[CauseType, Level], int] | None, namespace: str | None
+) -> Scrape:
     replica = shared.node.replica
     status = replica.status()
     try:
@@ -448,7 +457,7 @@ def _take_scrape(shared: SharedState, causes: Mapping[tuple[CauseType, Level], i
         timings = replica.stale().timings(None, replica.wall_ms())
         since_ms = shared.oldest.ready_ms(replica)
     except NotLeader:
-        return Scrape(shared, status, None, None, causes)
+        return Scrape(shared, status, None, None, causes, namespace)
     if since_ms is None:
-        return Scrape(shared, status, sums, None if sums["ready"] else 0.0, causes, timings)
-    return Scrape(shared, status, sums, age_seconds(since_ms, replica.wall_ms()), causes, timings)
+        return Scrape(shared, status, sums, None if sums["ready"] else 0.0, causes, namespace, timings)
+    return Scrape(shared, status, sums, age_seconds(since_ms, replica.wall_ms()), causes, namespace, timings)

@@ -24,7 +24,7 @@ from raftq.api.monitoring import metric_families
 from raftq.api.monitoring.diagnosis_routes import cause_labels
 from raftq.api.monitoring.metric_families import OLDEST, QUEUE_COUNTS, QUEUE_TOTALS, TIMINGS, timing_values, total_name
 from raftq.api.monitoring.monitoring_state import MonitoringState, monitoring_state
-from raftq.api.request import auth
+from raftq.api.request import auth, grants
 from raftq.api.request.context import RequestContext
 from raftq.api.request.reads import name_parameter
 from raftq.api.routes.stats import age_seconds
@@ -47,11 +47,12 @@ _log = structlog.get_logger("raftq.api")
 async def scrape(ctx: RequestContext) -> Response:
     """GET /metrics: Return the metrics of this node, for Prometheus."""
     shared = monitoring_state(ctx)
-    text = await shared.scanner.share(ctx, "metrics", lambda: _render(shared))
+    namespace = None if ctx.token is None or ctx.token.namespace == grants.ALL else ctx.token.namespace
+    text = await shared.scanner.share(ctx, ("metrics", namespace), lambda: _render(shared, namespace))
     return Response(text, content_type=CONTENT_TYPE_LATEST)
 
 
-async def _render(shared: MonitoringState) -> bytes:
+async def _render(shared: MonitoringState, namespace: str | None) -> bytes:
     causes = await cause_labels(shared, _CAUSES_TIMEOUT_SECONDS)
     counts: Counter[tuple[CauseType, Level]] | None = None
     if causes is not None:
@@ -60,7 +61,7 @@ async def _render(shared: MonitoringState) -> bytes:
             causes, lambda page: Counter(map(_TYPE_AND_LEVEL, page)).items()
         ):
             counts[kind] += count
-    return await shared.scanner.step(partial(metric_families.render, shared, counts))
+    return await shared.scanner.step(partial(metric_families.render, shared, counts, namespace))
 
 
 # `/metrics/detailed` formats its text itself, because prometheus-client renders everything in one call, which would

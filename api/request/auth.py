@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import hmac
 from collections.abc import Iterable
-from contextlib import nullcontext, suppress
 from functools import lru_cache
 
 from aiohttp import hdrs
@@ -25,7 +24,7 @@ from raftq.api.request.grants import ALL, Required
 from raftq.api.request.routing import FETCH_SITE, Permission, Route
 from raftq.queues.commands import Scope
 from raftq.queues.features.tokens import TokenRecord
-from raftq.replication.replica import NotLeader, ReplicaError
+from raftq.replication.replica import NotLeader
 
 #: Values of the `Sec-Fetch-Site` header for requests from pages of other origins.
 OTHER_SITES = ("cross-site", "same-site")
@@ -33,7 +32,6 @@ OTHER_SITES = ("cross-site", "same-site")
 PROTOCOL = "raftq.token."
 #: Digest to compare with when the token id is unknown, to keep the timing constant. No known secret has this digest.
 _DUMMY_DIGEST = bytes(32)
-_EXPIRED = "This token has expired: use another."
 
 #: Routes with these permissions may be served without a bearer token.
 _EXEMPT = (Permission.NOTHING, Permission.HEALTH, Permission.SIGNATURE)
@@ -70,7 +68,7 @@ def authenticate(ctx: RequestContext, route: Route) -> None:
     if record.expires_ms is not None:
         ctx.shared.members.expiring_tokens.record_use(record, ctx.node.replica.wall_ms())
         if grants.has_expired(ctx.node, record):
-            raise _unauthorized(_EXPIRED)
+            raise _unauthorized(grants.EXPIRED)
     ctx.token = record
 
 
@@ -98,15 +96,13 @@ def refuse_cross_origin(ctx: RequestContext, route: Route) -> None:
 async def authorize(ctx: RequestContext, route: Route, *, needs_leader: bool) -> None:
     """Check that the token has the permission that the route needs, and select the token's namespace.
 
-    Raises Problem 401 or 403, or 503 before the cluster has created its first token.
+    Raises Problem 401 or 403. Raises 503 if the token's id is unknown and no leader confirms that, and before the
+    cluster has created its first token.
     """
     if route.needs in _EXEMPT and _is_exempt(ctx, route):
         return
-    if ctx.token is None and (needs_leader or not ctx.node.leads() or ctx.shared.elected_term):
-        # The token may be too new for this node's tables: catch up with a linearizable read, and look it up again.
-        # Errors are ignored for the routes that also work without a leader.
-        with nullcontext() if needs_leader else suppress(ReplicaError):
-            await ctx.node.replica.read()
+    if ctx.token is None:
+        await ctx.shared.token_lookups.catch_up()  # also on a leader, which may be deposed without knowing it
         authenticate(ctx, route)
     record = ctx.token
     if record is None:
@@ -171,8 +167,7 @@ def check_partition_grant(ctx: RequestContext, queue: str) -> None:
 
 def check_token_still_valid(ctx: RequestContext) -> None:
     """Raises Problem 401 if the token was revoked or has expired while the request was waiting."""
-    if ctx.token is not None and not grants.is_valid(ctx.node, ctx.token):
-        raise _unauthorized(_EXPIRED) if grants.has_expired(ctx.node, ctx.token) else problems.unknown_credentials()
+    grants.check_valid(ctx.node, ctx.token)
 
 
 def _missing_token_problem(ctx: RequestContext, route: Route) -> Problem:

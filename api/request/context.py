@@ -25,6 +25,7 @@ from raftq.api.http.request_schemas import Schema
 from raftq.api.http.responses import JSON, MSGPACK, SMALL_BYTES, Response
 from raftq.api.interfaces import ClientConnection
 from raftq.api.reference_cycles import drop_tracebacks
+from raftq.api.request import grants
 from raftq.api.request.audit import RequestActivity
 from raftq.api.request.routing import Handler, Route
 from raftq.common import encoding
@@ -245,14 +246,15 @@ class RequestContext:
             self.query[name] = value
 
     async def read(self, bytes_max: int) -> bytes:
-        """Return the request body. Raises Problem 413 if it exceeds `bytes_max`, and 408 if it does not
-        arrive in time.
+        """Return the request body. Raises Problem 413 if it exceeds `bytes_max`, 408 if it does not
+        arrive in time, and 401 if the token was revoked meanwhile.
         """
         if not self.received:
             self.body = await self._receive(cast("BaseRequest", self.request), bytes_max)
             self.received = True
             if not self._permit_weight:
                 await self.acquire_permit()
+            grants.check_valid(self.node, self.token)
             if hdrs.CONTENT_ENCODING in self.request.headers:
                 raise Problem("unsupported-media-type", "Send the body uncompressed, without Content-Encoding.")
         if len(self.body) > bytes_max:

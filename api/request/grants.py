@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Literal
 
-from raftq.api.http import identifiers
+from raftq.api.http import identifiers, problems
 from raftq.api.interfaces import Node
 from raftq.queues.commands import Grant, Scope
 from raftq.queues.features.tokens import TokenRecord
@@ -13,6 +13,7 @@ from raftq.replication.replica import NotLeader
 #: The wildcard in a token's permissions. As a namespace it means every namespace, as a name it means every name, and at
 #: the end of a name it matches any suffix.
 ALL = "*"
+EXPIRED = "This token has expired: use another."
 
 #: What an operation requires: one scope, or either of two scopes.
 Required = Scope | Literal["consume or cancel", "admin or cancel"]
@@ -71,6 +72,12 @@ def is_valid(node: Node, token: TokenRecord) -> bool:
         # The token cannot be looked up while a snapshot replaces the tables. The caller checks again later.
         return True
     return stored is not None and stored.digest == token.digest and not has_expired(node, token)
+
+
+def check_valid(node: Node, token: TokenRecord | None) -> None:
+    """Raises Problem 401 if the token was revoked or has expired. None stands for a request that needs no token."""
+    if token is not None and not is_valid(node, token):
+        raise problems.Problem("unauthorized", EXPIRED) if has_expired(node, token) else problems.unknown_credentials()
 
 
 def has_expired(node: Node, token: TokenRecord) -> bool:

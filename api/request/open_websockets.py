@@ -77,7 +77,13 @@ class OpenWebSockets:
         for websocket in self:
             if websocket.token is not None:
                 self._schedule_token_check()
-                if not grants.is_valid(self._node, websocket.token):
-                    has_expired = grants.has_expired(self._node, websocket.token)
-                    reason = "the token has expired" if has_expired else "the token was revoked"
-                    self._throttle.call(partial(websocket.end, WSCloseCode.POLICY_VIOLATION, reason))
+                self.end_if_invalid(websocket)
+
+    def end_if_invalid(self, websocket: OpenWebSocket) -> bool:
+        """Close the WebSocket and return True if its token was revoked or has expired."""
+        token = websocket.token
+        if token is None or grants.is_valid(self._node, token):
+            return False
+        reason = "the token has expired" if grants.has_expired(self._node, token) else "the token was revoked"
+        self._throttle.call(partial(websocket.end, WSCloseCode.POLICY_VIOLATION, reason))
+        return True

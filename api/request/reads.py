@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 from collections.abc import Iterable
 from contextlib import suppress
 
 from raftq.api.http import identifiers, problems
+from raftq.api.http.responses import Response
 from raftq.api.request import auth, leader_retries
 from raftq.api.request.context import RequestContext
+from raftq.api.request.routing import Route
 from raftq.common import units
 from raftq.queues.views.view import QueueInfo, View
 from raftq.replication.replica import ReplicaError
@@ -16,6 +19,8 @@ from raftq.replication.replica import ReplicaError
 PAGE_MAX = 500
 #: A page of messages is cut off once it has this many bytes.
 PAGE_BYTES_MAX = 8 * 1024 * 1024
+#: How long a response with data of other nodes waits for this node to catch up.
+_CATCH_UP_SECONDS = 1.0
 
 
 async def requested_view(ctx: RequestContext) -> View:
@@ -65,6 +70,27 @@ async def try_to_catch_up(ctx: RequestContext) -> None:
     """Wait until this node has applied all acknowledged changes. If no leader is available, just return."""
     with suppress(ReplicaError):
         await ctx.node.replica.read()
+
+
+async def run_read(route: Route, ctx: RequestContext) -> Response:
+    """Run the handler of a GET or HEAD request with a token, and check the token again afterwards.
+
+    The handler may have waited, and so have read what happened after a revocation. Raises Problem 401 then.
+    """
+    try:
+        response = await route.handler(ctx)
+    except problems.Problem:
+        if not ctx.changed:
+            auth.check_token_still_valid(ctx)
+        raise
+    # The other types of responses are already sent. A lease that was committed is delivered.
+    if type(response) is Response and not ctx.changed:
+        if route.asks_peers and not ctx.node.leads():  # the peers may have applied a revocation that this node has not
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_CATCH_UP_SECONDS):
+                    await try_to_catch_up(ctx)
+        auth.check_token_still_valid(ctx)
+    return response
 
 
 async def apply_earlier_terms(ctx: RequestContext) -> None:

@@ -93,6 +93,8 @@ class Route:
     #: True if the handler bases decisions on the local state, so a follower first applies all changes that the leader
     #: has acknowledged. Set automatically for PUT and PATCH routes that need the `admin` permission.
     catches_up: bool = False
+    #: True if the response may contain data that other nodes have sent, which can be newer than this node's tables.
+    asks_peers: bool = False
     #: True if every request to this route is passed to the audit log, not only the refused ones.
     audited: bool = field(init=False)
     #: True for the writes that honour the header `Rq-Attempt`: all writes except SQS requests.

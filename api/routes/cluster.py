@@ -217,6 +217,7 @@ async def _change_cluster(ctx: RequestContext, change: Callable[[], Awaitable[T]
 
     async def change_unless_revoked() -> T:
         await attempts.check(ctx)
+        auth.check_token_still_valid(ctx)  # the leader checks only the tokens of forwarded changes
         return await change()
 
     try:

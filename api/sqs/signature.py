@@ -25,7 +25,7 @@ from msgspec import Struct
 from raftq.api.request import grants
 from raftq.api.request.context import RequestContext
 from raftq.api.sqs.errors import SqsError
-from raftq.queues.features.tokens import TokenRecord
+from raftq.queues.features.tokens import ID, TokenRecord
 
 ALGORITHM: Final = "AWS4-HMAC-SHA256"
 #: Matches an Authorization header up to the signature's digits.
@@ -116,19 +116,18 @@ def _incomplete(name: str) -> SqsError:
 
 
 async def identify(ctx: RequestContext, signature: Signature | None) -> TokenRecord:
-    """Return the token that the request claims to be signed with. Raises SqsError."""
+    """Return the token that the request claims to be signed with. Raises SqsError, and Problem 503."""
     if signature is None:
         raise SqsError("MissingAuthenticationTokenException", "Sign the request: `raftq tokens aws` prints the keys.")
     if ctx.node.secrets is None:
         detail = "This cluster has no secret, and cannot check signatures: give all nodes a peer_secret_file."
         raise SqsError("InvalidClientTokenId", detail)
     _check_time(ctx, signature)
-    replica = ctx.node.replica
-    token = replica.stale().token(signature.scope.key_id)
-    if token is None and not ctx.node.leads():
-        token = (await replica.read()).token(
-            signature.scope.key_id
-        )  # the token may be so new that this follower had not applied it yet
+    replica, key_id = ctx.node.replica, signature.scope.key_id
+    token = replica.stale().token(key_id)
+    if token is None and ID.fullmatch(key_id):
+        await ctx.shared.token_lookups.catch_up()
+        token = replica.stale().token(key_id)
     if token is None or grants.has_expired(ctx.node, token):
         raise SqsError("InvalidClientTokenId", "The token of this access key is unknown, revoked or expired.")
     return token

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Hashable
+from collections.abc import Callable, Hashable
 from functools import partial
 from typing import Any, Final
 
@@ -20,7 +20,8 @@ from raftq.api.interfaces import Node
 from raftq.api.state.shared_commands import Kind
 from raftq.queues import message_format
 from raftq.queues.commands import Guarded
-from raftq.replication.replica import Committed, OutcomeUnknown, ReplicaError, Token
+from raftq.queues.features.tokens import TokenRecord
+from raftq.replication.replica import Committed, OutcomeUnknown, ReplicaError
 
 #: Keeps the work of one command far below that of a full log entry.
 _REQUESTS_MAX: Final = 256
@@ -50,7 +51,7 @@ class _Group:
         #: Each command as its request would propose it alone.
         self.proposals: list[Any] = []
         self.clients: list[str] = []
-        self.tokens: list[Token | None] = []
+        self.tokens: list[TokenRecord | None] = []
         self.futures: list[asyncio.Future[Committed]] = []
         self.bytes = 0
 
@@ -71,8 +72,10 @@ class _Group:
 class Coalescer:
     """Coalesces the commands of one type."""
 
-    def __init__(self, node: Node, kind: Kind) -> None:
+    def __init__(self, node: Node, kind: Kind, knows_revocations: Callable[[], bool]) -> None:
+        """`knows_revocations` returns whether this node leads, and has applied the entries of earlier terms."""
         self._node, self._kind, self._loop = node, kind, asyncio.get_running_loop()
+        self._knows_revocations = knows_revocations
         #: By the key of similar commands: the group that is gathering, and the number of requests in proposed groups.
         self._groups: dict[Hashable, _Group] = {}
         self._in_flight: Counter[Hashable] = Counter()
@@ -85,7 +88,7 @@ class Coalescer:
         #: Number of requests that a shared command has served.
         self.coalesced = 0
 
-    def propose(self, proposal: Any, client: str, token: Token | None) -> asyncio.Future[Committed]:
+    def propose(self, proposal: Any, client: str, token: TokenRecord | None) -> asyncio.Future[Committed]:
         """Like `Replica.propose`, but the command may be applied after commands that are proposed later."""
         if not self._is_crowded and (self._latest is None or self._latest.done()):
             self._latest = self._node.replica.propose(proposal, client, token)
@@ -94,7 +97,7 @@ class Coalescer:
         if (described := self._kind.describe(command)) is None:
             return self._node.replica.propose(proposal, client, token)
         (common, size), request = described, command.request
-        # The leader checks the token of a forwarded command again, and a command has room for only one token.
+        # A command has room for only one token. So tokens share a command only on the leader, which can check them all.
         sender = None if token is None or self._node.leads() else (token.id, token.digest)
         key = sender, command.queue, common, request and request.keep_ms
         group = self._groups.get(key)
@@ -140,7 +143,7 @@ class Coalescer:
         group.timer.cancel()
         del self._groups[group.key]
         token = group.tokens[0]
-        if not self._node.leads() and group.tokens.count(token) < len(group.tokens):  # deposed while it gathered
+        if group.tokens.count(token) < len(group.tokens) and not self._are_valid(group.tokens):
             self._propose_each(group)
             return
         self._in_flight[group.key] += len(group.commands)
@@ -148,6 +151,14 @@ class Coalescer:
         self._lone_groups = 0 if self._is_crowded else self._lone_groups + 1
         command = group.shared_command(self._kind) if self._is_crowded else group.proposals[0]
         self._submit(command, group.shared_client(), token).add_done_callback(partial(self._on_outcome, group))
+
+    def _are_valid(self, tokens: list[TokenRecord | None]) -> bool:
+        """Return False if a token was revoked, or this node was deposed, since the requests were authorized."""
+        replica = self._node.replica
+        try:
+            return self._knows_revocations() and replica.stale().are_tokens_valid(tokens, replica.wall_ms())
+        except ReplicaError:  # the node is stopping
+            return False
 
     def _on_outcome(self, group: _Group, outcome: asyncio.Future[Committed]) -> None:
         self._in_flight[group.key] -= len(group.commands)
@@ -189,7 +200,7 @@ class Coalescer:
             outcome = self._submit(group.proposals[at], group.clients[at], group.tokens[at])
             outcome.add_done_callback(partial(_copy_outcome, group.futures[at]))
 
-    def _submit(self, command: Any, client: str, token: Token | None) -> asyncio.Future[Committed]:
+    def _submit(self, command: Any, client: str, token: TokenRecord | None) -> asyncio.Future[Committed]:
         """Propose a command, and report even an immediate error through the future."""
         try:
             return self._node.replica.propose(command, client, token)

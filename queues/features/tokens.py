@@ -10,7 +10,7 @@ each id. So a revoked first token does not come back when a leader still has it 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Literal
 
@@ -135,6 +135,18 @@ class Tokens(Feature):
         if token is None and ID.fullmatch(token_id) and (value := self._txn.get(_key(token_id))):
             token = self._cache[token_id] = decode_token(value)
         return token
+
+    def are_valid(self, tokens: Iterable[TokenRecord | None], wall_ms: int) -> bool:
+        """Return False if a token that `find` has returned was revoked since, or has expired."""
+        cache = self._cache
+        for token in tokens:
+            if token is None:
+                continue
+            if cache.get(token.id) is not token and self.find(token.id) != token:
+                return False
+            if token.expires_ms is not None and token.expires_ms <= wall_ms:
+                return False
+        return True
 
     def list_after(self, token_id: str | None) -> Iterator[TokenRecord]:
         """Yield the tokens whose id is greater than `token_id` (all tokens for None), sorted by id."""
@@ -278,6 +290,9 @@ class TokenReads(Reads):
     def token(self, token_id: str) -> TokenRecord | None:
         """Return the token, expired or not. Each call returns the same object, until the token is revoked."""
         return self._state.component(Tokens).find(token_id)
+
+    def are_tokens_valid(self, tokens: Iterable[TokenRecord | None], wall_ms: int) -> bool:
+        return self._state.component(Tokens).are_valid(tokens, wall_ms)
 
     def had_tokens(self) -> bool:
         """Return whether any token was ever created, even if all were revoked since."""

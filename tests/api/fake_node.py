@@ -26,7 +26,7 @@ from raftq.queues.features.schedules import tick_proposer
 from raftq.queues.machine import Machine
 from raftq.queues.replies import Effect, Leased
 from raftq.queues.views.view import View
-from raftq.replication.replica import Committed, NotLeader, PeerStatus, Status, Stopping
+from raftq.replication.replica import Committed, NotLeader, PeerStatus, Status, Stopping, TokenRefused
 from raftq.replication.stage_metrics import Stages
 from raftq.replication.state_machine import Meta
 from raftq.replication.verification_results import VerificationStatus
@@ -82,6 +82,8 @@ class LocalReplica:
         self._check()
         if self.refuse is not None:
             raise self.refuse
+        if token is not None and self.stale().token(token.id) is None:
+            raise TokenRefused
         if self.untaken[kind := type(_unguarded(command))]:
             self.untaken[kind] -= 1
             raise NotLeader(None)

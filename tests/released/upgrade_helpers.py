@@ -4,7 +4,7 @@ import os
 import shlex
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -63,15 +63,15 @@ class Installation:
 
 
 class Nodes:
-    def __init__(self, folder: Path) -> None:
-        self._folder, self._starts = folder, 0
+    def __init__(self, folder: Path, flags: Sequence[str] = ()) -> None:
+        self._folder, self._flags, self._starts = folder, flags, 0
         self._layout = Layout(folder)
         self.urls = self._layout.urls
         self._running: dict[str, tuple[subprocess.Popen[bytes], Path]] = {}
 
     def start(self, node: str, installation: Installation) -> None:
         self._starts += 1
-        flags = [*self._layout.flags[node], "--log-format=json"]
+        flags = [*self._layout.flags[node], *self._flags, "--log-format=json"]
         log = self._folder / f"{node}-{self._starts}.log"
         self._running[node] = spawn_node(flags, log, env=installation.environ), log
 

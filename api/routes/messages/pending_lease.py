@@ -144,11 +144,14 @@ def release_undelivered(ctx: RequestContext, command: commands.WorkerLease, repl
         return
     release = commands.Release(command.queue, reply.queue_number, [receipt_checks.of_lease(ctx, reply)])
     replica = ctx.node.replica
+    # The release is the node's own decision, so it must not depend on a token that may have been revoked. But a leader
+    # accepts no forwarded command without a token.
+    token = None if ctx.node.leads() else ctx.token
     try:
         if command.request is None:
-            future = replica.propose(release, ctx.client, ctx.token)
+            future = replica.propose(release, ctx.client, token)
         elif _is_from_sdk(command) and replica.stale().version >= versions.REVOKED_RELEASES:
-            future = replica.propose(commands.Guarded([_delivery(ctx, reply, 0)], release), ctx.client, ctx.token)
+            future = replica.propose(commands.Guarded([_delivery(ctx, reply, 0)], release), ctx.client, token)
         else:
             return
     except ReplicaError:

@@ -114,6 +114,32 @@ async def test_the_leader_checks_the_token_of_a_follower_s_client_again(tmp_path
         assert await drain(leader) == [b"1"]
 
 
+async def test_the_leader_checks_the_token_of_its_own_client_when_it_admits_a_command(tmp_path):
+    async with pair(tmp_path) as (_, leader, _follower):
+        made = CreateToken("a" * 12, b"d" * 32, "worker", "default", [Grant("produce", "*")])
+        await leader.propose(made)
+        token = leader.stale().token(made.id)
+        await asyncio.gather(leader.propose(RevokeToken(made.id)), leader.propose(enqueue(b"1"), token=token))
+        with pytest.raises(TokenRefused):
+            await leader.propose(enqueue(b"2"), token=token)
+        assert await drain(leader) == [b"1"]
+
+
+@pytest.mark.parametrize("is_forwarded", [False, True])
+async def test_a_new_leader_applies_earlier_revocations_before_it_appends_a_command(tmp_path, is_forwarded):
+    async with pair(tmp_path) as (_, leader, follower):
+        made = CreateToken("a" * 12, b"d" * 32, "worker", "default", [Grant("produce", "*")])
+        await leader.propose(made)
+        token, applier = (await follower.read()).token(made.id), leader._applier
+        applier._applied_term -= 1  # as after an election, until the next entry is applied
+        held = (follower if is_forwarded else leader).propose(enqueue(b"1"), "worker", token)
+        await until(lambda: "worker" in applier.proposals._queues)
+        await leader.propose(RevokeToken(made.id))
+        with pytest.raises(TokenRefused):
+            await held
+        assert await drain(leader) == []
+
+
 async def test_a_leader_that_requires_tokens_takes_nothing_without_one(tmp_path):
     """The follower's own setting may differ."""
     async with pair(tmp_path, needs_token=True) as (_, leader, follower):
