@@ -2,6 +2,9 @@
 
 An operation is coalesced with the previous one if their fields are equal, apart from their ids, messages and receipts.
 An operation with a request id is never coalesced. Each operation gets the same response that it would get alone.
+
+A refused command cannot be split into its enqueues afterwards, because later enqueues may already be in the log. So
+enqueues share a command only if the state machine would refuse either all of them or none.
 """
 
 from __future__ import annotations
@@ -37,7 +40,9 @@ def _key_getter(kind: type[Any], *own: str) -> Callable[[Any], Hashable]:
 _SETTLEMENT_KEYS = {kind: _key_getter(kind, "receipts", "results") for kind in get_args(Settlement)}
 #: The list fields of an ack with results, which are concatenated when acks are coalesced.
 _LISTS = ("receipts", "results")
-_enqueue_key = _key_getter(Enqueue, "messages", *(set(MessageRequest.__struct_fields__) - {"delay_seconds"}))
+_enqueue_key = _key_getter(Enqueue, "messages", *(set(MessageRequest.__struct_fields__) - {"delay_seconds", "batch"}))
+#: A queue counts as nearly full above this share of a limit, because other producers may fill the rest at any time.
+_NEARLY_FULL = 0.9
 
 
 def key_and_size(operation: Operation | InvalidOperation) -> tuple[Hashable | None, int, int]:
@@ -49,13 +54,18 @@ def key_and_size(operation: Operation | InvalidOperation) -> tuple[Hashable | No
     match operation:
         case Enqueue():
             key: Hashable = (Enqueue, _enqueue_key(operation))
-            if operation.request_id is not None or operation.request_seconds is not None:
-                key = object()
+            if operation.request_id is not None or operation.request_seconds is not None or operation.then:
+                key = object()  # follow-ups have limits and batches of their own
             if operation.messages is None:
                 return key, 1 + message_options.count_follow_ups(operation.then), len(operation.body)
             count = len(operation.messages) + sum(
                 message_options.count_follow_ups(item.then) for item in operation.messages
             )
+            batches = frozenset([item.batch for item in operation.messages])
+            if count > len(operation.messages):
+                key = object()
+            elif batches != {None}:
+                key = key, batches
             return key, count, sum(len(item.body) for item in operation.messages)
         case frames.Ack() | frames.Nack() | frames.Release() | frames.Reject() | frames.Extend():
             receipts = operation.receipts
@@ -93,8 +103,24 @@ class CoalescedEnqueue:
             ctx, message_options.enqueue_command(ctx, ctx.queue, messages, parts, request, first.auto_create)
         )
         self.bytes = len(ctx.body)
+        self.count, self.stored_bytes = len(messages), sum([len(part.blob) for part in parts])
         self.operations = operations
         self._ctx = ctx
+
+    def may_fill_queue(self, unapplied_count: int, unapplied_bytes: int) -> bool:
+        """Return whether the queue may have room for only some of the operations.
+
+        The arguments describe the stream's earlier enqueues that have no outcome yet.
+        """
+        view, queue = self._ctx.node.replica.stale(), self.command.queue
+        settings = view.settings(queue)
+        if settings is None or (settings.max_messages is None and settings.max_bytes is None):
+            return False
+        used = view.counter_values(queue)
+        count = used["ready"] + used["leased"] + used["delayed"] + unapplied_count + self.count
+        size = used["bytes"] + unapplied_bytes + self.stored_bytes
+        limits = (count, settings.max_messages), (size, settings.max_bytes)
+        return any(limit is not None and amount > _NEARLY_FULL * limit for amount, limit in limits)
 
     def responses(self, committed: Committed, frame_format: FrameFormat) -> list[bytes]:
         """Split the reply into the encoded response of each operation."""

@@ -3,8 +3,8 @@
 An enqueue is decoded with its frame, coalesced with its neighbours into one command (`coalescing.py`) and proposed. The
 callback of the proposal's future sends the response, in one frame with all other responses of the same loop iteration,
 so an enqueue needs no task. All streams together propose a bounded number of commands in each iteration. Settlements
-work the same way. If a coalesced command is refused, or contains an invalid operation, each operation is proposed
-alone. Every other operation runs in a task, with the handler of its HTTP route.
+work the same way. If a coalesced command contains an invalid operation, or may meet a full queue, each operation is
+proposed alone. Every other operation runs in a task, with the handler of its HTTP route.
 
 Backpressure: no further operation starts while IN_FLIGHT_MAX operations, or PROPOSED_BYTES_MAX bytes of commands, have
 no response written to the socket. When the leader changes, or an outcome is unknown, the node responds to the
@@ -31,7 +31,7 @@ from raftq.api.request.routing import Handler
 from raftq.api.routes.messages import batch_duplicates, leases, settlements, value_conversion
 from raftq.api.state.loop_throttle import run_in_steps
 from raftq.api.streams import coalescing, follower_catch_up, frames, websocket
-from raftq.api.streams.coalescing import CoalescedCommand
+from raftq.api.streams.coalescing import CoalescedCommand, CoalescedEnqueue
 from raftq.api.streams.frames import (
     FORMATS,
     AddCredit,
@@ -92,6 +92,10 @@ class Stream(StreamWriter):
         self._tasks: set[asyncio.Task[None]] = set()
         self._leases = asyncio.Semaphore(LEASES_MAX)
         self._proposed_bytes = 0
+        #: The messages of the proposed enqueues that have no outcome yet: their number, and their size when stored.
+        self._unapplied_count = self._unapplied_bytes = 0
+        #: Number of enqueue commands that were proposed.
+        self._enqueues = 0
         self._leader = self.node.replica.status().leader
         #: True once the stream is closing because the leader changed or a command's outcome is unknown, so that the
         #: client must reconnect. No more enqueues or settlements are proposed then.
@@ -210,31 +214,68 @@ class Stream(StreamWriter):
             if coalesced is None:
                 for operation in operations:
                     self._start(operation)
+            elif self._may_fit_partly(coalesced):
+                for operation in operations:
+                    self._propose([operation])
             else:
                 future = self.node.replica.propose(coalesced.command, ctx.client, ctx.token)
-                future.add_done_callback(partial(self._on_committed, coalesced))
-                self._proposed_bytes += coalesced.bytes
+                self._enqueues += isinstance(coalesced, CoalescedEnqueue)
+                future.add_done_callback(partial(self._on_committed, coalesced, self._enqueues))
+                self._count_proposed(coalesced, 1)
         except Problem as problem:
             self._propose_each(operations, problem)
         except Exception as error:
             self._on_failed(operations, error)
 
-    def _on_committed(self, coalesced: CoalescedCommand, done: asyncio.Future[Committed]) -> None:
+    def _may_fit_partly(self, coalesced: CoalescedCommand) -> bool:
+        return (
+            len(coalesced.operations) > 1
+            and isinstance(coalesced, CoalescedEnqueue)
+            and coalesced.may_fill_queue(self._unapplied_count, self._unapplied_bytes)
+        )
+
+    def _count_proposed(self, coalesced: CoalescedCommand, sign: int) -> None:
+        self._proposed_bytes += sign * coalesced.bytes
+        if isinstance(coalesced, CoalescedEnqueue):
+            self._unapplied_count += sign * coalesced.count
+            self._unapplied_bytes += sign * coalesced.stored_bytes
+
+    def _on_committed(self, coalesced: CoalescedCommand, number: int, done: asyncio.Future[Committed]) -> None:
+        """`number` is the value of `_enqueues` after the proposal."""
         operations = coalesced.operations
-        self._proposed_bytes -= coalesced.bytes
+        self._count_proposed(coalesced, -1)
         try:
             committed = done.result()
-            if isinstance(committed.reply, replies.Refused) and committed.reply.reason == batch_duplicates.BATCH_ENDED:
-                committed = batch_duplicates.as_duplicates(self.node.replica.stale(), coalesced.command) or committed
             if isinstance(committed.reply, replies.Refused):
-                queue = identifiers.queue_key(operations[0].queue)
-                self._propose_each(
-                    operations, problems.from_refusal(committed.reply.reason, committed.reply.detail, queue)
-                )
+                self._on_refused(coalesced, number, committed.reply)
             else:
                 self._respond(coalesced.responses(committed, self.format), operations)
         except Exception as error:
             self._on_failed(operations, error)
+
+    def _on_refused(self, coalesced: CoalescedCommand, number: int, refusal: replies.Refused) -> None:
+        operations = coalesced.operations
+        queue = refusal.queue or identifiers.queue_key(operations[0].queue)
+        problem = problems.from_refusal(refusal.reason, refusal.detail, queue)
+        # An enqueue may be proposed again only if no later enqueue was proposed, which it would otherwise follow.
+        is_last = number == self._enqueues
+        if not isinstance(coalesced, CoalescedEnqueue) or (refusal.reason == "full" and is_last):
+            self._propose_each(operations, problem)
+        elif refusal.reason == batch_duplicates.BATCH_ENDED:
+            for operation in coalesced.operations:
+                self._accept_duplicates(operation, problem)
+        else:
+            self._refuse(operations, problem)
+
+    def _accept_duplicates(self, operation: Enqueue, problem: Problem) -> None:
+        """Respond to an enqueue for a batch that has ended: with success if it has only duplicates."""
+        try:
+            alone = CoalescedEnqueue(self._context(operation), [operation])
+            if (committed := batch_duplicates.as_duplicates(self.node.replica.stale(), alone.command)) is not None:
+                return self._respond(alone.responses(committed, self.format), [operation])
+        except Exception as error:
+            problem = self.to_problem(error)
+        return self._refuse([operation], problem)
 
     def _on_failed(self, operations: Sequence[Any], error: Exception) -> None:
         if isinstance(error, DiskReserve) and isinstance(operations[0], frames.Ack):

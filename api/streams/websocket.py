@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine
+from contextlib import suppress
 from typing import Any
 
 import structlog
-from aiohttp import WSCloseCode, WSMessage, hdrs
+from aiohttp import WebSocketError, WSCloseCode, WSMessage, WSMsgType, hdrs
 from aiohttp.web_request import BaseRequest
 from aiohttp.web_ws import WebSocketResponse
 
@@ -43,6 +44,12 @@ class UpgradedResponse(Response):
 
     async def write(self, connection: ClientConnection, request: Request) -> None:  # noqa: ARG002 - nothing is sent
         self.keep_alive = False
+
+
+class _Socket(WebSocketResponse):
+    async def close(self, *, code: int = WSCloseCode.OK, message: bytes = b"", drain: bool = True) -> bool:
+        """After a frame that is too large, aiohttp would close at once. `WebSocket.close` does that later."""
+        return code != WSCloseCode.MESSAGE_TOO_BIG and await super().close(code=code, message=message, drain=drain)
 
 
 def negotiate_protocol(ctx: RequestContext) -> str:
@@ -83,7 +90,7 @@ async def accept(ctx: RequestContext, bytes_max: int) -> WebSocketResponse:
     """
     negotiate_protocol(ctx)
     request = check_upgrade(ctx)
-    socket = WebSocketResponse(
+    socket = _Socket(
         protocols=FORMATS,
         heartbeat=HEARTBEAT_SECONDS,
         timeout=CLOSE_TIMEOUT_SECONDS,
@@ -117,6 +124,8 @@ class WebSocket:
         """Return the next frame. While a large frame arrives, its bytes count against the client's memory budget."""
         message = await self.socket.receive()
         self._http.release_frame_bytes()
+        if isinstance(message.data, WebSocketError) and message.data.code == WSCloseCode.MESSAGE_TOO_BIG:
+            self.end(WSCloseCode.MESSAGE_TOO_BIG, "the frame is too large: send less in one")
         return message
 
     def _on_memory_limit(self) -> None:
@@ -162,7 +171,25 @@ class WebSocket:
     async def close(self) -> None:
         """Send the close frame, with the code and reason that were passed to `end`."""
         code, reason = await self._end
+        message = reason.encode()[:_REASON_BYTES_MAX]
         try:
-            await self.socket.close(code=code, message=reason.encode()[:_REASON_BYTES_MAX])
+            if code == WSCloseCode.MESSAGE_TOO_BIG:
+                await self._close_while_receiving(code.to_bytes(2, "big") + message)
+                await self.socket.close()
+            else:
+                await self.socket.close(code=code, message=message)
         finally:
             drop_tracebacks(self.socket.exception())
+
+    async def _close_while_receiving(self, close_frame: bytes) -> None:
+        """Let the client finish its frame, which aiohttp discards.
+
+        Closing a socket with unread bytes resets the connection, and the client would never see the close code.
+        """
+        disconnected = asyncio.Event()
+        with suppress(TimeoutError, ConnectionError), self._http.on_disconnect(disconnected.set):
+            async with asyncio.timeout(CLOSE_TIMEOUT_SECONDS):
+                await self.socket.send_frame(close_frame, WSMsgType.CLOSE)
+                await disconnected.wait()
+        if self._http.transport is not None:
+            self._http.transport.close()

@@ -117,6 +117,8 @@ class Stream(SettleOperations):
         self._socket, self._coding, self._check_recipients = socket, coding, check_recipients
         self._loop = asyncio.get_running_loop()
         self._last_id = 0
+        #: Keeps later enqueues behind one whose check has to ask a node.
+        self._call_order = asyncio.Lock()
         self._in_flight_limit = asyncio.Semaphore(IN_FLIGHT_MAX)
         self._pending: dict[int, asyncio.Future[msgspec.Raw]] = {}
         #: Operation id -> encoded operation that waits for the next frame.
@@ -135,7 +137,8 @@ class Stream(SettleOperations):
             message: The message.
             auto_create: Create the queue if it does not exist.
         """
-        await self._check_recipients(message)
+        async with self._call_order:
+            await self._check_recipients(message)
         [message] = prepare_messages([as_new_message(message, queue)])
         fields = msgspec.to_builtins(message, builtin_types=(bytes,), enc_hook=encode_hook)
         # The conversion has dropped the recipients, which select the codecs of the bodies.
