@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import cache, reduce
+from hashlib import blake2b
 from operator import or_
 from typing import Any, ClassVar, NamedTuple, TypeVar
 
@@ -94,6 +95,11 @@ class RequestKey(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc
 
     id: str
     keep_ms: int
+
+
+def scope_by_name(request: RequestKey | None, name: str) -> tuple[int, str] | None:
+    """Return a `request_scope` that outlives the command's target. A hash of the name keeps the key short."""
+    return None if request is None else (0, f"{blake2b(name.encode(), digest_size=8).hexdigest()}\0{request.id}")
 
 
 class Reply(msgspec.Struct, array_like=True, gc=False):

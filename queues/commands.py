@@ -52,6 +52,14 @@ from raftq.queues.features.queue_options import DefineQueueWithInitialOptions, D
 from raftq.queues.features.redrives import CancelRedrive, Redrive
 from raftq.queues.features.replay_states import SaveReplayState
 from raftq.queues.features.results import NO_ROOM, AckWithResults, CancelMessage, ExtendAndReport
+from raftq.queues.features.retried_deletions import (
+    CancelRedriveOnce,
+    DeleteQueueOnce,
+    DeleteScheduleOnce,
+    DeleteTopicOnce,
+    UnsubscribeOnce,
+    once,
+)
 from raftq.queues.features.schedules.pauses import PauseSchedule, ResumeSchedule
 from raftq.queues.features.schedules.schedules import (
     TICK_ATTRIBUTES,

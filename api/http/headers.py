@@ -27,6 +27,8 @@ KINDS = "Rq-Kinds"
 #: Request header of a write that the client may repeat, see `api/request/attempts.py`. It has another prefix, because
 #: older nodes leave their fast path for an unknown `Raftq-` header.
 ATTEMPT = "Rq-Attempt"
+#: Request header of a DELETE, which has no body for a `request_id`. Older nodes ignore it.
+REQUEST_ID = "Rq-Request-Id"
 #: Response header of a follower that needed the leader: the leader's URL, so that the client can go there next time.
 LEADER = "Raftq-Leader"
 #: Request header of a backup (RFC 7240), and its value with which a client asks for a stream. Older nodes ignore it,

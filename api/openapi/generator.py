@@ -43,6 +43,14 @@ _UNKNOWN = {
     "/tokens/{id}": "unknown-token",
     "{node}": "unknown-node",
 }
+#: The routes that read the header `Rq-Request-Id`.
+_WITH_REQUEST_ID_HEADER = (
+    "DELETE /v1/queues/{queue}",
+    "DELETE /v1/queues/{queue}/redrive",
+    "DELETE /v1/topics/{topic}",
+    "DELETE /v1/topics/{topic}/subscriptions/{queue}",
+    "DELETE /v1/schedules/{schedule}",
+)
 #: Prefixes of the paths that accept the `Raftq-Namespace` header.
 _NAMESPACED = (
     "/v1/queues",
@@ -171,6 +179,10 @@ def _parameters(route: Route) -> list[dict[str, Any]]:
     if route.pattern.startswith(_NAMESPACED):
         text = "Namespace of the request. The default is the token's namespace if it has one, and otherwise `default`."
         result.append(_parameter("header", headers.NAMESPACE, NAME | {"description": text}))
+    if f"{route.method} {route.pattern}" in _WITH_REQUEST_ID_HEADER:
+        text = "Idempotency key. A retry with the same value leaves alone what was created under this name meanwhile."
+        schema = {"type": "string", "pattern": "^[!-~]{1,128}$", "description": text}
+        result.append(_parameter("header", headers.REQUEST_ID, schema))
     if may_need_leader(route) and not route.proxied:
         text = "proxy: a node that does not lead passes the request on, instead of redirecting it."
         result.append(_parameter("header", FORWARD, {"enum": ["proxy"], "description": text}))
@@ -198,7 +210,7 @@ def problem_types(route: Route) -> list[str]:
     """Return the slugs of all problem types that the route can respond with."""
     types = ["malformed", "invalid", "internal", *PROBLEMS.get(f"{route.method} {route.pattern}", ())]
     if route.needs is not Permission.NOTHING:
-        types += ["unauthorized", "forbidden", "not-formed"]
+        types += ["unauthorized", "forbidden", "not-formed", "no-leader"]
     if not route.always_served:
         types.append("stopping")
     if route.is_refused_by_standby:

@@ -16,7 +16,7 @@ from raftq.api.http.responses import Response
 from raftq.api.request import auth, grants
 from raftq.api.request.audit import RequestActivity, activity_for_messages, operator_name
 from raftq.api.request.context import RequestContext
-from raftq.api.request.proposals import check_version, guarded, propose, read_before_change, request_key
+from raftq.api.request.proposals import check_version, guarded, once, propose, read_before_change, request_key
 from raftq.api.request.reads import (
     PAGE_MAX,
     bool_parameter,
@@ -364,7 +364,7 @@ async def purge(ctx: RequestContext) -> Response:
 async def remove(ctx: RequestContext) -> Response:
     """DELETE /v1/queues/{queue}: Delete a queue and its messages."""
     queue = ctx.queue
-    reply, _ = await propose(ctx, commands.DeleteQueue(queue), replies.QueueDeleted, queue)
+    reply, _ = await propose(ctx, once(ctx, commands.DeleteQueue(queue)), replies.QueueDeleted, queue)
     ctx.activity = RequestActivity(changes={"messages": reply.messages})
     return ctx.respond(response_schemas.RemoveQueueResponse(reply.messages))
 

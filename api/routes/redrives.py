@@ -11,7 +11,7 @@ from raftq.api.http.response_schemas import Redrive
 from raftq.api.http.responses import Response
 from raftq.api.request import auth
 from raftq.api.request.context import RequestContext
-from raftq.api.request.proposals import propose, request_key
+from raftq.api.request.proposals import once, propose, request_key
 from raftq.api.request.reads import (
     bool_parameter,
     requested_view,
@@ -66,7 +66,7 @@ async def read(ctx: RequestContext) -> Response:
 async def cancel(ctx: RequestContext) -> Response:
     """DELETE /v1/queues/{queue}/redrive: Cancel the redrive. Messages that were already moved are not moved back."""
     queue = ctx.queue
-    reply, _ = await propose(ctx, commands.CancelRedrive(queue), replies.RedriveProgress, queue)
+    reply, _ = await propose(ctx, once(ctx, commands.CancelRedrive(queue)), replies.RedriveProgress, queue)
     return ctx.respond(_to_response(reply))
 
 

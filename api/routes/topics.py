@@ -19,7 +19,7 @@ from raftq.api.http.responses import Response
 from raftq.api.request import auth
 from raftq.api.request.audit import RequestActivity
 from raftq.api.request.context import RequestContext
-from raftq.api.request.proposals import check_version, propose, read_before_change, request_key
+from raftq.api.request.proposals import check_version, once, propose, read_before_change, request_key
 from raftq.api.request.reads import PAGE_MAX, int_parameter, name_parameter, requested_view
 from raftq.api.routes.messages import message_options
 from raftq.api.routes.messages.enqueue import build_parts
@@ -72,7 +72,7 @@ async def read(ctx: RequestContext) -> Response:
 async def remove(ctx: RequestContext) -> Response:
     """DELETE /v1/topics/{topic}: Remove a topic and its subscriptions. Published messages stay in their queues."""
     topic = _topic(ctx)
-    reply, _ = await propose(ctx, commands.DeleteTopic(topic), replies.TopicDeleted, topic)
+    reply, _ = await propose(ctx, once(ctx, commands.DeleteTopic(topic)), replies.TopicDeleted, topic)
     return ctx.respond(RemoveTopicResponse(reply.subscriptions))
 
 
@@ -149,7 +149,7 @@ def _with_topic(view: View, topic: TopicKey) -> View:
 async def unsubscribe(ctx: RequestContext) -> Response:
     """DELETE /v1/topics/{topic}/subscriptions/{queue}: Remove a subscription. The queue stays, with its messages."""
     topic, queue = _topic(ctx), _queue(ctx)
-    await propose(ctx, commands.Unsubscribe(topic, queue), replies.TopicDeleted, topic)
+    await propose(ctx, once(ctx, commands.Unsubscribe(topic, queue)), replies.TopicDeleted, topic)
     ctx.activity = subscription_activity(queue, "unsubscribed")
     return Response(status=204, content_type="")
 

@@ -202,7 +202,8 @@ async def dead_letter_sources(request: SqsRequest, dead_letter_queue: str, limit
 
 async def delete_queue(request: SqsRequest, params: shapes.DeleteQueueRequest) -> None:
     key = identifiers.queue_key(request.resolve_queue(params.QueueUrl, "admin"))
-    reply, _ = await propose(request.ctx, commands.DeleteQueue(key), replies.QueueDeleted, key)
+    command = commands.once(commands.DeleteQueue(key), request.idempotency_key())
+    reply, _ = await propose(request.ctx, command, replies.QueueDeleted, key)
     request.ctx.activity = RequestActivity(changes={"messages": reply.messages})
 
 
@@ -224,19 +225,29 @@ async def tag_queue(request: SqsRequest, params: shapes.TagQueueRequest) -> None
 
 def _tag_metadata(name: str, tags: Mapping[str, str], metadata: Mapping[str, str]) -> dict[str, str | None]:
     """Validate new tags, and return the metadata entries that store them. Raises SqsError."""
+    existing = {entry.removeprefix(TAG_PREFIX) for entry in metadata if entry.startswith(TAG_PREFIX)}
+    if len(tags) > _TAGS_MAX or len(tags.keys() | existing) > _TAGS_MAX:
+        raise SqsError("InvalidParameterValueException", f"Too many tags added for queue {name}.")
     if not all(0 < len(key) <= 128 and len(value) <= 256 for key, value in tags.items()):
         raise SqsError("InvalidParameterValueException", "A tag has a key of 1 to 128 characters, and a value of 256.")
-    entries: dict[str, str | None] = {TAG_PREFIX + key: value for key, value in tags.items()}
-    if len(entries.keys() | {name for name in metadata if name.startswith(TAG_PREFIX)}) > _TAGS_MAX:
-        raise SqsError("InvalidParameterValueException", f"Too many tags added for queue {name}.")
-    return entries
+    return {TAG_PREFIX + key: value for key, value in tags.items()}
+
+
+def removed_tags(keys: list[str], metadata: Mapping[str, str]) -> dict[str, str | None]:
+    """Return the metadata changes that remove these tags.
+
+    Of a long list, only the existing tags are named, because every node has to apply each change.
+    """
+    existing = {name.removeprefix(TAG_PREFIX) for name in metadata if name.startswith(TAG_PREFIX)}
+    return {TAG_PREFIX + key: None for key in (keys if len(keys) <= _TAGS_MAX else sorted(existing.intersection(keys)))}
 
 
 async def untag_queue(request: SqsRequest, params: shapes.UntagQueueRequest) -> None:
     if not params.TagKeys:
         detail = "Tag keys must be between 1 and 128 characters in length."
         raise SqsError("InvalidParameterValueException", detail)
-    await _change_metadata(request, params.QueueUrl, dict.fromkeys([TAG_PREFIX + key for key in params.TagKeys]))
+    view, info = await request.read_queue(request.resolve_queue(params.QueueUrl, "admin"))
+    await _change_metadata(request, params.QueueUrl, removed_tags(params.TagKeys, view.metadata(info.key)))
 
 
 async def list_queue_tags(request: SqsRequest, params: shapes.ListQueueTagsRequest) -> shapes.ListQueueTagsResult:

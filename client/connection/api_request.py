@@ -6,6 +6,7 @@ import math
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
+from raftq.client.connection.request_ids import REQUEST_SECONDS, unique_id
 from raftq.client.errors import Busy
 
 MSGPACK = "application/msgpack"
@@ -38,8 +39,15 @@ class ApiRequest(NamedTuple):
     fallback_body: bytes | None = None
     #: The request id of a lease, if the caller has chosen it, and can therefore repeat the lease in another call.
     lease_request_id: str | None = None
+    #: The request id of a DELETE, which is sent as a header.
+    header_request_id: str | None = None
     #: For a lease request that also acks: called after each attempt that may be retried.
     on_failure: Callable[[AttemptFailure], None] | None = None
+
+    @classmethod
+    def deletion(cls, path: str) -> ApiRequest:
+        """Return a DELETE with a request id, because the name in its path may be in use again before a retry."""
+        return cls("DELETE", path, reply_cache_seconds=REQUEST_SECONDS, header_request_id=unique_id())
 
     @property
     def is_read(self) -> bool:

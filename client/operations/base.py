@@ -60,7 +60,7 @@ class BaseOperations(ABC):
         Return None if the first response was lost and a retry finds the resource gone.
         """
         try:
-            return await self._caller.call(ApiRequest("DELETE", path, idempotent=True))
+            return await self._caller.call(ApiRequest.deletion(path))
         except OutcomeUnknown as error:
             if not isinstance(error.__cause__, NotFound):
                 raise

@@ -205,7 +205,7 @@ class QueueOperations(BaseOperations):
         Raises:
             NotFound: There was no redrive.
         """
-        return await self._exchange(ApiRequest("DELETE", queue_path(queue, "/redrive"), idempotent=True), Redrive)
+        return await self._exchange(ApiRequest.deletion(queue_path(queue, "/redrive")), Redrive)
 
 
 def _warn_of_ignored_settings(queue: str, state: Mapping[str, Any], given: QueueSettings | Mapping[str, Any]) -> None:

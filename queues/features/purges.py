@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftq.queues import dedup, keys, retries, versions
+from raftq.queues import dedup, keys, repeated_requests, retries, versions
 from raftq.queues.command_base import (
     Effect,
     QueueCommand,
@@ -21,11 +21,13 @@ from raftq.queues.command_base import (
     handles,
     no_queue_numbers,
     ready_effects,
+    scope_by_name,
     unknown_queue,
 )
 from raftq.queues.queue_store import PURGE_NUMBER_MAX
 from raftq.queues.records import QueueKey, QueueRecord
 from raftq.queues.state import State
+from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 
@@ -38,6 +40,18 @@ class PurgeQueue(QueueCommand, tag=14):
     passes_quarantine = True
     queue: QueueKey
     request: RequestKey | None = None
+
+    @override
+    def request_scope(self, state: State) -> tuple[int, str] | None:
+        """A retry must not purge a new queue of the same name, so the reply outlives the queue."""
+        scope = super().request_scope(state)
+        if state.cluster.version < versions.RETRIED_DELETIONS:
+            return scope
+        if scope is not None:  # the first attempt may be older than the version
+            earlier = repeated_requests.latest_reply(state, keys.request(scope[0], self.request_tag(), scope[1]))
+            if earlier is not None and earlier.expires_ms > state.cluster.wall_ms:
+                return scope
+        return scope_by_name(self.request, self.queue)
 
 
 class PurgeQueueAndIds(PurgeQueue, tag=32):

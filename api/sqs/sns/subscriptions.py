@@ -283,7 +283,8 @@ async def unsubscribe(request: SqsRequest, params: SubscriptionInput) -> None:
     if queue is None:
         return
     try:
-        await propose(request.ctx, commands.Unsubscribe(topic, queue), replies.TopicDeleted, topic)
+        command = commands.once(commands.Unsubscribe(topic, queue), request.idempotency_key())
+        await propose(request.ctx, command, replies.TopicDeleted, topic)
         request.ctx.activity = subscription_activity(queue, "unsubscribed")
     except Problem as problem:
         if problem.kind not in ("unknown-topic", "unknown-subscription"):

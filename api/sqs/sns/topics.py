@@ -169,7 +169,8 @@ async def set_topic_attributes(request: SqsRequest, params: SetTopicAttributesIn
 async def delete_topic(request: SqsRequest, params: TopicInput) -> None:
     key = resolve_topic(request, params.TopicArn, "admin")
     try:
-        await propose(request.ctx, commands.DeleteTopic(key), replies.TopicDeleted, key)
+        command = commands.once(commands.DeleteTopic(key), request.idempotency_key())
+        await propose(request.ctx, command, replies.TopicDeleted, key)
     except Problem as problem:
         if problem.kind != "unknown-topic":
             raise

@@ -7,11 +7,12 @@ from typing import Any
 from raftq.queues import commands as c
 from raftq.queues.features.batches.follow_up_backlog import BACKLOG
 from raftq.queues.features.quarantine import owners
+from raftq.queues.features.retried_deletions import VARIANTS
 from raftq.queues.features.schedules import tick_proposer
 from raftq.replication.commands import Void
 from tests.queues.swarm import messages
 from tests.queues.swarm.queue_commands import FILTERS
-from tests.queues.swarm.workload import Workload, generates
+from tests.queues.swarm.workload import GENERATORS, Workload, generates
 
 TOPIC = "default/events"
 
@@ -73,6 +74,11 @@ def define_schedule(load: Workload, kind: Any) -> Any:
 def resume_schedule(load: Workload, kind: Any) -> Any:
     interval_ms = load.pick(100, 5_000)
     return kind(schedule_key(load), (None, "UTC", interval_ms), load.replicas.wall_ms + interval_ms)
+
+
+@generates(*VARIANTS.values(), weight=0.1)
+def with_request_id(load: Workload, kind: Any) -> Any:
+    return c.once(GENERATORS[kind.__base__].generate(load, kind.__base__), load.request() or c.RequestKey("r1", 100))
 
 
 @generates(c.DeleteSchedule, c.PauseSchedule, weight=0.2)

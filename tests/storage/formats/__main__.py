@@ -250,7 +250,26 @@ class Story:
         for attempt in 1, 1, 2:
             request = RequestKey(sdk_request_id("sqs 1", "content", attempt), 5 * MINUTE_MS)
             await self._do(Enqueue("default/forked", sent_parts, request))
+        await self._retried_deletions()
         await self._do(TakeDigest())
+
+    async def _retried_deletions(self) -> None:
+        """Cached replies that have outlived their queue, topic, subscription and schedule."""
+        name, request = "default/short-lived", RequestKey("d-1", 5 * MINUTE_MS)
+        schedule = Schedule(None, "UTC", 60 * MINUTE_MS, name, None, _part("tick"), paused=True)
+        await self._do(DefineTopic(name))
+        await self._do(Subscribe(name, name))
+        await self._do(DefineSchedule(name, schedule, None))
+        await self._do(commands.Redrive(name, "default/forked"))
+        await self._do(PurgeQueue(name, request))
+        for command in (
+            CancelRedrive(name),
+            DeleteSchedule(name),
+            commands.Unsubscribe(name, name),
+            commands.DeleteTopic(name),
+            commands.DeleteQueue(name),
+        ):
+            await self._do(commands.once(command, request))
 
     async def _do(self, command: Command) -> Any:
         return (await self._replica.propose(command)).reply

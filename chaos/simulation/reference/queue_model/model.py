@@ -50,6 +50,8 @@ from raftq.chaos.simulation.reference.queue_model.transactions import transact_p
 from raftq.chaos.simulation.reference.queue_state import Message, Queue
 from raftq.queues import commands, replies, versions
 from raftq.queues.commands import Ack, DefineQueue, Enqueue, Extend, Lease, Nack, QueueSettings, Redrive, Reject
+from raftq.queues.features.retried_deletions import VARIANTS
+from raftq.queues.repeated_requests import SDK_MARK
 from raftq.queues.replies import Enqueued, Leased, Refused, Reply
 from raftq.queues.reply_cache import SHARED_MS_MAX
 from raftq.replication.commands import Incarnate, SetVersion, TakeDigest
@@ -129,9 +131,12 @@ class Model(ModelState):
         request_id = request.id
         if isinstance(command, commands.Transact):
             request_id = f"{command.namespace}\0{request_id}"
+        if (target := self._cached_by_name(meta, command)) is not None:
+            request_id = f"{target}\0{request_id}"
         if getattr(command, "queue", "") in self.partitioned and hasattr(command, "queue_number"):
             request_id = f"{command.queue_number}\0{request_id}"
-        ids, known = cache_ids(self.version, request_id), self._reply_cache_for(command) or {}
+        ids = cache_ids(self.version, request_id)
+        known = self.requests if target is not None else self._reply_cache_for(command) or {}
         is_shared = self.version >= versions.SHARED_REPLIES and request.keep_ms <= SHARED_MS_MAX
 
         def find(name: str) -> queue_state.CachedReply | None:
@@ -153,7 +158,7 @@ class Model(ModelState):
                 repeated.repeated = True
             return repeated
         reply = apply_with_quarantines(self, meta, command)
-        cache = self._reply_cache_for(command)
+        cache = self.requests if target is not None else self._reply_cache_for(command)
         without_effect = (
             isinstance(reply, Refused)
             or (isinstance(reply, Leased) and not reply.ranges)
@@ -164,6 +169,17 @@ class Model(ModelState):
             for name in filter(None, (ids.own, ids.attempt)):
                 cache[kind, name] = queue_state.CachedReply(meta.wall_ms + request.keep_ms, reply, is_shared, subject)
         return reply
+
+    def _cached_by_name(self, meta: Meta, command: Any) -> str | None:
+        """Return the name of the command's target, if the reply is cached by that name and outlives the target."""
+        if isinstance(command, commands.PurgeQueue) and command.request is not None:
+            ids, known = cache_ids(self.version, command.request.id), self._reply_cache_for(command) or {}
+            earlier = [known.get((commands.PurgeQueue, key)) for key in (ids.own, ids.own.split(SDK_MARK)[0])]
+            is_older = any(reply is not None and reply.expires_ms > meta.wall_ms for reply in earlier)
+            return None if is_older or self.version < versions.RETRIED_DELETIONS else command.queue
+        if type(command) not in VARIANTS.values():
+            return None
+        return " ".join(getattr(command, field, "") for field in ("topic", "queue", "schedule"))
 
     def _reply_cache_for(self, command: Any) -> queue_state.ReplyCache | None:
         """Return the reply cache of the command's queue, topic or cluster. None: the queue or topic does not exist."""
@@ -177,6 +193,8 @@ class Model(ModelState):
 
     def dispatch(self, meta: Meta, command: Any) -> Reply:
         match command:
+            case _ if type(command) in VARIANTS.values() and self.version < command.since:
+                return self._refuse_early_variant(command)
             case TakeDigest():
                 return replies.DigestTaken(meta.index)
             case SetVersion():
@@ -253,6 +271,10 @@ class Model(ModelState):
         if queue is None and getattr(command, "auto_create", False):
             queue = create_queue(self, meta, command.queue, QueueSettings())
         return UNKNOWN_QUEUE if queue is None else self.apply_to_queue(meta, command, queue)
+
+    def _refuse_early_variant(self, command: Any) -> Reply:
+        queue = getattr(command, "queue", None)
+        return UNKNOWN_QUEUE if queue is not None and queue not in self.queues else TOO_EARLY
 
     def _apply_to_signal(
         self, meta: Meta, command: commands.SendSignal | commands.DeleteSignal | commands.CopySignals
