@@ -8,9 +8,8 @@ the query string.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from functools import partial
+from functools import cache, partial
 from typing import Final
-from urllib.parse import parse_qsl
 
 import msgspec
 from aiohttp import hdrs
@@ -38,10 +37,12 @@ from raftq.api.sqs import (
 )
 from raftq.api.sqs.aws_identifiers import DEFAULT_REGION
 from raftq.api.sqs.errors import SqsError, from_problem, missing, sns_code
+from raftq.api.sqs.form_parser import Form
 from raftq.api.sqs.operation import Operation
 from raftq.api.sqs.request import TARGET_HEADER, SqsRequest
 from raftq.api.sqs.sns import operations as sns
 from raftq.api.sqs.sns.operations import SNS_OPERATIONS
+from raftq.api.state.loop_throttle import Steps, run_in_steps
 from raftq.queues.views.view import View
 from raftq.replication.replica import NotLeader, ReplicaError
 
@@ -108,6 +109,20 @@ _DECODERS: Final = {
 }
 
 
+@cache
+def _form_layout() -> query_protocol.Layout:
+    """Return the fields of all operations, because a form may name its operation last."""
+    layout: query_protocol.Layout = {}
+    for operations, nested in ((OPERATIONS, False), (SNS_OPERATIONS, True)):
+        for operation in operations.values():
+            query_protocol.extend_layout(layout, operation.input_type, nested=nested)
+    return layout
+
+
+def new_form() -> Form:
+    return Form(_form_layout(), [sns.VERSION])
+
+
 class _Protocol:
     """An AWS wire protocol: decodes one request and encodes its response."""
 
@@ -146,22 +161,24 @@ class _JsonProtocol(_Protocol):
 
 
 class _QueryProtocol(_Protocol):
-    def __init__(self, ctx: RequestContext, pairs: list[tuple[str, str]]) -> None:
-        super().__init__(ctx, next((value for name, value in pairs if name == "Action"), ""))
+    def __init__(self, ctx: RequestContext, form: Form) -> None:
+        super().__init__(ctx, form.action or "")
         #: True if the client wants the query protocol's response as JSON instead of XML, as API gateways do.
         self._accepts_json = self._headers.get(hdrs.ACCEPT) == JSON
-        self._pairs = pairs
-        may_be_sns = ("Version", sns.VERSION) in pairs or self.operation not in OPERATIONS
+        self._form = form
+        may_be_sns = sns.VERSION in form.versions or self.operation not in OPERATIONS
         self._is_sns = may_be_sns and self.operation in SNS_OPERATIONS
         self.operations = SNS_OPERATIONS if self._is_sns else OPERATIONS
 
-    def decode(self, path: str) -> msgspec.Struct:
+    def decode(self, path: str) -> Steps[msgspec.Struct]:
         """Decode the form into the operation's input.
 
         `path` is the request's path: some clients name the queue only there.
         """
-        pairs = self._pairs if path == "/" or self._is_sns else [("QueueUrl", path), *self._pairs]
-        return query_protocol.decode(pairs, self.operations[self.operation].input_type, nested=self._is_sns)
+        tree, self._form.tree = self._form.tree, {}  # the protocol lives until the response, the tree need not
+        if path != "/" and not self._is_sns and not isinstance(tree.get("QueueUrl"), str):
+            tree["QueueUrl"] = path
+        return query_protocol.decode(tree, self.operations[self.operation].input_type, nested=self._is_sns)
 
     def respond(self, result: msgspec.Struct | None) -> Response:
         name = self.operation
@@ -204,7 +221,8 @@ async def handle(ctx: RequestContext) -> Response:
     is_get, has_target = ctx.request.method == "GET", TARGET_HEADER in headers
     target = headers.get(TARGET_HEADER, "").removeprefix(_TARGET_PREFIX)
     is_query = is_get or not has_target or headers.get(hdrs.CONTENT_TYPE, "").startswith(FORM)
-    protocol: _JsonProtocol | _QueryProtocol = _QueryProtocol(ctx, []) if is_query else _JsonProtocol(ctx, target)
+    protocol: _JsonProtocol | _QueryProtocol
+    protocol = _QueryProtocol(ctx, new_form()) if is_query else _JsonProtocol(ctx, target)
     try:
         signed = signature.parse(ctx)
         if ctx.node.tokens_required:
@@ -214,8 +232,12 @@ async def handle(ctx: RequestContext) -> Response:
         body = ctx.body if ctx.received else await ctx.read(ctx.node.limits.batch_bytes)
         path = ctx.target.partition("?")[0] if is_query else "/"
         if is_query:
-            text = body.decode() if body and not is_get else ctx.target.partition("?")[2]
-            protocol = _QueryProtocol(ctx, parse_qsl(text, keep_blank_values=True))
+            form = new_form()
+            if body and not is_get:
+                await run_in_steps(form.parse(body))
+            else:
+                form.parse_text(ctx.target.partition("?")[2])
+            protocol = _QueryProtocol(ctx, form)
             if not protocol.operation:
                 if is_get and signed is not None:
                     return Response(b"<UnknownOperationException/>", 404, _XML)
@@ -228,7 +250,10 @@ async def handle(ctx: RequestContext) -> Response:
         if operation is None or (at_queue and protocol.operation in _ACCOUNT_OPERATIONS):
             raise SqsError("InvalidAction", f"The action {protocol.operation:.100} is not valid for this endpoint.")
         ctx.pattern = f"{_TARGET_PREFIX}{protocol.operation}"
-        decoded = protocol.decode(body) if isinstance(protocol, _JsonProtocol) else protocol.decode(path)
+        if isinstance(protocol, _JsonProtocol):
+            decoded = protocol.decode(body)
+        else:
+            decoded = await run_in_steps(protocol.decode(path))
         if ctx.node.replica.is_standby:
             raise problems.standby()
         if ctx.shared.is_replaced:
@@ -248,12 +273,16 @@ async def handle(ctx: RequestContext) -> Response:
             result = await sdk_attempts.run_revocable(operation, request, decoded)
         else:
             result = await operation.handler(request, decoded)
+            if protocol.operation.startswith(("Get", "List")):
+                auth.check_token_still_valid(ctx)
         response = protocol.respond(result)
     except SqsError as error:
         response = protocol.respond_error(error)
         drop_tracebacks(error)
     except (Problem, ReplicaError) as error:
         problem = error if isinstance(error, Problem) else problems.from_replica_error(error)
+        if ctx.changed and problem.kind == "unauthorized":
+            problem = problems.partially_applied(problem)
         await ctx.throttle_refusal(problem)
         response = protocol.respond_error(from_problem(problem))
         if problem.retry_after is not None:
@@ -278,6 +307,7 @@ async def _authenticate(ctx: RequestContext, signed: signature.Signature | None)
     if token.expires_ms is not None:
         ctx.shared.members.expiring_tokens.record_use(token, ctx.node.replica.wall_ms())
     ctx.token = token
+    auth.check_token_still_valid(ctx)  # the body may have taken long
     auth.enter_namespace(ctx, token)
 
 

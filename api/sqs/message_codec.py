@@ -12,6 +12,7 @@ import re
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Mapping
 from hashlib import md5, sha256
+from itertools import islice
 from typing import Final, TypeVar
 
 import msgspec
@@ -211,7 +212,7 @@ def _attribute_error(name: str, value: MessageAttributeValue) -> str | None:
 def message_size(body: str, attributes: _Attributes | None) -> int:
     """Return the size of a message in bytes, as it counts towards `MaximumMessageSize`."""
     total = len(body) if body.isascii() else len(body.encode())
-    for name, value in (attributes or {}).items():
+    for name, value in islice(attributes.items(), ATTRIBUTES_MAX) if attributes else ():  # more are refused anyway
         total += len(name.encode()) + len(value.DataType) + len(value.BinaryValue or (value.StringValue or "").encode())
     return total
 

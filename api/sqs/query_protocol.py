@@ -10,12 +10,15 @@ from __future__ import annotations
 
 import re
 from base64 import b64encode
-from collections.abc import Iterable
+from collections.abc import Callable
+from functools import cache
 from html import escape
 from typing import Any, Final, TypeVar
 
 import msgspec
 from msgspec import inspect
+
+from raftq.api.state.loop_throttle import Steps
 
 T = TypeVar("T")
 
@@ -45,27 +48,49 @@ _NOT_XML: Final = re.compile("[\0-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff
 
 #: A form's fields as nested dicts, made by splitting each field name at its dots.
 Tree = dict[str, "Tree | str"]
+#: The names that can be read at one level of a tree -> the layout below each. NUMBER stands for any decimal number.
+Layout = dict[str, "Layout"]
+NUMBER: Final = "0"
+#: Number of list elements that are decoded in one step.
+_STEP_ELEMENTS: Final = 100
+
+_type_info: Callable[[Any], inspect.Type] = cache(inspect.type_info)
 
 
-def decode(pairs: Iterable[tuple[str, str]], kind: type[T], *, nested: bool = False) -> T:
+def extend_layout(layout: Layout, kind: type[Any], *, nested: bool) -> None:
+    """Add the names that `decode` reads for a struct of type `kind`."""
+    _extend_layout(layout, _type_info(kind), nested)
+
+
+def _extend_layout(layout: Layout, kind: inspect.Type, nested: bool) -> None:
+    for field in kind.fields if isinstance(kind, inspect.StructType) else ():
+        inner, name = _without_none(field.type), field.encode_name
+        if not isinstance(inner, inspect.ListType | inspect.DictType):
+            _extend_layout(layout.setdefault(name, {}), inner, nested)
+            continue
+        is_list = isinstance(inner, inspect.ListType)
+        item = inner.item_type if isinstance(inner, inspect.ListType) else inner.value_type
+        element_name = _element_name(name, item)
+        outer = layout.setdefault(name, {}) if nested else layout
+        unnumbered = outer.setdefault(("member" if is_list else "entry") if nested else element_name, {})
+        for element in (unnumbered, unnumbered.setdefault(NUMBER, {})):
+            if is_list:
+                _extend_layout(element, item, nested)
+            else:
+                key, value = _entry_names(element_name, nested)
+                element.setdefault(key, {})
+                _extend_layout(element.setdefault(value, {}), item, nested)
+
+
+def decode(tree: Tree, kind: type[T], *, nested: bool = False) -> Steps[T]:
     """Decode form fields into a struct of type `kind`. Raises msgspec.ValidationError.
 
     nested: the form uses the SNS layout, with `member` and `entry` levels.
     """
-    tree: Tree = {}
-    for name, text in pairs:
-        *path, last = name.split(".")
-        branch = tree
-        for step in path:
-            child = branch.setdefault(step, {})
-            # If the form has both `a` and `a.1`, then `a` is already a string. Ignore `a.1` by storing it in a
-            # throwaway dict.
-            branch = child if isinstance(child, dict) else {}
-        branch[last] = text
-    return msgspec.convert(_decode_value(tree, inspect.type_info(kind), nested), kind, strict=False)
+    return msgspec.convert((yield from _decode_value(tree, _type_info(kind), nested)), kind, strict=False)
 
 
-def _decode_value(node: Tree | str, kind: inspect.Type, nested: bool) -> Any:
+def _decode_value(node: Tree | str, kind: inspect.Type, nested: bool) -> Steps[Any]:
     """Convert a node of the form's tree to the dicts and lists that `msgspec.convert` expects for `kind`."""
     if not isinstance(kind, inspect.StructType) or isinstance(node, str):
         return node
@@ -75,16 +100,24 @@ def _decode_value(node: Tree | str, kind: inspect.Type, nested: bool) -> Any:
         name = field.encode_name
         if isinstance(inner, inspect.ListType):
             elements = _elements(node, name, "member" if nested else _element_name(name, inner.item_type), nested)
-            values: Any = [_decode_value(item, inner.item_type, nested) for item in elements]
+            values: Any = []
+            for count, item in enumerate(elements, 1):
+                values.append((yield from _decode_value(item, inner.item_type, nested)))
+                if not count % _STEP_ELEMENTS:
+                    yield
         elif isinstance(inner, inspect.DictType):
             element_name = _element_name(name, inner.value_type)
-            elements = _elements(node, name, "entry" if nested else element_name, nested)
-            values = dict(
-                _decode_entry(item, _entry_names(element_name, nested), inner.value_type, nested) for item in elements
-            )
+            values, names = {}, _entry_names(element_name, nested)
+            for count, item in enumerate(_elements(node, name, "entry" if nested else element_name, nested), 1):
+                key, value = [item.get(part, "") if isinstance(item, dict) else "" for part in names]
+                if not isinstance(key, str):
+                    raise msgspec.ValidationError(f"Expected `str`, got `object` - at `key` in `$.{name}`")
+                values[key] = yield from _decode_value(value, inner.value_type, nested)
+                if not count % _STEP_ELEMENTS:
+                    yield
         else:
             values = node.get(name)
-            values = values and _decode_value(values, inner, nested)
+            values = values and (yield from _decode_value(values, inner, nested))
         # A form cannot express an empty list, so a required list that is missing counts as empty.
         if values or values == "" or (field.required and isinstance(inner, inspect.ListType)):
             fields[name] = values
@@ -118,14 +151,9 @@ def _elements(tree: Tree, name: str, element_name: str, nested: bool) -> list[Tr
     node = outer.get(element_name) if isinstance(outer, dict) else None
     if not isinstance(node, dict):
         return [] if node is None else [node]
-    if not all(name.isdecimal() for name in node):
+    if not all(map(str.isdecimal, node)):
         return [node]
-    return [node[number] for number in sorted(node, key=int)]
-
-
-def _decode_entry(node: Tree | str, names: tuple[str, str], kind: inspect.Type, nested: bool) -> tuple[Any, Any]:
-    key, value = [node.get(name, "") if isinstance(node, dict) else "" for name in names]
-    return key, _decode_value(value, kind, nested)
+    return list(map(node.__getitem__, sorted(node, key=int)))
 
 
 def encode(result: msgspec.Struct | None, *, nested: bool = False) -> str:

@@ -19,6 +19,7 @@ from raftq.api.request.proposals import confirm_version
 from raftq.api.sqs.errors import SqsError, from_problem
 from raftq.api.sqs.operation import Operation
 from raftq.api.sqs.request import SqsRequest
+from raftq.api.state.admission import LARGE_BYTES
 from raftq.queues import versions
 
 #: Header whose value is the same in all attempts of one call. Forked processes may send the same values.
@@ -29,8 +30,14 @@ _NUMBER: Final = re.compile(r"\battempt=([0-9]{1,9})\b")
 _RUBY: Final = re.compile(r"aws-sdk-ruby3/3\.([0-9]{1,9})")
 #: The newest minor version of Ruby's SDK that is known to count attempts from 0. Some later version counts from 1.
 _RUBY_FROM_ZERO_MAX: Final = 168
+_MAP_ITEMS_MAX: Final = 1000
 
 _encode = msgspec.json.Encoder(order="deterministic").encode  # MessagePack has no integers beyond 64 bits
+
+
+def _has_huge_map(params: msgspec.Struct) -> bool:
+    """Return whether sorting a map would block the event loop. No operation accepts a map of that size."""
+    return any(isinstance(value, dict) and len(value) > _MAP_ITEMS_MAX for value in msgspec.structs.astuple(params))
 
 
 async def run_revocable(operation: Operation, request: SqsRequest, params: Any) -> msgspec.Struct | None:
@@ -43,7 +50,8 @@ async def run_revocable(operation: Operation, request: SqsRequest, params: Any) 
     if ctx.shared.version < versions.SDK_REQUESTS:
         await confirm_version(ctx, versions.SDK_REQUESTS)
     if ctx.shared.version >= versions.SDK_REQUESTS:  # the body is no use here: it may contain a new signature
-        request.content_hash = xxh3_128_hexdigest(_encode((ctx.pattern, params)))
+        encode = msgspec.json.encode if len(ctx.body) > LARGE_BYTES and _has_huge_map(params) else _encode
+        request.content_hash = xxh3_128_hexdigest(encode((ctx.pattern, params)))
     found = _NUMBER.search(headers.get("amz-sdk-request", ""))
     if found is None or ctx.shared.version < versions.REVOKED_ATTEMPTS:
         return await operation.handler(request, params)

@@ -627,6 +627,55 @@ def test_no_pass_takes_a_whole_frame(
     assert min(ratios) <= 2, ratios  # msgspec reads a large operation in one call
 
 
+_PUBLISH = b"Action=Publish&Version=2010-03-31&TopicArn=arn:aws:sns:us-east-1:000000000000:t000&Message="
+_SEND = b"Action=SendMessage&QueueUrl=jobs&MessageBody="
+_FORM = {"Content-Type": "application/x-www-form-urlencoded"}
+_SEND_JSON = {"Content-Type": "application/x-amz-json-1.0", "X-Amz-Target": "AmazonSQS.SendMessage"}
+#: The costliest inputs of the AWS protocols: name -> (function that builds the body, headers, expected status).
+AWS_INPUTS: dict[str, tuple[Callable[[], bytes], dict[str, str], int]] = {
+    "escapes": (lambda: _PUBLISH + b"%E3%81%82" * 900_000, _FORM, 200),
+    "refused escapes": (lambda: _SEND + b"%E3%81%82" * 900_000, _FORM, 400),
+    "bare percent signs": (lambda: _PUBLISH + b"%" * 4_000_000, _FORM, 200),
+    "escaped name": (lambda: _SEND + b"a&" + b"%41" * 2_000_000, _FORM, 200),
+    "empty fields": (lambda: _SEND + b"a" + b"&a" * 1_000_000, _FORM, 200),
+    "deep name": (lambda: _SEND + b"a&" + b"Tag.1." * 1_300_000, _FORM, 200),
+    "list": (
+        lambda: (
+            b"Action=GetQueueAttributes&QueueUrl=jobs" + b"".join(b"&AttributeName.%d=All" % n for n in range(10**5))
+        ),
+        _FORM,
+        200,
+    ),
+    "message structure": (
+        lambda: _PUBLISH + b'{"default":"a","x":[%b1]}&MessageStructure=json' % (b"[]," * 2_600_000),
+        _FORM,
+        200,
+    ),
+    "tag keys": (
+        lambda: msgspec.json.encode({"QueueUrl": "jobs", "TagKeys": list(map(str, range(200_000)))}),
+        _SEND_JSON | {"X-Amz-Target": "AmazonSQS.UntagQueue"},
+        200,
+    ),
+    "JSON escapes": (lambda: b'{"QueueUrl":"jobs","MessageBody":"%b"}' % (b"\\u3042" * 1_300_000), _SEND_JSON, 400),
+}
+
+
+@pytest.mark.parametrize("name", AWS_INPUTS)
+@pytest.mark.long
+def test_no_pass_decodes_a_whole_aws_request(apart: Apart, large: Tables, name: str) -> None:
+    build, headers, expected = AWS_INPUTS[name]
+    ratios: list[float] = []
+    while not ratios or (ratios[-1] > 3 and len(ratios) < 6):
+        node = apart.run(_started(large))
+        try:
+            status, told = _ask(apart, node, "POST", "/", build(), headers)
+            assert status == expected, told
+            ratios.append(apart.loop.longest / _current_limit_ms())
+        finally:
+            apart.run(node.api.stop())
+    assert min(ratios) <= 3, ratios  # the decoded message is checked, hashed and stored by a few native calls
+
+
 @pytest.mark.parametrize("path", WEBSOCKETS)
 def test_no_pass_opens_or_ends_many_websockets(apart: Apart, path: str) -> None:
     assert max(_parts_of_websockets(apart, path)) < 1 / 3

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Final
 from uuid import uuid4
 
 import msgspec
@@ -260,11 +260,22 @@ def _message_text(message: _Message) -> str:
     text = message.Message
     if message.MessageStructure == "json":
         try:
-            structure = msgspec.json.decode(text, type=dict[str, Any])
+            structure = msgspec.json.decode(text, type=_Structure)
+            default, sqs = map(_text_or_none, (structure.default, structure.sqs))
         except msgspec.MsgspecError:
             raise invalid_parameter("Message Structure - JSON message body failed to parse") from None
-        by_protocol = {protocol: item for protocol, item in structure.items() if isinstance(item, str)}
-        if "default" not in by_protocol:
+        if default is None:
             raise invalid_parameter("Message Structure - No default entry in JSON message body")
-        text = by_protocol.get("sqs") or by_protocol["default"]
+        text = sqs or default
     return text
+
+
+class _Structure(msgspec.Struct):
+    """The entries of a MessageStructure that matter. Other values are skipped, which takes no memory."""
+
+    default: msgspec.Raw = msgspec.Raw()
+    sqs: msgspec.Raw = msgspec.Raw()
+
+
+def _text_or_none(value: msgspec.Raw) -> str | None:
+    return msgspec.json.decode(value, type=str) if memoryview(value)[:1] == b'"' else None

@@ -7,6 +7,7 @@ from typing import Final
 
 from raftq.api.sqs.errors import invalid_parameter
 from raftq.api.sqs.queue_attributes import TAG_PREFIX
+from raftq.api.sqs.queue_operations import removed_tags
 from raftq.api.sqs.request import SqsRequest
 from raftq.api.sqs.shapes import Input, Output
 from raftq.api.sqs.sns import topic_metadata
@@ -47,6 +48,8 @@ class TagsChanged(Output):
 
 def tag_metadata(tags: list[Tag], metadata: Mapping[str, str]) -> dict[str, str]:
     """Validate new tags, and return the metadata entries that store them. Raises SqsError."""
+    if len(tags) > _TAGS_MAX:
+        raise invalid_parameter(f"A topic has at most {_TAGS_MAX} tags")
     entries = {TAG_PREFIX + tag.Key: tag.Value for tag in tags}
     if len(entries) < len(tags):
         raise invalid_parameter("Duplicated keys are not allowed.")
@@ -67,10 +70,8 @@ async def tag_resource(request: SqsRequest, params: TagResourceInput) -> TagsCha
 
 async def untag_resource(request: SqsRequest, params: UntagResourceInput) -> TagsChanged:
     key = resolve_topic(request, params.ResourceArn, "admin", "ResourceArn")
-    await topic_metadata.read(request, key)
-    await topic_metadata.change(
-        request, key, {TAGS_STORED_KEY: ""} | dict.fromkeys([TAG_PREFIX + tag_key for tag_key in params.TagKeys])
-    )
+    removed = removed_tags(params.TagKeys, await topic_metadata.read(request, key))
+    await topic_metadata.change(request, key, {TAGS_STORED_KEY: "", **removed})
     return TagsChanged()
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from base64 import b64encode
 from typing import Any
-from urllib.parse import parse_qsl, urlencode
+from urllib.parse import urlencode
 from xml.etree import ElementTree
 
 import botocore.session
@@ -16,8 +16,9 @@ from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
 from raftq.api.sqs import message_codec, query_protocol, shapes
-from raftq.api.sqs.endpoint import OPERATIONS
+from raftq.api.sqs.endpoint import OPERATIONS, new_form
 from raftq.api.sqs.errors import ERRORS
+from raftq.api.state.loop_throttle import run_at_once
 from tests.api.sqs.conftest import Served
 from tests.api.sqs.helpers import FORM
 
@@ -88,7 +89,9 @@ def test_errors_of_the_service_model_are_known() -> None:
     ],
 )
 def test_a_form_is_read_like_json(form: str, expected: msgspec.Struct) -> None:
-    assert query_protocol.decode(parse_qsl(form), type(expected)) == expected
+    parsed = new_form()
+    parsed.parse_text(form)
+    assert run_at_once(query_protocol.decode(parsed.tree, type(expected))) == expected
 
 
 def ask(served: Served, **fields: str) -> tuple[int, ElementTree.Element]:
