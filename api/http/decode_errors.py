@@ -243,7 +243,7 @@ def _describe_type(info: Any, path: str) -> Iterator[str]:
         case inspect.LiteralType():
             yield " or ".join(map(str, info.values))
         case inspect.ListType():
-            yield "a list"
+            yield f"a list{_length_bounds(info)}"
         case inspect.DictType() | inspect.StructType():
             yield "an object"
 
@@ -252,6 +252,10 @@ def _bounds(info: inspect.IntType | inspect.FloatType) -> str:
     if info.ge is None:
         return ""
     return f" of at least {info.ge:,}" if info.le is None else f" from {info.ge:,} to {info.le:,}"
+
+
+def _length_bounds(info: inspect.ListType) -> str:
+    return "" if info.max_length is None else f" of {info.min_length or 0:,} to {info.max_length:,} items"
 
 
 @lru_cache(64)

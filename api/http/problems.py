@@ -149,6 +149,10 @@ def too_large(field: str, detail: str, *, close: bool = False) -> Problem:
     return Problem("too-large", detail, close=close, field=field)
 
 
+#: The end of the state machine's refusal of a large publish. It is released, and does not help with a single message.
+_PUBLISH_ADVICE = "Publish fewer at once"
+
+
 def from_refusal(reason: str, detail: str, queue: str) -> Problem:
     """Return the problem for a `Refused` reply of the state machine."""
     match reason:
@@ -172,6 +176,13 @@ def from_refusal(reason: str, detail: str, queue: str) -> Problem:
             return invalid(field, what) if colon and field.isidentifier() else invalid("request", detail)
         case "signal_awaited":
             return signal_awaited(detail, queue)
+        case "too_large" if detail.endswith(_PUBLISH_ADVICE):
+            advice = (
+                "The bytes count for every subscription, even if its filter does not match. Send less in one "
+                "request. For a single message, send a reference to its data, or split the subscriptions over "
+                "several topics."
+            )
+            return Problem("too-large", detail.removesuffix(_PUBLISH_ADVICE) + advice)
         case "too_large":
             return Problem("too-large", f"{detail}.")
         case "full":

@@ -215,8 +215,10 @@ def _refuse(plans: list[_PlannedOperation], reply: replies.Transacted) -> NoRetu
             operation.update(detail=obstacle.detail, **problems.refusal_fields(obstacle.reason, obstacle.detail))
     which = ", ".join(map(str, refused))
     position, command = proposed[reply.failures[0].operation]
+    is_gone = any(operation["type"] == "gone" for operation in refused.values())
+    advice = "Leave them out, or lease again." if is_gone else "Change them, or leave them out."
     detail = (
-        f"Nothing was done: operations {which} (counted from 0) cannot be done. Leave them out, or lease again. "
+        f"Nothing was done: operations {which} (counted from 0) cannot be done. {advice} "
         f"Operation {position}, on the queue {identifiers.queue_name(command.queue)}: {refused[position]['detail']}"
     )
     raise Problem("transaction-refused", detail, operations=list(refused.values()))

@@ -215,6 +215,8 @@ class Declarations:
             yield
         except (ValueError, Problem) as error:
             raise self.error(path, str(error)) from None
+        except RecursionError:
+            raise self.error(path, "the value is nested too deeply: a body can have 64 levels") from None
 
 
 def _refuse_date(value: object) -> None:

@@ -28,6 +28,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
+import re
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -36,7 +37,7 @@ import msgspec
 
 from raftq.client.client import AsyncClient
 from raftq.client.connection.request_ids import unique_id
-from raftq.client.errors import FileRefused, NotApplied, NotFound
+from raftq.client.errors import FileRefused, NotApplied, NotFound, Refused
 from raftq.client.files.line_format import (
     LineFormat,
     Pointer,
@@ -281,12 +282,33 @@ class FileWriter:
         """Enqueue one chunk of lines, or one line that exceeds the body size limit. Return the number of messages."""
         if new_messages := await self._build_messages(state, chunk):
             request_id = f"{state.run}-{state.batch}"
-            sent = await self._client.enqueue(
-                self._queue, new_messages, request_id=request_id, request_seconds=REPLY_CACHE_SECONDS
-            )
+            try:
+                sent = await self._client.enqueue(
+                    self._queue, new_messages, request_id=request_id, request_seconds=REPLY_CACHE_SECONDS
+                )
+            except Refused as error:
+                if (line := await asyncio.to_thread(self._refused_line, state, chunk, error)) is None:
+                    raise
+                detail = f"line {line} of {self._path}: {error.detail}"
+                raise type(error)(error.status, error.fields | {"detail": detail}) from error
             # The original of a duplicate may be from before a purge.
             self._queue_numbers |= {each.id.partition("-")[0] for each in sent.messages if not each.duplicate}
         return len(new_messages)
+
+    def _refused_line(self, state: WriteState, chunk: Chunk | LongLine, error: Refused) -> int | None:
+        """Return the number of the line that the refusal is about, or None if it names no message."""
+        found = re.match(r"messages\[(\d+)]", str(error.fields.get("field")))
+        if found is None:
+            return None
+        offsets = [0]
+        if isinstance(chunk, Chunk):
+            offsets = [
+                offset
+                for offset, line in enumerate(chunk.lines)
+                if state.form == "bytes" or json_values([line], at_start=not (chunk.offset or offset))
+            ]
+        index = int(found[1])
+        return self._source.line_number(chunk.offset) + offsets[index] if index < len(offsets) else None
 
     async def _build_messages(self, state: WriteState, chunk: Chunk | LongLine) -> list[NewMessage]:
         if state.form == "messages":

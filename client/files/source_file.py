@@ -102,6 +102,11 @@ class SourceFile:
         for offset in range(0, self.identity.size, _BLOCK_BYTES):
             yield os.pread(self._fd, _BLOCK_BYTES, offset)
 
+    def line_number(self, offset: int) -> int:
+        """Return the number of the line that starts at `offset`, counted from 1."""
+        starts = range(0, offset, _BLOCK_BYTES)
+        return 1 + sum(os.pread(self._fd, min(_BLOCK_BYTES, offset - start), start).count(b"\n") for start in starts)
+
     def read_chunk(self, offset: int, limits: Limits) -> Chunk | LongLine | None:
         """Return the chunk of lines, or the long line, that starts at `offset`. Return None at the end of the file."""
         block = os.pread(self._fd, limits.line_bytes + 1, offset)

@@ -80,6 +80,7 @@ def test_a_file_means_the_same_however_it_was_saved(tmp_path: Path, saved: bytes
         ('[schedules.s]\nqueue = "q"', 2, "give either cron or interval_seconds"),
         (SCHEDULE + "message.body = { day = 2027-01-04 }", 5, "put 2027-01-04 into quotes"),
         (SCHEDULE + "message.body_json = '{'", 5, "body_json: "),
+        pytest.param(SCHEDULE + f"message.body_json = '{'[' * 20_000}{']' * 20_000}'", 5, "too deeply", id="nested"),
         (SCHEDULE + "message.priority = 10", 5, "from 0 to 9"),
         (SCHEDULE + "message.attributes.tick = 1", 5, "raftq sets this attribute"),
         (SCHEDULE + "message.attributes.list = [1]", 5, "attributes"),

@@ -32,6 +32,12 @@ async def test_a_file_goes_through_a_queue(raftq: Raftq, source: Path) -> None:
     assert ended.json == {"lines": 12, "bytes": 2 * len(CONTENT) + 1}
 
 
+async def test_the_refusal_of_a_large_body_names_its_line(raftq: Raftq) -> None:
+    (raftq.folder / "in").write_text('{"body": 1}\n\n{"body": "' + "x" * 2**20 + '"}\n')
+    refused = await raftq("write", "jobs", "in", "--json-lines")
+    assert (refused.code, "line 3 of in: A body has at most" in refused.error) == (Exit.REFUSED, True)
+
+
 async def test_a_file_goes_through_a_queue_of_another_namespace(raftq: Raftq, source: Path) -> None:
     assert (await raftq("write", "jobs", "in")).code == 0
     assert await raftq("write", "jobs", "in", "--namespace", "billing") == (0, "wrote 6 lines of in into jobs\n", "")
