@@ -278,4 +278,4 @@ class _Structure(msgspec.Struct):
 
 
 def _text_or_none(value: msgspec.Raw) -> str | None:
-    return msgspec.json.decode(value, type=str) if memoryview(value)[:1] == b'"' else None
+    return msgspec.json.decode(value, type=str) if bytes(memoryview(value)[:1]) == b'"' else None
