@@ -27,6 +27,11 @@ from typing import Any
 
 from raftq.client.older_errors import UPGRADE_HINTS, with_new_fields
 
+#: The `type` of every problem document of every release begins with this.
+NODE_TYPES = "https://raftq.dev/problems/"
+#: The key of `Refused.fields` that marks a response of another server.
+_FOREIGN = "foreign"
+
 #: Pairs of pattern and replacement that turn the HTTP requests in a node's error text into the equivalent Python calls.
 IN_PYTHON = (
     *UPGRADE_HINTS,
@@ -144,7 +149,8 @@ def error_for_refusal(status: int, problem: dict[str, Any]) -> Refused:
         if with_new_fields(status, refusal).get("batch_cancelled"):
             return BatchCancelled(status, problem | {"detail": str(refusal.get("detail")), "batch_cancelled": True})
     kind = {401: Unauthorized, 403: Forbidden, 404: NotFound}.get(status, Refused)
-    return kind(status, problem or ({} if kind is Refused else {"title": kind.__doc__}))
+    is_empty = problem.keys() <= {_FOREIGN}
+    return kind(status, problem | {"title": kind.__doc__} if is_empty and kind is not Refused else problem)
 
 
 def unknown_field(error: Refused) -> str | None:
@@ -152,9 +158,27 @@ def unknown_field(error: Refused) -> str | None:
     return error.fields.get("field") if error.fields.get("reason") == "unknown_field" else None
 
 
+def is_foreign(error: BaseException | None) -> bool:
+    """Return whether a server that is not a node has refused the request, such as a proxy.
+
+    Only a node can say that something is missing, empty, done or refused for good.
+    """
+    return isinstance(error, Refused) and error.fields.get(_FOREIGN) is True
+
+
+def marked_if_foreign(problem: dict[str, Any]) -> dict[str, Any]:
+    """Return the problem document of an HTTP response, with the mark for `is_foreign` unless a node has written it."""
+    return problem if str(problem.get("type")).startswith(NODE_TYPES) else problem | {_FOREIGN: True}
+
+
 def is_content_error(error: BaseException) -> bool:
-    """Return whether a node refused the request as malformed, too large or invalid, so that no retry can help."""
+    """Return whether a node or a proxy refused the request as malformed, too large or invalid. A part may succeed."""
     return isinstance(error, Refused) and error.status in (400, 413, 422)
+
+
+def is_invalid_for_node(error: BaseException) -> bool:
+    """Return whether a node refused the request as malformed, too large or invalid, so that no retry can help."""
+    return is_content_error(error) and not is_foreign(error)
 
 
 class LeaseLost(RaftqError):

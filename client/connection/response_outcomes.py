@@ -10,7 +10,7 @@ from raftq.client.connection.api_request import AttemptFailure
 from raftq.client.connection.transport import (
     Response,
 )
-from raftq.client.errors import Busy, Refused, error_for_refusal
+from raftq.client.errors import Busy, Refused, error_for_refusal, marked_if_foreign
 from raftq.common.urls import node_url, without_path
 
 
@@ -19,7 +19,7 @@ def classify_response(response: Response, url: str) -> Response | Refused | Atte
         return response
     if response.status in (307, 308):
         return AttemptFailure(f"{url} does not lead", maybe_applied=False, leader=_location(response))
-    problem = _problem(response) or _foreign_problem(response, url)
+    problem = marked_if_foreign(_problem(response) or _foreign_problem(response, url))
     reason = f"{url} answered {response.status}: {problem.get('detail') or problem.get('title') or ''}".rstrip(": ")
     failure = AttemptFailure(reason, maybe_applied=False, from_node=True, acked=problem.get("acked", ()))
     if response.status == 429:

@@ -24,7 +24,7 @@ from raftq.client.connection.request_ids import reply_cache_seconds
 from raftq.client.connection.transport import AiohttpTransport, Exchange, Response
 from raftq.client.encoding.body_encoding import THEN_MAX, encode
 from raftq.client.encoding.codec import PayloadCodec
-from raftq.client.errors import Refused
+from raftq.client.errors import NODE_TYPES, Refused
 from raftq.client.models import (
     Cluster,
     Enqueued,
@@ -168,11 +168,11 @@ class Recorder:
             if response is None:
                 response = self._handle_once(method, path, exchange.body or b"", namespace)
         except Refused as error:
-            return Response(error.status, {}, json.dumps(error.fields).encode())
+            return _refusal(error.status, error.fields)
         except _TooManyMessages as error:
-            return Response(413, {}, json.dumps({"title": "too large", "detail": str(error)}).encode())
+            return _refusal(413, {"title": "too large", "detail": str(error)})
         except (msgspec.ValidationError, ValueError) as error:
-            return Response(422, {}, json.dumps({"title": "invalid message", "detail": str(error)}).encode())
+            return _refusal(422, {"title": "invalid message", "detail": str(error)})
         return Response(200, {}, msgspec.msgpack.encode(response))
 
     def _handle_once(self, method: str, path: str, data: bytes, namespace: str | None) -> Any:
@@ -318,6 +318,11 @@ class Recorder:
         ]
         self._routes.check_parts(converted)
         return converted
+
+
+def _refusal(status: int, problem: dict[str, Any]) -> Response:
+    """The type makes the client take the response for a node's."""
+    return Response(status, {}, json.dumps({"type": f"{NODE_TYPES}simulated"} | problem).encode())
 
 
 def _ids(messages: Sequence[RecordedMessage]) -> list[EnqueuedMessage]:
