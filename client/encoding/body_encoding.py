@@ -1,7 +1,7 @@
 """Serializes message bodies and job results, and prepares new messages for sending.
 
-Bodies and results are JSON values. They may contain dataclasses, dates, Decimal, UUID, enums and pydantic models, which
-are recognised by their `model_dump` method.
+Bodies and results are JSON values. They may contain dataclasses, dates, Decimal, UUID, enums, subclasses of JSON's
+types, and pydantic models, which are recognised by their `model_dump` method.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any, TypeVar
 
 import msgspec
@@ -72,7 +73,25 @@ def encode_hook(value: Any) -> Any:
             return dumped
     except BaseException as error:
         raise ValueError(f"{type(value).__name__} cannot be converted: {one_line(error)}") from error
+    # Subclasses, such as Django's SafeString or NumPy's float64. `str()` would call their own `__str__`.
+    for convert in (str.__str__, int.__int__, float.__float__):
+        with suppress(TypeError):
+            return convert(value)
     raise TypeError(f"a body cannot contain {type(value).__name__}: use bytes or a JSON value")
+
+
+def to_json_value(value: Any) -> Any:
+    """Convert the value to JSON's types, with text as keys."""
+    try:
+        return msgspec.to_builtins(value, enc_hook=encode_hook, str_keys=True)
+    except TypeError:  # with `str_keys`, msgspec refuses a key whose `__str__` returns a subclass, as SafeString's does
+        return msgspec.to_builtins(_with_plain_keys(msgspec.to_builtins(value, enc_hook=encode_hook)), str_keys=True)
+
+
+def _with_plain_keys(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {str.__str__(key) if isinstance(key, str) else key: _with_plain_keys(it) for key, it in value.items()}
+    return [_with_plain_keys(item) for item in value] if isinstance(value, list | tuple) else value
 
 
 def _has_mask(dumped: Any) -> bool:
@@ -103,7 +122,7 @@ def _encode_limited(value: Any, bytes_max: int) -> bytes:
         raise ValueError(f"it has {len(text):,} bytes as JSON, and may have {bytes_max:,}")
     # msgspec silently encodes NaN and infinity as null. `json.dumps` raises ValueError for them instead.
     if b"null" in text:
-        json.dumps(msgspec.to_builtins(value, enc_hook=encode_hook, str_keys=True), allow_nan=False)
+        json.dumps(to_json_value(value), allow_nan=False)
     decoded = msgspec.json.decode(text)
     if text.count(b"[") + text.count(b"{") > DEPTH_MAX and is_too_deep(decoded):
         raise ValueError(f"it is nested more than {DEPTH_MAX} deep")

@@ -18,7 +18,7 @@ from typing import Any
 
 import msgspec
 
-from raftq.client.encoding.body_encoding import encode_hook
+from raftq.client.encoding.body_encoding import to_json_value
 
 #: The types that survive JSON unchanged, even without a type annotation.
 _JSON_TYPES = (dict[str, Any], list[Any], str, int, float, NoneType)
@@ -89,9 +89,7 @@ def _is_plain_form(declared: Any, sent: Any, received: Any) -> bool:
     if not isinstance(sent, dict | list):
         return False
     try:
-        return _is_untyped(declared) and bool(
-            msgspec.to_builtins(sent, enc_hook=encode_hook, str_keys=True) == received
-        )
+        return _is_untyped(declared) and bool(to_json_value(sent) == received)
     except TypeError:  # an unhashable annotation, or a value that only pydantic can convert
         return False
 

@@ -17,9 +17,9 @@ from raftq.client.encoding.body_encoding import (
     ATTRIBUTES_MAX,
     DEPTH_MAX,
     THEN_MAX,
-    encode_hook,
     is_too_deep,
     prepare_messages,
+    to_json_value,
 )
 from raftq.client.encoding.recipients import with_codec_marks
 from raftq.client.models import NewMessage, NextMessage
@@ -111,7 +111,7 @@ def from_json(text: str, age_seconds: float) -> NewMessage:
 
 def _to_fields(message: NewMessage) -> dict[str, Any]:
     alone = structs.replace(message, then=()) if message.then else message
-    fields: dict[str, Any] = msgspec.to_builtins(alone, enc_hook=encode_hook, str_keys=True)
+    fields: dict[str, Any] = to_json_value(alone)
     if not message.attributes:  # msgspec omits only a plain dict, and not one that carries a recipient
         fields.pop("attributes", None)
     if isinstance(message.body, bytes | bytearray | memoryview):

@@ -14,6 +14,7 @@ from raftq.client.encoding import body_encoding
 from raftq.client.models import NewMessage
 from raftq.client.settings import Schedule
 from raftq.client.transactions import Enqueue
+from raftq.outbox import message_json
 
 JSON = {"Content-Type": "application/json"}
 #: As JSON texts, so that nothing of Python's comes between.
@@ -106,3 +107,39 @@ def test_a_masked_secret_is_warned_of_once(caplog: pytest.LogCaptureFixture) -> 
     body_encoding.encode([Invitation(passwords=["hunter2"])] * 2)
     [warning] = caplog.messages
     assert "a value of Invitation is serialized as '**********'" in warning
+
+
+class Html(str):
+    __slots__ = ()
+
+    def __str__(self):
+        return self
+
+
+class Cents(int): ...
+
+
+class Ratio(float): ...
+
+
+async def test_subclasses_of_the_types_of_json_are_sent_as_plain_values(client):
+    value, plain = {Html("key"): [Html("<b>"), Cents(5), Ratio(0.5), None]}, {"key": ["<b>", 5, 0.5, None]}
+    await client.queue("jobs").define(result_seconds=60)
+    sent = await client.queue("jobs").enqueue(value, attributes={"page": Html("<i>")})
+    async with await anext(client.queue("jobs").consume(prefetch=0)) as delivery:
+        await delivery.ack(result=value)
+    assert (delivery.body, delivery.attributes) == (plain, {"page": "<i>"})
+    assert (await client.job("jobs", sent.id)).result == plain
+    await client.enqueue("large", [NewMessage(body=Cents(2**70))])
+    assert [message.body for message in await client.lease("large")] == [2**70]
+    assert json.loads(message_json.to_json(NewMessage(body=value)))["body"] == plain
+
+
+def test_a_subclass_that_can_dump_itself_keeps_that_encoding():
+    class Model(str):
+        __slots__ = ()
+
+        def model_dump(self, mode):
+            return {"text": "dumped"}
+
+    assert body_encoding.encode_hook(Model("plain")) == {"text": "dumped"}
