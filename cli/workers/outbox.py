@@ -4,19 +4,24 @@ sends its rows.
 
 from __future__ import annotations
 
+import asyncio
 import signal
 import threading
+from functools import partial
 
 import click
 
 from raftq.cli.common.command_group import CommandGroup
 from raftq.cli.common.connection import namespace_option
+from raftq.cli.common.option_types import Number
 from raftq.cli.common.output import echo
 from raftq.cli.workers.outbox_option import OUTBOX_VARIABLE, outbox_option, url_errors_as_fatal
 from raftq.cli.workers.worker import export_cluster_environment, setup_logging
+from raftq.client.log import Log
 from raftq.client.sync import Client
+from raftq.client.worker.metrics import serve_metrics
 from raftq.node.exit_codes import Exit, Fatal
-from raftq.outbox import table_discovery
+from raftq.outbox import metrics, table_discovery
 from raftq.outbox.relay_thread import CLIENT_TIMEOUTS, Relay
 from raftq.outbox.schema import statements
 
@@ -46,8 +51,10 @@ def sql(sqlite: bool) -> None:
 
 @outbox.command()
 @outbox_option
+@click.option("--health-port", type=Number(0, 65535), help="Port for /healthz and /metrics.")
+@click.option("--health-host", default="127.0.0.1", help="Address for /healthz and /metrics.  [127.0.0.1]")
 @namespace_option
-def relay(outbox: str | None) -> None:
+def relay(outbox: str | None, health_port: int | None, health_host: str) -> None:
     """Send the messages in a database's outbox, without running a worker.
 
     The relay runs until SIGTERM or Ctrl-C. It connects to RAFTQ_URL with RAFTQ_TOKEN and RAFTQ_CA. Without RAFTQ_URL,
@@ -67,6 +74,22 @@ def relay(outbox: str | None) -> None:
         signal.signal(number, lambda *_: stopped.set())
     with Client(patience=CLIENT_TIMEOUTS) as client:
         outbox_relay = Relay(table, client)
-        outbox_relay.start()
-        stopped.wait()
-        outbox_relay.stop()
+
+        def run() -> None:
+            outbox_relay.start()
+            stopped.wait()
+            outbox_relay.stop()
+
+        async def run_with_metrics(port: int) -> None:
+            render = partial(metrics.as_text, [outbox_relay])
+            async with serve_metrics(health_host, port, render, lambda: "stopping" if stopped.is_set() else None) as at:
+                Log("raftq.worker").info("health and metrics at http://%s:%d", health_host, at)
+                await asyncio.to_thread(run)
+
+        if health_port is None:
+            run()
+            return
+        try:
+            asyncio.run(run_with_metrics(health_port))
+        except OSError as error:
+            raise Fatal(Exit.PORT_TAKEN, f"cannot serve /healthz on port {health_port}: {error.strerror}") from error

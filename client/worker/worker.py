@@ -636,10 +636,16 @@ class Worker:
             yield
             return
         async with metrics.serve_metrics(
-            self.health_host, self.health_port, self.counts, lambda: self.is_stopping
+            self.health_host, self.health_port, self.counts.as_text, self._health_problem
         ) as port:
             _log.info("health and metrics at http://%s:%d", self.health_host, port)
             yield
+
+    def _health_problem(self) -> str | None:
+        if self.is_stopping:
+            return "stopping"
+        processes = self.counts.processes
+        return "cannot start a process for handlers" if processes is not None and processes.is_broken else None
 
     def _signals(self, signals: bool) -> AbstractContextManager[None]:
         """Return a context in which SIGTERM and SIGINT stop the worker.

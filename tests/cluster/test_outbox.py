@@ -154,7 +154,7 @@ def test_a_relay_sends_only_the_rows_of_its_namespace(client, database, db, monk
     assert "they are for the namespace europe" in caplog.text
 
 
-def test_a_poll_and_a_survey_do_not_read_the_backlog_of_a_queue(database, db):
+def test_a_poll_and_the_search_for_foreign_rows_do_not_read_the_backlog_of_a_queue(database, db):
     db.execute(
         "INSERT INTO raftq_outbox_messages (id, queue, message, enqueued_at) "
         "SELECT n, 'full', '{}', now() FROM generate_series(1, 20000) AS n"
@@ -164,7 +164,7 @@ def test_a_poll_and_a_survey_do_not_read_the_backlog_of_a_queue(database, db):
     count = "SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_xact_user_tables WHERE relname = 'raftq_outbox_messages'"
     with closing(table_discovery.open_outbox(database.url)) as tables, tables._connection.send_transaction():
         [table] = tables.tables()
-        assert (table.queues(), tables.unserved()) == (["full", "jobs"], {})
+        assert (table.queues(), table.left_to_other_relays()) == (["full", "jobs"], {})
         [(rows_read,)] = tables._connection.execute(count)
     assert 0 < rows_read < 5000
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import json
 import os
+import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from itertools import count
@@ -19,6 +20,7 @@ from sqlalchemy.sql.dml import UpdateBase
 
 from raftq import Client, outbox
 from raftq.bench import temporary_postgres
+from raftq.node.local import http_probe
 from raftq.outbox import table_discovery
 from raftq.outbox.relay_thread import Relay
 from raftq.testing import Server
@@ -284,6 +286,7 @@ def sent_after(seconds):
     return [message.body for message in client.queue("jobs").peek().messages]
 
 
+django_relay.RELAY_IDLE_SECONDS = 3600
 clock = django_relay.time = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
 call_command("migrate", verbosity=0)
 outbox.enqueue(connection, "jobs", "public")
@@ -291,27 +294,72 @@ outbox.enqueue(connection, keep, "secret")
 dedicated = table_discovery.open_outbox(os.environ["DATABASE"])
 dedicated.tables()
 with Client() as client, connection.cursor() as cursor:
-    relay = Relay(ProjectOutbox("default", 0, sends_messages=True), client)
+    scope = django_relay.WorkerScope({}, frozenset({"default"}))
+    outbox_of_worker = ProjectOutbox("default", 0, sends_messages=True, scope=scope)
+    relay = Relay(outbox_of_worker, client)
     assert sent_after(0) == sent_after(600) == []
-    surveying = ProjectOutbox("default", 0, sends_messages=True, surveyed=django_relay.WorkerScope(frozenset(), True))
-    surveying.tables()
-    [warning] = surveying.unserved()
+    with outbox_of_worker.surveys()["default"](False) as tables:
+        [warning] = tables["raftq_outbox_messages"]().warnings
     assert "leaves them to a separate relay" in warning
-    dedicated.close()
-    query = "SELECT 1 FROM pg_stat_activity WHERE datname = current_database() AND application_name = 'raftq outbox'"
-    while cursor.execute(query).fetchall():
-        time.sleep(0.01)
+    if os.environ["END"] == "closed":
+        dedicated.close()
+        name = "datname = current_database() AND application_name = 'raftq outbox'"
+        while cursor.execute(f"SELECT 1 FROM pg_stat_activity WHERE {name}").fetchall():
+            time.sleep(0.01)
+    else:
+        django_relay.RELAY_IDLE_SECONDS = 0
     assert sent_after(59) == []
     assert sent_after(2) == ["public"]
 """
 
 
-def test_the_worker_of_django_yields_to_a_dedicated_relay(
-    client: Client, url: str, new_relay: NewRelay, environ: dict[str, str], start: Start, tmp_path: Path
+@pytest.mark.parametrize("end", ["closed", "kept idle by a pooler"])
+def test_the_worker_of_django_yields_to_a_dedicated_relay_while_its_connection_is_in_use(
+    client: Client, url: str, new_relay: NewRelay, environ: dict[str, str], start: Start, tmp_path: Path, end: str
 ) -> None:
-    environ |= {"SERVER": django_database(url), "DATABASE": url}
+    environ |= {"SERVER": django_database(url), "DATABASE": url, "END": end}
     environ["PYTHONPATH"] += os.pathsep + str(tmp_path)
     (tmp_path / "project.py").write_text(PROJECT + TAKEOVER)
     done(start("project"))
     new_relay(url).send_waiting()
     assert bodies(client) == ["public"], "this relay has no codec either"
+
+
+@pytest.mark.parametrize(
+    ("policies", "is_hidden"),
+    [
+        ([], True),
+        (["USING (queue = 'other')"], True),
+        (["TO test USING (true)"], True),
+        (["USING (true)", "AS RESTRICTIVE USING (queue = 'other')"], True),
+        (["TO ROLE USING (true)"], False),
+    ],
+)
+def test_row_level_security_that_may_hide_rows_is_reported(client, url, new_relay, caplog, policies, is_hidden):
+    role = "of_" + psycopg.conninfo.conninfo_to_dict(url)["dbname"]
+    store(url, "first")
+    execute(url, f"CREATE ROLE {role} LOGIN", f"GRANT SELECT, DELETE ON raftq_outbox_messages TO {role}")
+    relay = new_relay(url.replace("test@", f"{role}@"))
+    relay.send_waiting()
+    relay.survey()
+    execute(url, "ALTER TABLE raftq_outbox_messages ENABLE ROW LEVEL SECURITY")
+    for number, policy in enumerate(policies):
+        execute(url, f"CREATE POLICY p{number} ON raftq_outbox_messages {policy.replace('ROLE', role)}")
+    store(url, "second")
+    relay.send_waiting()
+    relay.survey()
+    relay.survey()
+    assert bodies(client) == ["first", "second"][: 1 if is_hidden else 2]
+    assert ["row-level security" in line for line in caplog.messages] == [True] * is_hidden
+    assert [each.is_hidden for each in relay.backlogs().values()] == [is_hidden]
+
+
+def test_a_relay_alone_serves_its_metrics_and_stays_healthy_without_its_database(environ, start, tmp_path):
+    environ["RAFTQ_OUTBOX"] = f"sqlite:///{tmp_path}/missing.db"
+    relay = start("raftq.cli", "outbox", "relay", "--health-port", "0", stderr=subprocess.PIPE)
+    address = relay.stderr.readline().split()[-1]
+    assert any("cannot send the messages" in line for line in relay.stderr)
+    assert http_probe.request("GET", f"{address}/healthz", seconds=60).status == 200
+    assert 'missing.db"} 0' in http_probe.request("GET", f"{address}/metrics", seconds=60).text
+    relay.terminate()
+    done(relay)

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import re
 import sqlite3
 import time
 from collections.abc import Iterator
-from contextlib import closing
-from datetime import timedelta
+from contextlib import ExitStack, closing
+from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
@@ -15,18 +16,23 @@ import pytest
 from asgiref.sync import async_to_sync
 from django.core.management import call_command
 from django.db import DatabaseError, connection, transaction
+from django.db import connections as databases
 from django.db.backends.signals import connection_created
 from django.test import override_settings
 from django.utils import timezone
+from django.utils.safestring import SafeString
 
 from raftq import Client, NotFound, Patience, Worker, outbox
+from raftq.django.backend import RaftqBackend
 from raftq.django.models import OutboxTask
-from raftq.django.relay import DEFINITION_SECONDS, ProjectOutbox, WorkerScope
+from raftq.django.relay import DEFINITION_SECONDS, ProjectOutbox, WorkerScope, worker_outboxes
+from raftq.django.tasks_api import TaskResultDoesNotExist
 from raftq.outbox import connections, relay_thread, table_discovery
 from raftq.outbox.relay_thread import Relay
 from raftq.testing import Server
 from tests.django.conftest import Run
 from tests.django.tasks import done, fail, note, send
+from tests.docs.blocks import ROOT
 
 
 @pytest.fixture(autouse=True)
@@ -34,6 +40,8 @@ def _clean() -> Iterator[None]:
     done.clear()
     yield
     OutboxTask.objects.all().delete()
+    with connection.cursor() as cursor:
+        cursor.execute("DELETE FROM raftq_outbox_messages")
 
 
 @pytest.fixture
@@ -78,20 +86,6 @@ def test_a_task_waits_for_the_transaction_of_another_database(client: Client, re
         assert client.queues() == []
     relay.send_waiting()
     assert bodies(client) == ["order"]
-
-
-def test_the_log_names_a_task_that_was_not_sent_since_another_database_did_not_commit(
-    client: Client, relay: Relay, caplog: pytest.LogCaptureFixture
-) -> None:
-    with transaction.atomic("orders"):
-        task = note.enqueue("order")
-        transaction.set_rollback(True, "orders")
-    OutboxTask.objects.update(expires_at=timezone.now())
-    relay.send_waiting()
-    relay.send_waiting()
-    [line] = caplog.messages
-    assert line.startswith(f"the task tests.django.tasks.note {task.id} was not sent: ")
-    assert client.queues() == []
 
 
 def test_a_task_of_an_async_function_belongs_to_the_transaction_around_it(client: Client, relay: Relay) -> None:
@@ -248,7 +242,7 @@ def test_the_worker_of_the_project_sends_messages_too(client: Client, run: Run) 
 def test_a_worker_of_the_project_lets_another_define_a_new_queue_first(
     client: Client, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    clock = SimpleNamespace(monotonic=lambda: 1.0)
+    clock = SimpleNamespace(monotonic=lambda: 1.0, time=time.time)
     monkeypatch.setattr(relay_thread, "time", clock)
     with transaction.atomic():
         for queue in ("defined", "undefined"):
@@ -330,14 +324,14 @@ def test_a_worker_reports_the_rows_that_it_does_not_send(client: Client, caplog:
     with transaction.atomic():
         note.enqueue("task")
         outbox.enqueue(connection, "others", "message")
-    relay = Relay(ProjectOutbox("reports", 0, surveyed=WorkerScope(frozenset({"reports"}), False)), client)
+    relay = Relay(
+        ProjectOutbox("reports", 0, scope=WorkerScope({"default": frozenset({"reports"})}, frozenset())), client
+    )
     relay.survey()
     relay.survey()
-    tasks, messages = caplog.messages
+    messages, tasks = caplog.messages
     assert "--backend default" in tasks
     assert "run `raftq outbox relay`" in messages
-    with connection.cursor() as cursor:
-        cursor.execute("DELETE FROM raftq_outbox_messages")
 
 
 def test_a_row_without_instructions_is_sent(client: Client, relay: Relay) -> None:
@@ -398,8 +392,8 @@ def test_a_worker_leaves_messages_that_need_a_codec_to_another_relay(
         outbox.enqueue(connection, keep, "secret")
         outbox.enqueue(connection, "secrets", "after")
         outbox.enqueue(connection, show, "public")
-    scope = WorkerScope(frozenset({"default"}), True)
-    relay = Relay(ProjectOutbox("default", 0, sends_messages=True, surveyed=scope), client)
+    scope = WorkerScope({"default": frozenset({"default"})}, frozenset({"default"}))
+    relay = Relay(ProjectOutbox("default", 0, sends_messages=True, scope=scope), client)
     relay.send_waiting()
     assert (sent("secrets"), sent("others")) == (["before"], ["public"])
     relay.survey()
@@ -424,3 +418,197 @@ def test_a_worker_that_runs_until_empty_closes_its_database_connections(run: Run
     finally:
         connection_created.disconnect(note_connection)
     assert {each.connection for each in opened} == {None}
+
+
+def as_documented(action: str, number: int = 0) -> list[Any]:
+    """Run a statement of the manual's table for held and refused tasks."""
+    [statement] = re.findall(rf"^\| {action}[^|]*\| `(.+)` \|", (ROOT / "docs/django.md").read_text(), re.MULTILINE)
+    with connection.cursor() as cursor:
+        cursor.execute(statement.replace("= 7", f"= {number}"))
+        return cursor.fetchall()
+
+
+def hold(text: str) -> None:
+    with transaction.atomic("orders"):
+        note.enqueue(text)
+        transaction.set_rollback(True, "orders")
+
+
+@pytest.mark.parametrize("kind", ["relay", "standalone"])
+def test_a_held_task_stays_until_a_person_releases_or_removes_it(client, kind, request, caplog):
+    relay = request.getfixturevalue(kind)
+    hold("committed")
+    hold("rolled back")
+    OutboxTask.objects.update(enqueued_at=timezone.now() - timedelta(days=40))
+    relay.send_waiting()
+    assert client.queues() == []
+    relay = Relay(ProjectOutbox("default", 0, scope=WorkerScope({}, frozenset())), client) if kind == "relay" else relay
+    for _ in range(3):
+        relay.survey()
+    [line] = caplog.messages
+    assert line.startswith("tasks are held in raftq_outboxtask")
+    assert {(each.held, each.refused, each.oldest_number) for each in relay.backlogs().values()} >= {(2, 0, None)}
+    first, second = (number for number, *_ in as_documented("list"))
+    as_documented("release", first)
+    as_documented("remove", second)
+    relay.send_waiting()
+    assert (bodies(client), as_documented("list")) == (["committed"], [])
+
+
+@pytest.mark.parametrize("use_tz", [True, False])
+@pytest.mark.parametrize("kind", ["relay", "standalone"])
+def test_a_refused_task_stays_and_is_sent_when_its_refusal_is_cleared(client, kind, use_tz, request, monkeypatch):
+    request.addfinalizer((stack := ExitStack()).close)
+    relay = request.getfixturevalue(kind)
+    client.queue("default").define(max_bytes=1000)
+    monkeypatch.setattr(relay, "_client", stack.enter_context(Client(patience=Patience(waits_for_queue=False))))
+    with override_settings(USE_TZ=use_tz):
+        with transaction.atomic():
+            result = note.enqueue("x" * 2000)
+        relay.send_waiting()
+        result.refresh()
+        assert (result.status, OutboxTask.objects.get().expires_at.year > 8000) == ("FAILED", True)
+        client.queue("default").change(max_bytes=None)
+        [(number, *_)] = as_documented("list")
+        as_documented("retry", number)
+        relay.send_waiting()
+        result.refresh()
+    assert (result.status, bodies(client)) == ("READY", ["x" * 2000])
+
+
+@pytest.mark.parametrize("kind", ["relay", "standalone"])
+def test_rows_that_the_last_release_has_refused_or_held_no_longer_expire(client, kind, request):
+    relay = request.getfixturevalue(kind)
+    for refusal in ("too large", ""):
+        job = {"task": note.module_path, "args": [refusal]}
+        OutboxTask.objects.create(
+            backend="default", queue="default", job=job, refusal=refusal, expires_at=timezone.now()
+        )
+    relay.send_waiting()
+    relay.survey()
+    relay.send_waiting()
+    assert [row.expires_at.year for row in OutboxTask.objects.order_by("number")] == [9001, 9000]
+    assert client.queues() == []
+
+
+@pytest.mark.parametrize("kind", ["relay", "standalone"])
+@pytest.mark.parametrize("job", [{"args": 1}, [], {"task": "a", "relay": 7}, {"task": "a", "run_after": "soon"}])
+def test_a_row_that_is_no_task_is_refused_alone(client, kind, job, request):
+    with transaction.atomic():
+        note.enqueue("first")
+        broken = OutboxTask.objects.create(backend="default", queue="default", job=job)
+        note.enqueue("last")
+        OutboxTask.objects.create(backend="default", queue="default", job=job)
+    request.getfixturevalue(kind).send_waiting()
+    broken.refresh_from_db()
+    assert (bodies(client), bool(broken.refusal)) == (["first", "last"], True)
+
+
+@pytest.mark.parametrize("kind", ["relay", "standalone"])
+def test_a_run_after_with_a_time_zone_works_in_a_project_without_time_zones(client, kind, request):
+    relay = request.getfixturevalue(kind)
+    with override_settings(USE_TZ=False, TIME_ZONE="America/Chicago"):
+        with transaction.atomic():
+            note.using(run_after=datetime.now(UTC) + timedelta(hours=1)).enqueue("later")
+        relay.survey()
+        assert 0 <= max(each.oldest_seconds for each in relay.backlogs().values()) < 3600
+        relay.send_waiting()
+        assert OutboxTask.objects.get().message_id
+    assert client.stats("default")["delayed"] == 1
+
+
+def test_tasks_are_released_in_order_before_a_callback_of_the_application_fails(client, relay):
+    def fail():
+        raise ConnectionError
+
+    def enqueue():
+        with transaction.atomic("orders"):
+            transaction.on_commit(fail, "orders")
+            for text in ("first", "second"):
+                note.enqueue(text)
+
+    def send_after_each_release(execute, *arguments):
+        execute(*arguments)
+        relay.send_waiting()
+
+    with pytest.raises(ConnectionError), connection.execute_wrapper(send_after_each_release):
+        enqueue()
+    assert bodies(client) == ["first", "second"]
+
+
+def test_a_failed_release_raises_after_the_earlier_callbacks_of_the_application(client):
+    def break_updates(execute, sql, *arguments):
+        if sql.startswith("UPDATE"):
+            raise DatabaseError
+        return execute(sql, *arguments)
+
+    def enqueue():
+        with transaction.atomic("orders"):
+            transaction.on_commit(lambda: done.append("callback"), "orders")
+            note.enqueue("held")
+
+    with pytest.raises(DatabaseError), connection.execute_wrapper(break_updates):
+        enqueue()
+    assert (done, len(as_documented("list"))) == (["callback"], 1)
+
+
+def test_a_task_takes_and_returns_a_rendered_template(client, run):
+    page = SafeString("<b>é</b>")
+    results = [note.enqueue({page: [page]})]
+    with transaction.atomic():
+        results.append(note.enqueue({page: [page]}))
+    run()
+    for result in results:
+        result.refresh()
+        assert result.return_value == {"<b>é</b>": ["<b>é</b>"]}
+
+
+def test_the_id_of_a_task_never_returns_the_result_of_another_task(client, run):
+    with transaction.atomic():
+        lost, other = note.enqueue("of the old cluster"), note.enqueue("of the new cluster")
+    run()
+    OutboxTask.objects.update(message_id=OutboxTask.objects.get(result_id=other.id).message_id)
+    assert note.get_result(other.id.upper()).return_value == "of the new cluster"
+    with pytest.raises(TaskResultDoesNotExist):
+        note.get_result(lost.id)
+
+
+@pytest.fixture
+def tenant(tmp_path, monkeypatch):
+    """A further database with a pending task."""
+    with transaction.atomic():
+        note.enqueue("invoice")
+    with closing(sqlite3.connect(tmp_path / "acme.db")) as copy:
+        connection.connection.backup(copy)
+    OutboxTask.objects.all().delete()
+    monkeypatch.setitem(databases.settings, "acme", connection.settings_dict | {"NAME": tmp_path / "acme.db"})
+
+
+def relays_of_worker(client, **options):
+    backends = [RaftqBackend("default", {"OPTIONS": options})]
+    return [Relay(each, client) for each in worker_outboxes(backends, backends)]
+
+
+def test_tasks_in_the_database_of_a_tenant_are_reported_until_the_settings_name_it(client, tenant, caplog):
+    [relay] = relays_of_worker(client)
+    relay.send_waiting()
+    relay.survey()
+    relay.survey()
+    [line] = caplog.messages
+    assert line.endswith("add 'acme' to TASKS['default']['OPTIONS']['relay_databases']")
+    assert (client.queues(), relay.backlogs()["acme", "raftq_outboxtask"].oldest_number is None) == ([], False)
+    for relay in relays_of_worker(client, relay_databases=["acme"]):
+        relay.survey()
+        relay.survey()
+        relay.send_waiting()
+    assert (bodies(client), caplog.messages) == (["invoice"], [line])
+
+
+def test_a_relay_leaves_the_connections_of_the_application_alone(relay):
+    before = {alias: dict(databases.settings[alias]["OPTIONS"]) for alias in databases}
+    with transaction.atomic():
+        note.enqueue("task")
+    with connection.execute_wrapper(lambda *_: pytest.fail("the relay has used the application's connection")):
+        relay.send_waiting()
+    assert OutboxTask.objects.get().message_id
+    assert {each.alias: each.settings_dict["OPTIONS"] for each in databases.all()} == before

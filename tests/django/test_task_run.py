@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 from types import SimpleNamespace
 
 import pytest
@@ -10,6 +11,7 @@ from django.dispatch import Signal
 from raftq.client.worker.delivery import Rejected
 from raftq.django import task_run
 from raftq.django.jobs import Job
+from raftq.django.options import get_task_options
 from raftq.django.tasks_api import task, task_backends
 
 
@@ -37,3 +39,11 @@ def test_a_result_that_cannot_be_built_does_not_repeat_the_task(monkeypatch):
     monkeypatch.setattr(task_run, "build_done", fail)
     with pytest.raises(Rejected, match="did its work"):
         run()
+
+
+@pytest.mark.skipif("kwargs" not in inspect.signature(task).parameters, reason="`@task` takes no further arguments")
+def test_the_decorator_task_takes_the_options_of_raftq():
+    decorated = task(retries=3, timeout_seconds=60)(fail).using(priority=5)
+    assert get_task_options(decorated) == {"retries": 3, "timeout_seconds": 60}
+    with pytest.raises(ValueError, match="retries"):
+        task(retries=-1)(fail)

@@ -7,7 +7,7 @@ import asyncio
 import sqlite3
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -21,54 +21,18 @@ from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session, sessionmaker
 
 from raftq import Client, Forbidden, NewMessage, NextMessage, Patience, SyncQueue, Worker, outbox
-from raftq.outbox import connections, relay_thread, sqlite_lock, table_discovery
+from raftq.outbox import connections, queue_sender, sqlite_lock, table_discovery
+from raftq.outbox.interfaces import Sender
 from raftq.outbox.message_table import MessageTable
 from raftq.outbox.relay_thread import Relay
 from raftq.outbox.schema import insert_statement
 from raftq.testing import Recorder, Server
+from tests.outbox.helpers import bodies, rows
 
 
 @dataclass
 class Charge:
     order: int
-
-
-@pytest.fixture
-def client(raftq_server: Server, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client]:
-    monkeypatch.setenv("RAFTQ_URL", raftq_server.url)
-    with Client(raftq_server.url) as client:
-        yield client
-
-
-@pytest.fixture
-def file(tmp_path: Path) -> Path:
-    file = tmp_path / "größe 1.db"
-    with closing(sqlite3.connect(file)) as db:
-        for statement in outbox.statements("sqlite"):
-            db.execute(statement)
-    return file
-
-
-@pytest.fixture
-def db(file: Path) -> Iterator[sqlite3.Connection]:
-    with closing(sqlite3.connect(file)) as db:
-        yield db
-
-
-@pytest.fixture
-def relay(file: Path, client: Client) -> Iterator[Relay]:
-    relay = Relay(table_discovery.open_outbox(f"sqlite:///{file}"), client)
-    yield relay
-    relay._outbox.close()
-
-
-def bodies(client: Client, queue: str = "jobs") -> list[Any]:
-    return [message.body for message in client.queue(queue).peek(limit=500).messages]
-
-
-def rows(db: sqlite3.Connection) -> int:
-    [(count,)] = db.execute("SELECT count(*) FROM raftq_outbox_messages")
-    return int(count)
 
 
 def test_a_message_is_sent_if_and_only_if_its_transaction_commits(
@@ -412,7 +376,7 @@ def test_a_slow_relay_commits_its_progress_between_requests(
         return send(queue, messages, **options)
 
     monkeypatch.setattr(SyncQueue, "enqueue_many", noted)
-    monkeypatch.setattr(relay_thread, "COMMIT_SECONDS", 0.0)
+    monkeypatch.setattr(queue_sender, "COMMIT_SECONDS", 0.0)
     for number in range(3):
         outbox.enqueue(db, "jobs", number, dedup_id=str(number), dedup_until="done")
     db.commit()
@@ -464,7 +428,7 @@ def test_a_row_that_another_relay_is_sending_waits_unless_that_relay_is_frozen(d
     monkeypatch.setattr(sqlite_lock, "time", now)
     with (
         closing(connections.SqliteConnection(file)) as other,
-        MessageTable(other, None, relay_thread.Sender("europe", has_codec=False)).claim_oldest("jobs", 9) as claimed,
+        MessageTable(other, None, Sender("europe", has_codec=False)).claim_oldest("jobs", 9) as claimed,
     ):
         relay.send_waiting()
         assert (len(claimed), rows(db)) == (1, 1)

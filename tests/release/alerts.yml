@@ -488,3 +488,30 @@ tests:
               runbook_url: docs/runbooks.md#raftqsignalstorefills
               summary: The signal store of a namespace is at least 80 % full.
               description: When it is full, signals that arrive before their jobs are refused. Run `raftq why` in that namespace.
+
+  - name: Each relay has one problem, but that of the database well is replaced and has only held tasks
+    interval: 1m
+    input_series:
+      - {series: 'raftq_outbox_last_poll_timestamp_seconds{job="workers", instance="a", database="well"}', values: "0+60x3 stale"}
+      - {series: 'raftq_outbox_last_poll_timestamp_seconds{job="workers", instance="b", database="well"}', values: "_x5 300+60x20"}
+      - {series: 'raftq_outbox_oldest_pending_seconds{job="workers", instance="b", database="well", table="t"}', values: "2x20"}
+      - {series: 'raftq_outbox_held_rows{job="workers", instance="b", database="well", table="t"}', values: "9x20"}
+      - {series: 'raftq_outbox_refused_rows{job="workers", instance="b", database="well", table="t"}', values: "0x20"}
+      - {series: 'raftq_outbox_rows_hidden{job="workers", instance="b", database="well", table="t"}', values: "0x20"}
+      - {series: 'raftq_outbox_last_poll_timestamp_seconds{job="workers", instance="c", database="stuck"}', values: "60x20"}
+      - {series: 'raftq_outbox_last_poll_timestamp_seconds{job="workers", instance="d", database="gone"}', values: "0+60x3 stale"}
+      - {series: 'raftq_outbox_oldest_pending_seconds{job="workers", instance="b", database="tenant", table="t"}', values: "0+60x20"}
+      - {series: 'raftq_outbox_rows_hidden{job="workers", instance="b", database="secured", table="t"}', values: "1x20"}
+      - {series: 'raftq_outbox_refused_rows{job="workers", instance="b", database="large", table="t"}', values: "2x20"}
+    promql_expr_test:
+      - expr: count by (alertname, database) (ALERTS{alertstate="firing", job="workers"})
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="RaftqRelayStuck", database="stuck"}', value: 1}
+          - {labels: '{alertname="RaftqRelayVanished", database="gone"}', value: 1}
+          - {labels: '{alertname="RaftqOutboxRowsWait", database="tenant"}', value: 1}
+          - {labels: '{alertname="RaftqOutboxRowsHidden", database="secured"}', value: 1}
+          - {labels: '{alertname="RaftqOutboxRowsRefused", database="large"}', value: 1}
+      - expr: count(last_over_time(ALERTS{alertstate="firing", database="well"}[15m]))
+        eval_time: 15m
+        exp_samples: []

@@ -14,7 +14,7 @@ import msgspec
 from asgiref.sync import sync_to_async
 from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
-from django.db import connection
+from django.db import connection, connections
 from django.utils import timezone
 
 from raftq.client.client import AsyncClient
@@ -26,6 +26,7 @@ from raftq.client.models import EnqueuedMessage
 from raftq.client.sync import Client
 from raftq.client.validation import check_circuit_breaker
 from raftq.django.jobs import Job, new_result, result_from_message, update_result
+from raftq.django.options import RaftqTask
 from raftq.django.tasks_api import (
     HAS_METADATA,
     BaseTaskBackend,
@@ -66,6 +67,8 @@ class Options(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     #: Whether this backend's workers also send the messages that `outbox.enqueue` has stored in the database. It
     #: applies only to the backend `default`, or to the first backend if there is no default.
     relay_messages: bool = True
+    #: Aliases of further databases from which this backend's workers send tasks, such as those of tenants.
+    relay_databases: list[str] = []
 
     def __post_init__(self) -> None:
         check_circuit_breaker(self.circuit_breaker_seconds)
@@ -107,6 +110,7 @@ class RaftqBackend(BaseTaskBackend):
         TASKS = {"default": {"BACKEND": "raftq.django.RaftqBackend"}}
     """
 
+    task_class = RaftqTask
     supports_defer = True
     supports_async_task = True
     supports_priority = True
@@ -117,6 +121,8 @@ class RaftqBackend(BaseTaskBackend):
             self.settings = msgspec.convert(self.options, Options, strict=False)
         except msgspec.ValidationError as error:
             raise ImproperlyConfigured(f"TASKS[{alias!r}]['OPTIONS']: {error}") from error
+        if unknown := [each for each in self.settings.relay_databases if each not in connections]:
+            raise ImproperlyConfigured(f"relay_databases of TASKS[{alias!r}]: DATABASES has no {unknown[0]!r}")
         self.supports_get_result = self.settings.result_seconds is not None
 
     @property

@@ -12,6 +12,7 @@ import traceback
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
+from uuid import UUID
 
 import msgspec
 from django.conf import settings
@@ -115,7 +116,7 @@ def update_result(result: TaskResult, **fields: Any) -> None:
 def result_from_message(state: models.Job, *, result_id: str, queue: str, backend: str) -> TaskResult:
     """Build the `TaskResult` of a task from the state of its message.
 
-    Raises TaskResultDoesNotExist if the message is not a task.
+    Raises TaskResultDoesNotExist if the message is not this task.
     """
     if state.state == "dead" and state.dead_letter is None:
         return new_result(
@@ -136,6 +137,9 @@ def result_from_message(state: models.Job, *, result_id: str, queue: str, backen
             fields = _pending_fields(state) if dead_letter is None else _failed_fields(state, dead_letter)
     except msgspec.ValidationError as error:
         raise TaskResultDoesNotExist(result_id) from error
+    # The row of the outbox may have outlived its cluster, and another cluster uses the same message ids.
+    if ":" not in result_id and job.result_id != str(UUID(result_id)):
+        raise TaskResultDoesNotExist(result_id)
     value = fields.pop("_return_value", None)
     task = job.task_or_placeholder(queue=queue, backend=backend)
     result = new_result(task, job.args, job.kwargs, id=result_id, finished_at=to_datetime(state.ended_at_ms), **fields)

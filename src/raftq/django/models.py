@@ -24,7 +24,7 @@ class OutboxTask(models.Model):
     message_id = models.CharField(max_length=64, blank=True)
     #: Why the cluster refused the task.
     refusal = models.TextField(blank=True)
-    #: When the row of a sent or refused task may be deleted.
+    #: When the row of a sent task may be deleted. A held or refused row has a distant expiry (`task_rows.py`).
     expires_at = models.DateTimeField(null=True)
 
     class Meta:

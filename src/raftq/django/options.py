@@ -1,8 +1,9 @@
-"""The decorator `task_options`, which sets the retries, backoff, timeout and circuit breaker of one Django task."""
+"""The retries, backoff, timeout and circuit breaker of one Django task, from `@task_options` or from `@task`."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from raftq.client.validation import check_attempts, check_circuit_breaker, check_seconds
@@ -12,6 +13,26 @@ F = TypeVar("F", bound=Callable[..., Any] | Task)
 
 #: Attribute of the task's function that stores the options. The `Task` object itself cannot take new attributes.
 _ATTRIBUTE = "raftq_options"
+
+_NAMES = ("retries", "backoff_seconds", "timeout_seconds", "circuit_breaker_seconds")
+
+
+@dataclass(frozen=True, kw_only=True, repr=False)
+class RaftqTask(Task):
+    """A task that takes the arguments of `task_options`. Django 6.1 and django-tasks 0.12 pass them on from `@task`."""
+
+    retries: int | None = None
+    backoff_seconds: float | None = None
+    timeout_seconds: float | None = None
+    circuit_breaker_seconds: float | None = None
+
+    def __post_init__(self) -> None:
+        task_options(**_fields(self))
+        super().__post_init__()
+
+
+def _fields(task: Task) -> dict[str, Any]:
+    return {name: getattr(task, name) for name in _NAMES} if isinstance(task, RaftqTask) else {}
 
 
 def task_options(
@@ -55,6 +76,6 @@ def task_options(
 
 
 def get_task_options(task: Task) -> dict[str, Any]:
-    """Return the arguments of the task's `task_options` decorator, or {} if it has none."""
-    found: dict[str, Any] = getattr(task.func, _ATTRIBUTE, {})
-    return found
+    """Return the options that the task has, from either decorator."""
+    given = {name: value for name, value in _fields(task).items() if value is not None}
+    return given | getattr(task.func, _ATTRIBUTE, {})

@@ -5,26 +5,26 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
+from bisect import bisect_left
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from datetime import datetime
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 from uuid import UUID
 
 import msgspec
+from django.conf import settings
 from django.core.exceptions import ValidationError
 from django.db import connections, router, transaction
-from django.utils import timezone
 
 from raftq.client.connection.request_ids import unique_id
 from raftq.client.encoding import tracing
+from raftq.client.encoding.body_encoding import encode_hook
 from raftq.django.jobs import Job, new_result
 from raftq.django.models import OutboxTask
 from raftq.django.tasks_api import TaskError, TaskResult, TaskResultDoesNotExist, TaskResultStatus
 from raftq.outbox import task_rows
-
-#: A task's outbox row is not sent while transactions in other databases are still open. If one of them rolls back, the
-#: row is never sent, and is deleted after this time.
-HELD_SECONDS = 86_400.0
 
 
 def put(backend: str, instructions: task_rows.RelayInstructions, queue: str, job: Job) -> str | None:
@@ -49,11 +49,12 @@ def put(backend: str, instructions: task_rows.RelayInstructions, queue: str, job
     row = OutboxTask(result_id=UUID(unique_id(), version=4), queue=queue, trace=dict(tracing.outgoing_attributes()))
     job.result_id = str(row.result_id)
     instructions.eta = job.run_after and job.run_after.astimezone()
-    row.backend, row.job = task_rows.pack(backend, msgspec.to_builtins(job), instructions)
-    row.expires_at = timezone.now() + timedelta(seconds=HELD_SECONDS) if others else None
+    instructions.enqueued_at = None if settings.USE_TZ else datetime.now().astimezone()
+    row.backend, row.job = task_rows.pack(backend, msgspec.to_builtins(job, enc_hook=encode_hook), instructions)
+    row.expires_at = database_time(task_rows.HELD_EXPIRY) if others else None
     row.save(using=own.alias)
     if others:
-        _release_after({each.alias for each in others}, row)
+        _release_after(others, row)
     return job.result_id
 
 
@@ -65,18 +66,52 @@ def _has_transaction(connection: Any) -> bool:
     return connection.in_atomic_block or (connection.connection is not None and not connection.autocommit)
 
 
-def _release_after(databases: set[str], row: OutboxTask) -> None:
-    """Mark the outbox row as ready to send once the transactions in all of these databases have committed."""
-    waiting = set(databases)
+class _Release:
+    """Makes a held row pending once the transactions in all of the databases have committed."""
 
-    def committed(database: str) -> None:
-        waiting.remove(database)
-        if not waiting:
+    def __init__(self, row: OutboxTask, databases: set[str]) -> None:
+        self._row, self._waiting, self._is_done = row, databases, False
+
+    def on_commit(self, database: str) -> None:
+        self._waiting.discard(database)
+        if not self._waiting and not self._is_done:
             # Filter by `result_id`: if the row was rolled back, SQLite reuses its number for another row.
-            OutboxTask.objects.using(row._state.db).filter(result_id=row.result_id).update(expires_at=None)
+            rows = OutboxTask.objects.using(self._row._state.db)
+            rows.filter(result_id=self._row.result_id, message_id="", refusal="").update(expires_at=None)
+            self._is_done = True
 
-    for database in databases:
-        transaction.on_commit(partial(committed, database), using=database)
+
+class _FirstCallback(NamedTuple):
+    """Raises no error, since Django would then skip the application's callbacks."""
+
+    function: Callable[[], None]
+
+    def __call__(self) -> None:
+        with suppress(Exception):
+            self.function()
+
+
+def _release_after(others: Sequence[Any], row: OutboxTask) -> None:
+    """Release the row before the application's `on_commit` callbacks run: if one raises, Django skips the rest."""
+    release = _Release(row, {each.alias for each in others})
+    for other in others:
+        callback = partial(release.on_commit, other.alias)
+        # A `TestCase` never commits, and captures callbacks by their positions.
+        if not getattr(other.atomic_blocks[0], "_from_testcase", False):
+            other.on_commit(_FirstCallback(callback))
+            callbacks = other.run_on_commit  # (savepoint ids, function, whether it is robust)
+            position = bisect_left(callbacks, True, hi=len(callbacks) - 1, key=_is_of_application)
+            callbacks.insert(position, callbacks.pop())
+        other.on_commit(callback)  # tries again if the first has failed, and lets the application see the error
+
+
+def _is_of_application(entry: tuple[Any, ...]) -> bool:
+    return not isinstance(entry[1], _FirstCallback)
+
+
+def database_time(time: datetime) -> datetime:
+    """Return the time as the ORM takes it: without a time zone, unless the project uses time zones."""
+    return time if settings.USE_TZ else time.astimezone().replace(tzinfo=None)
 
 
 def find(result_id: str) -> OutboxTask:
@@ -94,7 +129,7 @@ def unpack_job(row: OutboxTask) -> Job:
 
 
 def result(row: OutboxTask) -> TaskResult:
-    """Return the `TaskResult` of a task that is still in the outbox, either pending or refused."""
+    """Return the `TaskResult` of a task that is still in the outbox, pending, held or refused."""
     job, backend = unpack_job(row), row.backend.removesuffix(task_rows.ESCAPED)
     fields: dict[str, Any] = {"id": str(row.result_id), "enqueued_at": row.enqueued_at}
     if row.refusal:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, closing
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
+from functools import partial
 from typing import Any
 
 from django.apps import apps
@@ -26,7 +27,8 @@ from raftq.django.task_check import TaskCheck
 from raftq.django.task_handler import TaskHandler
 from raftq.django.task_run import run_task_once
 from raftq.django.tasks_api import task_backends
-from raftq.outbox.relay_thread import CLIENT_TIMEOUTS, Relay
+from raftq.outbox import metrics
+from raftq.outbox.relay_thread import CLIENT_TIMEOUTS, Relay, stop_relays
 
 _log = Log("raftq.worker")
 
@@ -64,10 +66,36 @@ class TaskWorker(Worker):
             for backend in served:
                 own = [queue for queue, owner in owners.items() if owner is backend]
                 _log.info("running the tasks of %s, at %s", ", ".join(own), backend.settings.access()["urls"])
-                await stack.enter_async_context(_running_relay(backend, served, until_empty))
+            await stack.enter_async_context(self._running_relays(served, until_empty))
             self.urls = clients[chosen[0]]
             self._clients = clients if len({*clients.values()}) > 1 else {}
             await super().run(signals=signals, until_empty=until_empty, queues=chosen, processes=processes)
+
+    @asynccontextmanager
+    async def _running_relays(self, served: Sequence[RaftqBackend], until_empty: bool) -> AsyncIterator[None]:
+        """Run the relays of these backends until the `with` block exits, if the project has an outbox."""
+        if not apps.is_installed("raftq.django"):
+            yield
+            return
+        # Imported here, because that module loads a Django model, which needs the app in INSTALLED_APPS.
+        from raftq.django.relay import worker_outboxes
+
+        with ExitStack() as stack:
+            clients = {
+                each.alias: stack.enter_context(Client(**each.settings.access(), patience=CLIENT_TIMEOUTS))
+                for each in served
+            }
+            outboxes = worker_outboxes(served, _backends(()))
+            relays = [Relay(outbox, clients[outbox.backend]) for outbox in outboxes]
+            stack.enter_context(metrics.exported(self, relays))
+            try:
+                if until_empty:
+                    await asyncio.gather(*(call_in_own_thread(relay.send_waiting) for relay in relays))
+                for relay in relays:
+                    relay.start()
+                yield
+            finally:
+                await call_in_own_thread(partial(stop_relays, relays))
 
     def child_program(self, keys: Iterable[HandlerKey]) -> ChildProgram:
         """Return the handlers for a child process.
@@ -162,44 +190,3 @@ def _backends(aliases: Sequence[str]) -> list[RaftqBackend]:
     if unknown := [alias for alias in aliases if alias not in ours]:
         raise ImproperlyConfigured(f"TASKS has {', '.join(ours)} for raftq, not {', '.join(unknown)}")
     return [ours[alias] for alias in dict.fromkeys(aliases or ours)]
-
-
-@asynccontextmanager
-async def _running_relay(
-    backend: RaftqBackend, served: Sequence[RaftqBackend], until_empty: bool
-) -> AsyncIterator[None]:
-    """Run the relay for this backend's outbox until the `with` block exits, if the project has an outbox. served: all
-    backends of this worker.
-    """
-    if not apps.is_installed("raftq.django"):
-        yield
-        return
-    # Imported here, because that module loads a Django model, which needs the app in INSTALLED_APPS.
-    from raftq.django.relay import ProjectOutbox, WorkerScope
-
-    options, all_backends = backend.settings, _backends(())
-    main = next((each for each in all_backends if each.alias == "default"), all_backends[0])
-    relays_messages = main.settings.relay_messages and main.alias in [each.alias for each in served]
-    outbox = ProjectOutbox(
-        backend.alias,
-        options.keep_seconds,
-        sends_messages=relays_messages and backend.alias == main.alias,
-        surveyed=WorkerScope(frozenset(each.alias for each in served), relays_messages)
-        if backend is served[0]
-        else None,
-    )
-    with Client(**options.access(), patience=CLIENT_TIMEOUTS) as client:
-        relay = Relay(outbox, client)
-
-        def send_waiting() -> None:
-            # A Django connection belongs to the thread that opened it, so the relay's thread cannot close this one.
-            with closing(outbox):
-                relay.send_waiting()
-
-        if until_empty:
-            await asyncio.to_thread(send_waiting)
-        relay.start()
-        try:
-            yield
-        finally:
-            await call_in_own_thread(relay.stop)

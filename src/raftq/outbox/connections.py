@@ -1,7 +1,7 @@
 """The outbox relay's connection to PostgreSQL or SQLite. It connects on first use, and again after `close`.
 
 No state outlives a transaction in PostgreSQL (no LISTEN, session lock or prepared statement), so a pooler such as
-PgBouncer may give each transaction another server connection.
+PgBouncer may give each transaction another server connection. Every wait has a timeout.
 """
 
 from __future__ import annotations
@@ -15,6 +15,8 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext, supp
 from pathlib import Path
 from typing import Any
 
+from raftq.outbox.watchdog import Watchdog
+
 #: Default connection parameters for PostgreSQL. The keepalives close the connection soon after the server becomes
 #: unreachable.
 POSTGRES_DEFAULTS = {
@@ -26,6 +28,11 @@ POSTGRES_DEFAULTS = {
     "keepalives_count": 3,
     "tcp_user_timeout": 20_000,
 }
+#: How long a relay waits for a lock in a database server. The other tables and queues wait meanwhile.
+LOCK_SECONDS = 1
+#: A database server aborts a relay's transaction that is idle for this long, which releases the locks of a relay whose
+#: machine has died.
+IDLE_SECONDS = 30
 #: How long a relay waits for an SQLite database to become idle, and how often it checks.
 SQLITE_IDLE_SECONDS = 10.0
 SQLITE_RETRY_SECONDS = 0.01
@@ -36,10 +43,16 @@ class Connection(ABC):
     dialect: str
     #: Description of the database, for log lines.
     name: str
+    #: Name of the database, for metrics.
+    label: str
 
     @abstractmethod
     def execute(self, sql: str, *parameters: Any) -> list[Any]:
         """Execute a statement whose placeholders are `%s`, and return its rows."""
+
+    @abstractmethod
+    def transaction(self) -> AbstractContextManager[object]:
+        """Return the context for statements that may wait for a lock. Inside a transaction, it is a savepoint."""
 
     @abstractmethod
     def send_transaction(self) -> AbstractContextManager[object]:
@@ -52,10 +65,22 @@ class Connection(ABC):
 
     @abstractmethod
     def write_transaction(self) -> AbstractContextManager[object]:
-        """Return the context in which rows are changed. Use it inside `send_transaction`."""
+        """Return the context in which rows are changed. An error undoes only the changes of this context."""
 
     @abstractmethod
     def close(self) -> None: ...
+
+    def limit_postgres_transaction(self, watchdog: Watchdog) -> None:
+        """Set the server's timeouts until the transaction ends.
+
+        Without them, a statement would go on after the watchdog has closed its connection, and such connections would
+        pile up. The watchdog comes first, since it raises its timeout for slow queries.
+        """
+        self.execute(
+            "SELECT set_config('lock_timeout', %s, true), set_config('statement_timeout', %s, true), "
+            "set_config('idle_in_transaction_session_timeout', %s, true)",
+            *(f"{seconds * 1000:.0f}" for seconds in (LOCK_SECONDS, watchdog.timeout_seconds + 2, IDLE_SECONDS)),
+        )
 
 
 class PostgresConnection(Connection):
@@ -63,11 +88,15 @@ class PostgresConnection(Connection):
 
     def __init__(self, parameters: dict[str, Any]) -> None:
         self.name = f"the PostgreSQL database {parameters.get('dbname', 'of the user')}"
+        self.label = str(parameters.get("dbname") or parameters.get("user") or "postgresql")
         self._parameters: dict[str, Any] = POSTGRES_DEFAULTS | parameters
         self._connection: Any = None
+        self._watchdog = Watchdog(self.name, lambda: self._connection.fileno())
+        self._depth = 0
 
     def _connect(self) -> Any:
-        if self._connection is None or self._connection.closed:
+        # A transaction must fail with its connection, and never continue on a new one.
+        if self._connection is None or (self._connection.closed and not self._depth):
             import psycopg
 
             self._connection = psycopg.connect(**self._parameters, autocommit=True, prepare_threshold=None)
@@ -75,17 +104,34 @@ class PostgresConnection(Connection):
         return self._connection
 
     def execute(self, sql: str, *parameters: Any) -> list[Any]:
-        cursor = self._connect().execute(sql, parameters)
-        return list(cursor.fetchall()) if cursor.description else []
+        connection = self._connect()
+        with self._watchdog.watching():
+            cursor = connection.execute(sql, parameters)
+            return list(cursor.fetchall()) if cursor.description else []
+
+    @contextmanager
+    def transaction(self) -> Iterator[None]:
+        connection = self._connect()
+        with self._watchdog.watching_ends(connection.transaction()):
+            self._depth += 1
+            try:
+                if self._depth == 1:
+                    self.limit_postgres_transaction(self._watchdog)
+                yield
+                # Otherwise the commit would seem to succeed.
+                if connection.closed:
+                    raise ConnectionError(f"the connection to {self.name} was lost")
+            finally:
+                self._depth -= 1
 
     def send_transaction(self) -> AbstractContextManager[object]:
-        transaction: AbstractContextManager[object] = self._connect().transaction()
-        return transaction
+        return self.transaction()
 
     def write_transaction(self) -> AbstractContextManager[object]:
-        return nullcontext()
+        return self.transaction()
 
     def close(self) -> None:
+        self._watchdog.close()
         if self._connection is not None:
             with suppress(Exception):
                 self._connection.close()
@@ -96,7 +142,7 @@ class SqliteConnection(Connection):
     dialect = "sqlite"
 
     def __init__(self, file: Path) -> None:
-        self.name, self._file = str(file), file
+        self.name, self.label, self._file = str(file), str(file), file
         self._connection: sqlite3.Connection | None = None
 
     def _connect(self) -> sqlite3.Connection:
@@ -108,6 +154,9 @@ class SqliteConnection(Connection):
 
     def execute(self, sql: str, *parameters: Any) -> list[Any]:
         return self._connect().execute(sql.replace("%s", "?"), parameters).fetchall()
+
+    def transaction(self) -> AbstractContextManager[object]:
+        return nullcontext()
 
     def send_transaction(self) -> AbstractContextManager[object]:
         check_writable(self._file)

@@ -6,13 +6,13 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
-from raftq.client.errors import one_line
 from raftq.client.log import Log
+from raftq.client.models import NewMessage
 from raftq.outbox import row_ids
 from raftq.outbox.connections import Connection
+from raftq.outbox.interfaces import Backlog, Outcome, Row, Sender, Table
 from raftq.outbox.message_json import from_json
-from raftq.outbox.relay_thread import Outcomes, Row, Sender, Table
-from raftq.outbox.schema import SET_IDLE_TIMEOUT, TABLE, number_in, qualified_name
+from raftq.outbox.schema import TABLE, age_seconds, number_in, placeholders, qualified_name
 from raftq.outbox.sqlite_lock import SqliteLock
 
 #: No further message is added to an enqueue request once it has this size. By default, nodes accept up to 8 MiB.
@@ -22,11 +22,8 @@ SURVEYED_ROWS = 1000
 #: While the relay sends rows, it looks this often for rows of other namespaces, among this many rows of each queue.
 GLANCE_SECONDS, GLANCED_ROWS = 1.0, 100
 
-#: Dialect -> SQL expressions for the age of a row in seconds, and for the approximate size of its message.
-_AGE_AND_BYTES = {
-    "postgresql": ("extract(epoch FROM clock_timestamp() - enqueued_at)", "octet_length(message)"),
-    "sqlite": ("(julianday('now') - julianday(enqueued_at)) * 86400", "length(message)"),
-}
+#: Dialect -> SQL expression for the approximate size of a row's message.
+_BYTES = {"postgresql": "octet_length(message)", "sqlite": "length(message)"}
 
 #: Query for the queues that have pending rows. It needs one index lookup per queue, however many rows are pending.
 _QUEUES = """
@@ -60,7 +57,8 @@ class MessageTable(Table):
         self._sqlite_lock = SqliteLock()
 
     def queues(self) -> list[str]:
-        return [queue for queue, _, key in self._oldest_rows(self._is_ours) if not self._lacks_codec(key)]
+        with self._connection.transaction():
+            return [queue for queue, _, key in self._oldest_rows(self._is_ours) if not self._lacks_codec(key)]
 
     def _lacks_codec(self, key: str) -> bool:
         return row_ids.needs_codec(key) and not self._sender.has_codec
@@ -94,17 +92,21 @@ class MessageTable(Table):
             if self._lacks_codec(key)
         }
         for queue, number, key in self._oldest_rows(f"NOT {self._is_ours}", among=SURVEYED_ROWS):
-            self._other_namespace = row_ids.namespace_of(key)
             found[
                 f"messages for {queue} wait in {self.name}, since they are for the namespace "
                 f"{row_ids.namespace_of(key)}, and this relay sends to {self._sender.namespace}: {advice}"
             ] = number
         return found
 
-    def first_waiting(self) -> int | None:
-        """Return the number of the oldest pending row."""
-        [(number,)] = self._connection.execute(f"SELECT min(number) FROM {self._table} WHERE refusal IS NULL")
-        return None if number is None else int(number)
+    def backlog(self) -> Backlog:
+        """No index has the refused rows, so this scans the table."""
+        [(refused,)] = self._connection.execute(f"SELECT count(*) FROM {self._table} WHERE refusal IS NOT NULL")
+        oldest = self._connection.execute(
+            f"SELECT number, {age_seconds(self._connection.dialect)} FROM {self._table} "
+            f"WHERE number = (SELECT min(number) FROM {self._table} WHERE refusal IS NULL)"
+        )
+        number, seconds = oldest[0] if oldest else (None, 0)
+        return Backlog(number, float(seconds or 0), refused)
 
     @contextmanager
     def claim_oldest(self, queue: str, count: int) -> Iterator[Sequence[Row] | None]:
@@ -128,8 +130,8 @@ class MessageTable(Table):
                 yield self._read(queue, count) if may_send else None
 
     def _lock(self, queue: str) -> bool:
-        [(is_ours, _)] = self._connection.execute(
-            f"SELECT pg_try_advisory_xact_lock(hashtextextended(%s, %s::regclass::oid::bigint)), {SET_IDLE_TIMEOUT}",
+        [(is_ours,)] = self._connection.execute(
+            "SELECT pg_try_advisory_xact_lock(hashtextextended(%s, %s::regclass::oid::bigint))",
             queue,
             qualified_name(self._schema, TABLE),
         )
@@ -140,8 +142,7 @@ class MessageTable(Table):
         return bool(is_ours)
 
     def _read(self, queue: str, count: int) -> list[Row]:
-        """Return the oldest pending rows. Rows that cannot be parsed are marked as refused, and left out."""
-        age, size = _AGE_AND_BYTES[self._connection.dialect]
+        age, size = age_seconds(self._connection.dialect), _BYTES[self._connection.dialect]
         found = self._connection.execute(
             f"SELECT number, id, message, {age} FROM ("
             f"SELECT *, sum({size}) OVER (ORDER BY number) - {size} AS bytes_before FROM ("
@@ -153,19 +154,10 @@ class MessageTable(Table):
             count,
         )
         rows = []
-        for number, key, text, age_seconds in found:
+        for number, key, text, seconds in found:
             if self._lacks_codec(key):
                 break
-            try:
-                message = from_json(text, float(age_seconds))
-            except Exception as error:  # the row was written by hand or by another program
-                with self._connection.write_transaction():
-                    self._refuse(number, one_line(error))
-                _log.error("the row %s of %s is not a message, and stays there: %s", key, self.name, one_line(error))
-                continue
-            row_ids.protect_plain_bodies(key, message)
-            message.dedup_id = message.dedup_id or key
-            rows.append(Row(number, key, message, f"the message {key} for {queue}"))
+            rows.append(Row(number, key, _message(key, text, seconds), f"the message {key} for {queue}"))
         if rows and not self._has_warned:
             self._warn_of_rows_without_namespace(queue, rows)
         return rows
@@ -185,13 +177,33 @@ class MessageTable(Table):
                 "message instead: pass outbox.enqueue() a handler whose worker names its namespace",
             )
 
-    def _refuse(self, number: int, reason: str) -> None:
-        self._connection.execute(f"UPDATE {self._table} SET refusal = %s WHERE number = %s", reason, number)
-
-    def record_outcomes(self, outcomes: Outcomes) -> None:
+    def record_outcomes(self, outcomes: Sequence[Outcome]) -> set[int]:
         with self._connection.write_transaction():
-            for row, reason in outcomes.refused:
-                self._refuse(row.key, reason)
-            if outcomes.sent:
-                numbers = ", ".join(f"{row.key:d}" for row, _ in outcomes.sent)
-                self._connection.execute(f"DELETE FROM {self._table} WHERE number IN ({numbers})")
+            for each in outcomes:
+                if each.refusal:
+                    condition, values = _is_pending([each])
+                    update = f"UPDATE {self._table} SET refusal = %s WHERE {condition}"
+                    self._connection.execute(update, each.refusal, *values)
+            if sent := [each for each in outcomes if not each.refusal]:
+                condition, values = _is_pending(sent)
+                self._connection.execute(f"DELETE FROM {self._table} WHERE {condition}", *values)
+            condition, values = _is_pending(outcomes)
+            pending = self._connection.execute(f"SELECT number FROM {self._table} WHERE {condition}", *values)
+            return {number for (number,) in pending}
+
+
+def _message(key: str, text: str, seconds: float) -> NewMessage | Exception:
+    try:
+        message = from_json(text, float(seconds))
+        row_ids.protect_plain_bodies(key, message)
+    except Exception as error:  # the row was written by hand or by another program
+        return error
+    message.dedup_id = message.dedup_id or key
+    return message
+
+
+def _is_pending(outcomes: Sequence[Outcome]) -> tuple[str, list[str]]:
+    """Return an SQL condition with its parameters. It includes the ids, since numbers repeat after a restore."""
+    numbers, ids = ", ".join(f"{each.row.number:d}" for each in outcomes), [each.row.id for each in outcomes]
+    # With `refusal IS NULL`, the database may read the whole index of pending rows.
+    return f"number IN ({numbers}) AND id IN ({placeholders(ids)}) AND coalesce(length(refusal), -1) < 0", ids

@@ -6,6 +6,7 @@ so that people can read it. `row_ids.py` describes `id`.
 
 from __future__ import annotations
 
+from collections.abc import Sized
 from functools import lru_cache
 from typing import TYPE_CHECKING
 from weakref import WeakSet
@@ -17,9 +18,6 @@ if TYPE_CHECKING:
 #: indexes share a namespace in PostgreSQL.
 TABLE = "raftq_outbox_messages"
 INDEX = f"{TABLE}_waiting"
-#: SQL expression that makes PostgreSQL abort an idle transaction, which releases the locks of a relay whose machine has
-#: died.
-SET_IDLE_TIMEOUT = "set_config('idle_in_transaction_session_timeout', '30s', true)"
 TABLE_MISSING_TEXT = f"the table {TABLE} is missing: create it with a migration. `raftq outbox sql` prints the SQL"
 
 #: Types of the columns `number` and `enqueued_at`, by dialect.
@@ -82,8 +80,8 @@ def add_table(metadata: MetaData) -> None:
 
 
 @lru_cache
-def insert_statement(dialect: str, *placeholders: str, table: str = TABLE) -> str:
-    """Return the INSERT statement for a row. `placeholders` are the driver's parameter markers for id, queue and
+def insert_statement(dialect: str, *markers: str, table: str = TABLE) -> str:
+    """Return the INSERT statement for a row. `markers` are the driver's parameter markers for id, queue and
     message.
 
     The statement deliberately has no NOTIFY to wake the relay, which polls instead. In PostgreSQL, a transaction with
@@ -91,7 +89,7 @@ def insert_statement(dialect: str, *placeholders: str, table: str = TABLE) -> st
     cannot be prepared for a two-phase commit.
     """
     _check(dialect)
-    return f"INSERT INTO {table} (id, queue, message, enqueued_at) VALUES ({', '.join(placeholders)}, {_NOW[dialect]})"
+    return f"INSERT INTO {table} (id, queue, message, enqueued_at) VALUES ({', '.join(markers)}, {_NOW[dialect]})"
 
 
 def qualified_name(schema: str | None, table: str) -> str:
@@ -105,6 +103,17 @@ def number_in(dialect: str, query: str) -> str:
     With IN, PostgreSQL may scan the whole table instead of looking up each number.
     """
     return f"number = ANY(ARRAY({query}))" if dialect == "postgresql" else f"number IN ({query})"
+
+
+def age_seconds(dialect: str, time: str = "enqueued_at") -> str:
+    """Return an SQL expression for the age of a row."""
+    if dialect == "postgresql":
+        return f"extract(epoch FROM clock_timestamp() - {time})"
+    return f"(julianday('now') - julianday({time})) * 86400"
+
+
+def placeholders(values: Sized) -> str:
+    return ", ".join(["%s"] * len(values))
 
 
 def is_table_missing(error: BaseException) -> bool:

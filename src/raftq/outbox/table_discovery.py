@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from raftq.client.connection import environment
 from raftq.outbox import urls
 from raftq.outbox.connections import Connection, PostgresConnection, SqliteConnection
+from raftq.outbox.interfaces import LIST_SECONDS, DatabaseSurvey, Outbox, Table, TableMissing, TableReport
 from raftq.outbox.message_table import MessageTable
-from raftq.outbox.relay_thread import LIST_SECONDS, Outbox, Table, TableMissing
-from raftq.outbox.schema import TABLE, TABLE_MISSING_TEXT, is_table_missing
+from raftq.outbox.schema import TABLE, TABLE_MISSING_TEXT, is_table_missing, qualified_name
 from raftq.outbox.task_rows import TASK_TABLE, Destination
 from raftq.outbox.task_table import TaskTable
 
@@ -26,6 +28,18 @@ _CATALOG = {
     "sqlite": "SELECT NULL, name, 1, 1 FROM sqlite_master WHERE name IN (%s, %s) ORDER BY 2",
 }
 
+#: Whether row-level security applies to the current role, without a policy that shows every row.
+_MAY_HIDE_ROWS = """
+SELECT row_security_active(c.oid) AND NOT coalesce((
+    SELECT bool_or(polpermissive AND is_open) AND bool_and(polpermissive OR is_open) FROM (
+        SELECT polpermissive, coalesce(pg_get_expr(polqual, polrelid) = 'true', NOT polpermissive) AS is_open
+        FROM pg_policy WHERE polrelid = c.oid AND polcmd IN ('*', 'r')
+        AND EXISTS (
+            SELECT FROM unnest(polroles) AS role WHERE CASE role WHEN 0 THEN true ELSE pg_has_role(role, 'USAGE') END
+        )
+    ) AS policies), false)
+FROM pg_class c WHERE c.oid = %s::regclass"""
+
 
 class CatalogEntry(NamedTuple):
     schema: str | None
@@ -34,10 +48,38 @@ class CatalogEntry(NamedTuple):
     is_visible: bool
     is_readable: bool
 
+    @property
+    def label(self) -> str:
+        """The name for metrics and warnings."""
+        return self.name if self.is_visible else f"{self.schema}.{self.name}"
+
 
 def read_catalog(connection: Connection) -> list[CatalogEntry]:
     """Return the outbox tables in all schemas."""
     return [CatalogEntry(*row) for row in connection.execute(_CATALOG[connection.dialect], TABLE, TASK_TABLE)]
+
+
+def may_hide_rows(connection: Connection, schema: str | None, table: str) -> bool:
+    """Return whether row-level security may hide rows of the table from this connection."""
+    if connection.dialect != "postgresql":
+        return False
+    return bool(connection.execute(_MAY_HIDE_ROWS, qualified_name(schema, table))[0][0])
+
+
+def examine_unserved(
+    connection: Connection, entry: CatalogEntry, table: MessageTable | TaskTable, warning: str
+) -> TableReport:
+    """Report on a table from which the relay sends nothing."""
+    with connection.transaction():
+        backlog = table.backlog()._replace(is_hidden=may_hide_rows(connection, entry.schema, entry.name))
+    return TableReport(backlog, {} if backlog.oldest_number is None else {warning: backlog.oldest_number})
+
+
+def examine_served(connection: Connection, entry: CatalogEntry, table: MessageTable | TaskTable) -> TableReport:
+    with connection.transaction():
+        backlog = table.backlog()._replace(is_hidden=may_hide_rows(connection, entry.schema, entry.name))
+        held = table.long_held() if isinstance(table, TaskTable) else {}
+        return TableReport(backlog, table.left_to_other_relays() | held)
 
 
 def open_outbox(url: Any) -> SqlOutbox:
@@ -45,8 +87,8 @@ def open_outbox(url: Any) -> SqlOutbox:
     is missing."""
     parsed = urls.parse(url)
     if isinstance(parsed, Path):
-        return SqlOutbox(SqliteConnection(parsed), ())
-    return SqlOutbox(PostgresConnection(parsed.parameters), parsed.schemas)
+        return SqlOutbox(partial(SqliteConnection, parsed), ())
+    return SqlOutbox(partial(PostgresConnection, parsed.parameters), parsed.schemas)
 
 
 class SqlOutbox(Outbox):
@@ -56,17 +98,19 @@ class SqlOutbox(Outbox):
     `search_path` finds.
     """
 
-    def __init__(self, connection: Connection, schemas: Sequence[str]) -> None:
-        self.name = connection.name
+    def __init__(self, new_connection: Callable[[], Connection], schemas: Sequence[str]) -> None:
+        self._connection, self._survey_connection = new_connection(), new_connection()
+        self.name, self.label = self._connection.name, self._connection.label
         #: The cluster and namespace to which the relay sends. Django tasks for another destination are not served.
         self.destination = Destination.from_access({"urls": environment.urls(), **environment.access()._asdict()})
-        self._connection, self._schemas = connection, schemas
+        self._schemas = schemas
         self._tables: dict[CatalogEntry, MessageTable | TaskTable] = {}
         self._next_listing = 0.0
 
     def tables(self) -> list[Table]:
         if time.monotonic() >= self._next_listing:
-            self._tables = {each: self._tables.get(each) or self._open(each) for each in read_catalog(self._connection)}
+            entries = read_catalog(self._connection)
+            self._tables = {each: self._tables.get(each) or self._open(each, self._connection) for each in entries}
             self._next_listing = time.monotonic() + LIST_SECONDS
         served: list[Table] = [table for entry, table in self._tables.items() if self._serves(entry)]
         if served:
@@ -78,10 +122,10 @@ class SqlOutbox(Outbox):
             )
         raise TableMissing(TABLE_MISSING_TEXT)
 
-    def _open(self, entry: CatalogEntry) -> MessageTable | TaskTable:
+    def _open(self, entry: CatalogEntry, connection: Connection) -> MessageTable | TaskTable:
         if entry.name == TABLE:
-            return MessageTable(self._connection, entry.schema, self.sender)
-        return TaskTable(self._connection, entry.schema, self.destination)
+            return MessageTable(connection, entry.schema, self.sender)
+        return TaskTable(connection, entry.schema, self.destination)
 
     def _serves(self, entry: CatalogEntry) -> bool:
         # Skip an unreadable table of Django tasks, since the relay's database user may have access only to the message
@@ -92,17 +136,21 @@ class SqlOutbox(Outbox):
             return entry.is_visible
         return "*" in self._schemas or entry.schema in self._schemas
 
-    def unserved(self) -> dict[str, int]:
-        found = {}
-        for entry, table in self._tables.items():
-            if not entry.is_readable:
-                continue
+    def surveys(self) -> dict[str, DatabaseSurvey]:
+        return {self.label: self._survey}
+
+    @contextmanager
+    def _survey(self, is_maintenance_due: bool) -> Iterator[dict[str, Callable[[], TableReport]]]:
+        def examine(entry: CatalogEntry) -> TableReport:
+            table = self._open(entry, connection)
             if not self._serves(entry):
-                if first := table.first_waiting():
-                    found[other_schema_warning(entry)] = first
-            else:
-                found |= table.left_to_other_relays()
-        return found
+                return examine_unserved(connection, entry, table, other_schema_warning(entry))
+            if is_maintenance_due and isinstance(table, TaskTable):
+                table.keep_unsent_rows()
+            return examine_served(connection, entry, table)
+
+        with closing(self._survey_connection) as connection:
+            yield {each.label: partial(examine, each) for each in read_catalog(connection) if each.is_readable}
 
     def handle_error(self, error: Exception) -> str | None:
         self.close()

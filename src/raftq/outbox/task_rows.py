@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Mapping
-from datetime import datetime
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import msgspec
@@ -17,8 +17,16 @@ import msgspec
 from raftq.common.units import strip_quotes
 
 TASK_TABLE = "raftq_outboxtask"
-#: How long the row of a refused task is kept.
-REFUSED_SECONDS = 30 * 86_400.0
+#: Every relay sends the rows whose `expires_at` is NULL, and deletes those that have expired. So an unsent row that is
+#: not pending gets a distant expiry. A *held* row waits for the commit of another database. A refused row has another
+#: expiry, by which a relay recognizes it after a person has cleared its `refusal`.
+HELD_EXPIRY = datetime(9000, 1, 1, tzinfo=UTC)
+REFUSED_EXPIRY = datetime(9001, 1, 1, tzinfo=UTC)
+#: Thresholds for these expiries. They leave room for the offset of a database that stores local time.
+KEPT_FROM = HELD_EXPIRY - timedelta(days=7)
+REFUSED_FROM = REFUSED_EXPIRY - timedelta(days=7)
+#: A held row of this age causes a warning.
+HELD_WARNING_SECONDS = 3600.0
 #: Suffix of the column `backend` for a task whose arguments contain NUL, which jsonb cannot store. They are then stored
 #: only as text, in `RelayInstructions.arguments`. Older relays would send the task without its arguments, so the suffix
 #: keeps them from finding the row.
@@ -68,6 +76,22 @@ class RelayInstructions(msgspec.Struct, omit_defaults=True):
     #: `[args, kwargs]` as JSON text, if a JSON column might change them. PostgreSQL's jsonb sorts keys, rewrites
     #: numbers and refuses NUL.
     arguments: str | None = None
+    #: Set only if the column `enqueued_at` may have local time.
+    enqueued_at: datetime | None = None
+
+
+def sent_expiry(eta: datetime | None, keep_seconds: float) -> datetime:
+    """Return when the row of a task that is sent now may be deleted."""
+    now = datetime.now(UTC)
+    start = max(now, eta or now)
+    return start + timedelta(seconds=min(keep_seconds, (KEPT_FROM - start).total_seconds() / 2))
+
+
+def held_warning(table: str) -> str:
+    return (
+        f"tasks are held in {table}, since another database of their transaction has rolled back, or their process was "
+        "killed after its commit: see docs/django.md#held-and-refused-tasks"
+    )
 
 
 def priority(task_priority: int) -> int:

@@ -8,18 +8,33 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
-from datetime import UTC, datetime, timedelta
+from contextlib import contextmanager, suppress
+from datetime import UTC, datetime
+from itertools import takewhile
 from uuid import UUID
 
 from raftq.client.encoding.recipients import PLAIN, addressed
 from raftq.client.models import NewMessage
 from raftq.outbox import task_rows
 from raftq.outbox.connections import Connection
-from raftq.outbox.relay_thread import Outcomes, Row, Table
-from raftq.outbox.schema import SET_IDLE_TIMEOUT, number_in, qualified_name
-from raftq.outbox.task_rows import ESCAPED, REFUSED_SECONDS, TASK_TABLE, Destination, RelayInstructions
+from raftq.outbox.interfaces import Backlog, Outcome, Row, Table
+from raftq.outbox.schema import age_seconds, number_in, placeholders, qualified_name
+from raftq.outbox.task_rows import (
+    ESCAPED,
+    HELD_EXPIRY,
+    KEPT_FROM,
+    REFUSED_EXPIRY,
+    REFUSED_FROM,
+    TASK_TABLE,
+    Destination,
+    RelayInstructions,
+)
 
+#: Dialect -> SQL expression for the time at which a row was stored.
+_ENQUEUED_AT = {
+    "postgresql": "enqueued_at",
+    "sqlite": "coalesce(json_extract(job, '$.relay.enqueued_at'), enqueued_at)",
+}
 #: Dialect -> SQL expression for the namespace in a row's instructions. NULL for a row without instructions.
 _NAMESPACE = {
     "postgresql": (
@@ -50,13 +65,17 @@ class TaskTable(Table):
         self._keep_seconds: dict[str, float] = {}
 
     def queues(self) -> list[str]:
+        with self._connection.transaction():
+            return self._queues()
+
+    def _queues(self) -> list[str]:
         # Parsing the JSON of every pending row is slow, so do that only if tasks of another namespace wait.
         waiting = self._newest_rows("true")
         if not all(is_ours for *_, is_ours in waiting):
             waiting = self._newest_rows(self._is_ours, self._namespace)
         newest = {backend.removesuffix(ESCAPED): number for backend, _, number, _ in waiting}
         for backend, number in newest.items():
-            instructions = self._instructions(number)
+            instructions = self._instructions(number, backend)
             if instructions is None:
                 continue
             if instructions.destination.is_served_by(self._destination):
@@ -80,20 +99,73 @@ class TaskTable(Table):
             *parameters,
         )
 
-    def _instructions(self, number: int) -> RelayInstructions | None:
-        found = self._connection.execute(f"SELECT CAST(job AS text) FROM {self._table} WHERE number = %s", number)
-        return task_rows.unpack(json.loads(found[0][0]))[1] if found else None
+    def _instructions(self, number: int, backend: str) -> RelayInstructions | None:
+        """Return the instructions of this row. If it has none, return those of an earlier pending row."""
+        select = f"SELECT CAST(job AS text) FROM {self._table} WHERE number"
+        earlier = (
+            f"{select} < {number:d} AND expires_at IS NULL AND backend IN (%s, %s) "
+            f"AND {_NAMESPACE[self._connection.dialect]} = %s ORDER BY number DESC LIMIT 100"
+        )
+        for query in (f"{select} = {number:d}",), (earlier, backend, backend + ESCAPED, self._namespace):
+            for (column,) in self._connection.execute(*query):
+                with suppress(ValueError, TypeError):
+                    if instructions := task_rows.unpack(json.loads(column))[1]:
+                        return instructions
+        return None
 
     def _serves(self, backend: str) -> bool:
         return backend in self._keep_seconds
 
-    def first_waiting(self) -> int | None:
-        """Return the number of the oldest pending row."""
-        [(number,)] = self._connection.execute(f"SELECT min(number) FROM {self._table} WHERE expires_at IS NULL")
-        return None if number is None else int(number)
+    def backlog(self) -> Backlog:
+        number, seconds = self._oldest("expires_at IS NULL")
+        [(refused, unsent)] = self._connection.execute(
+            f"SELECT count(nullif(refusal, '')), count(*) FROM {self._table} "
+            "WHERE expires_at >= %s AND message_id = ''",
+            self._time(KEPT_FROM),
+        )
+        return Backlog(number, seconds, refused, unsent - refused)
+
+    def long_held(self) -> dict[str, int]:
+        """Return the warning for held tasks with the number of the oldest, if it is old enough."""
+        number, seconds = self._oldest("expires_at >= %s AND refusal = '' AND message_id = ''", self._time(KEPT_FROM))
+        is_old = number is not None and seconds >= task_rows.HELD_WARNING_SECONDS
+        return {task_rows.held_warning(self.name): number or 0} if is_old else {}
+
+    def _oldest(self, condition: str, *parameters: object) -> tuple[int | None, float]:
+        age = age_seconds(self._connection.dialect, _ENQUEUED_AT[self._connection.dialect])
+        # `+ 0` keeps the database from walking the primary key, past all rows that were sent.
+        found = self._connection.execute(
+            f"SELECT number, {age} FROM {self._table} "
+            f"WHERE number = (SELECT min(number + 0) FROM {self._table} WHERE {condition})",
+            *parameters,
+        )
+        return (found[0][0], float(found[0][1] or 0)) if found else (None, 0.0)
+
+    def clean(self) -> None:
+        """Only Django's relay deletes expired rows."""
+        self._set_expiry(None, "expires_at >= %s AND refusal = ''", self._time(REFUSED_FROM))
+
+    def keep_unsent_rows(self) -> None:
+        """Give a distant expiry to the rows that raftq 0.9.0 and older have refused or held. This scans the table."""
+        for expiry, condition in (REFUSED_EXPIRY, "refusal <> ''"), (HELD_EXPIRY, "refusal = ''"):
+            self._set_expiry(expiry, f"expires_at < %s AND {condition}", self._time(KEPT_FROM))
+
+    def _set_expiry(self, expiry: datetime | None, condition: str, *parameters: object) -> None:
+        where = f"WHERE message_id = '' AND {condition}"
+        with self._connection.transaction():
+            # In SQLite, even an UPDATE of no rows takes the write lock.
+            if self._connection.execute(f"SELECT 1 FROM {self._table} {where} LIMIT 1", *parameters):
+                with self._connection.write_transaction():
+                    update = f"UPDATE {self._table} SET expires_at = %s {where}"
+                    self._connection.execute(update, expiry and self._time(expiry), *parameters)
+
+    def _time(self, time: datetime) -> datetime | str:
+        """Django stores naive UTC text in SQLite."""
+        return str(time.astimezone(UTC).replace(tzinfo=None)) if self._connection.dialect == "sqlite" else time
 
     def left_to_other_relays(self) -> dict[str, int]:
         """Find the rows that this relay must not send. Return warning text -> number of the oldest such row."""
+        self._queues()
         waiting = self._connection.execute(
             f"SELECT backend, {self._is_ours}, min(number) FROM {self._table} WHERE expires_at IS NULL GROUP BY 1, 2",
             self._namespace,
@@ -106,54 +178,61 @@ class TaskTable(Table):
         }
 
     @contextmanager
-    def claim_oldest(self, queue: str, count: int) -> Iterator[Sequence[Row]]:
+    def claim_oldest(self, queue: str, count: int) -> Iterator[Sequence[Row] | None]:
         """Yield the oldest pending rows of the queue.
 
-        In PostgreSQL they are locked with FOR UPDATE, so other relays wait for them. FOR UPDATE also fails if this
-        connection may not update the rows, so no row is sent that could not be marked as sent.
+        In PostgreSQL they are locked, and end before the first row that is already locked, which preserves the order.
+        FOR UPDATE also fails if this connection may not update the rows, so no row is sent that could not be marked.
         """
         backends = [backend + suffix for backend in self._keep_seconds for suffix in ("", ESCAPED)]
-        has_row_locks = self._connection.dialect == "postgresql"
+        lock = " FOR UPDATE SKIP LOCKED" if self._connection.dialect == "postgresql" else ""
         with self._connection.send_transaction():
-            if has_row_locks:
-                self._connection.execute(f"SELECT {SET_IDLE_TIMEOUT}")
-            found = self._connection.execute(
-                f"SELECT number, backend, result_id, CAST(job AS text), CAST(trace AS text) FROM {self._table} "
-                f"WHERE expires_at IS NULL AND queue = %s AND backend IN ({', '.join(['%s'] * len(backends))}) "
-                f"AND {self._is_ours} ORDER BY number LIMIT %s{' FOR UPDATE' if has_row_locks else ''}",
+            oldest = self._connection.execute(
+                f"SELECT number FROM {self._table} WHERE expires_at IS NULL AND queue = %s "
+                f"AND backend IN ({placeholders(backends)}) AND {self._is_ours} ORDER BY number LIMIT %s",
                 queue,
                 *backends,
                 self._namespace,
                 count,
             )
-            yield [_row(*columns) for columns in found]
+            numbers = [number for (number,) in oldest]
+            if not numbers:
+                yield []
+                return
+            found = self._connection.execute(
+                "SELECT number, backend, result_id, CAST(job AS text), CAST(trace AS text), expires_at IS NULL "
+                f"FROM {self._table} WHERE number IN ({placeholders(numbers)}){lock}",
+                *numbers,
+            )
+            locked = {columns[0]: columns for *columns, is_pending in found if is_pending}
+            yield [self._row(*locked[number]) for number in takewhile(locked.__contains__, numbers)] or None
 
-    def record_outcomes(self, outcomes: Outcomes) -> None:
-        now = datetime.now(UTC)
+    def _row(self, number: int, backend: str, result_id: object, column: str, trace: str) -> Row:
+        keep_seconds = self._keep_seconds[backend.removesuffix(ESCAPED)]
+        try:
+            key = str(UUID(str(result_id)))
+            job, instructions = task_rows.unpack(json.loads(column))
+            eta = instructions.eta if instructions else None
+            if eta is None and job.get("run_after"):
+                eta = datetime.fromisoformat(job["run_after"])
+            eta = eta and eta.astimezone()
+            priority = task_rows.priority(job.get("priority", 0))
+            attributes = addressed(json.loads(trace), PLAIN)  # Django's workers have no codec
+            message = NewMessage(body=job, priority=priority, eta=eta, attributes=attributes, dedup_id=key)
+            return Row(number, key, message, f"the task {job['task']} {key}", (result_id, eta, keep_seconds))
+        except Exception as error:  # the row was written by hand or by another program
+            return Row(number, str(result_id), error, f"the task {result_id}", (result_id, None, keep_seconds))
+
+    def record_outcomes(self, outcomes: Sequence[Outcome]) -> set[int]:
         with self._connection.write_transaction():
-            for row, refusal in outcomes.refused:
-                self._mark(row, "refusal", refusal, now + timedelta(seconds=REFUSED_SECONDS))
-            for row, message_id in outcomes.sent:
-                kept = timedelta(seconds=self._keep_seconds[row.key[1]])
-                self._mark(row, "message_id", message_id, max(now, row.message.eta or now) + kept)
-
-    def _mark(self, row: Row, column: str, value: str, expires_at: datetime) -> None:
-        is_sqlite = self._connection.dialect == "sqlite"
-        self._connection.execute(
-            f"UPDATE {self._table} SET {column} = %s, expires_at = %s WHERE number = %s",
-            value,
-            # Django stores naive UTC text in SQLite
-            str(expires_at.astimezone(UTC).replace(tzinfo=None)) if is_sqlite else expires_at,
-            row.key[0],
-        )
-
-
-def _row(number: int, backend: str, result_id: object, column: str, trace: str) -> Row:
-    job, instructions = task_rows.unpack(json.loads(column))
-    key, eta = str(UUID(str(result_id))), instructions.eta if instructions else None
-    if eta is None and job.get("run_after"):
-        eta = datetime.fromisoformat(job["run_after"]).astimezone()
-    priority = task_rows.priority(job.get("priority", 0))
-    attributes = addressed(json.loads(trace), PLAIN)  # Django's workers have no codec
-    message = NewMessage(body=job, priority=priority, eta=eta, attributes=attributes, dedup_id=key)
-    return Row((number, backend.removesuffix(ESCAPED)), key, message, f"the task {job['task']} {key}")
+            for row, message_id, refusal in outcomes:
+                result_id, eta, keep_seconds = row.extra
+                expiry = self._time(REFUSED_EXPIRY if refusal else task_rows.sent_expiry(eta, keep_seconds))
+                self._connection.execute(
+                    f"UPDATE {self._table} SET message_id = %s, refusal = %s, expires_at = %s "
+                    "WHERE number = %s AND result_id = %s AND expires_at IS NULL",
+                    *(message_id, refusal, expiry, row.number, result_id),
+                )
+            ids = [each.row.extra[0] for each in outcomes]
+            found = f"SELECT number, expires_at IS NULL FROM {self._table} WHERE result_id IN ({placeholders(ids)})"
+            return {number for number, is_pending in self._connection.execute(found, *ids) if is_pending}

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-import asyncio
 from contextlib import ExitStack
+from functools import partial
 from typing import TYPE_CHECKING
 
 from raftq.client.sync import Client
 from raftq.client.worker.threads.thread_pool import call_in_own_thread
 from raftq.client.worker.worker import Worker
-from raftq.outbox import table_discovery
-from raftq.outbox.relay_thread import CLIENT_TIMEOUTS, LIST_SECONDS, Relay
+from raftq.outbox import metrics, table_discovery
+from raftq.outbox.interfaces import LIST_SECONDS
+from raftq.outbox.relay_thread import CLIENT_TIMEOUTS, Relay
 from raftq.outbox.task_rows import Destination
 
 if TYPE_CHECKING:
@@ -41,8 +42,9 @@ def relay(worker: Worker, url: str | URL) -> None:
         running.callback(client.close)
         started = Relay(outbox, client, has_codec=arguments["codec"] is not None)
         running.callback(started.stop)
+        running.enter_context(metrics.exported(worker, [started]))
         # Send pending rows before the worker starts, so that a worker with `until_empty` finds their messages.
-        await asyncio.to_thread(started.send_waiting, LIST_SECONDS)
+        await call_in_own_thread(partial(started.send_waiting, LIST_SECONDS))
         started.start()
 
     @worker.on_stop

@@ -271,8 +271,7 @@ async def test_a_scrape_reads_no_queue_when_there_are_many(client: Client, monke
 
 def rules() -> list[dict[str, Any]]:
     [group] = yaml.safe_load((DEPLOY / "prometheus" / "alerts.yml").read_text())["groups"]
-    found: list[dict[str, Any]] = group["rules"]
-    return found
+    return [rule for rule in group["rules"] if "raftq_outbox_" not in rule["expr"]]  # tests/outbox checks those
 
 
 def scrape_jobs() -> dict[str, str]:

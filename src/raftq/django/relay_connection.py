@@ -1,0 +1,183 @@
+"""`RelayConnection`: a relay's own connection to a database of the project, with a timeout for every wait.
+
+It is made from the settings of the database's alias, but Django's `connections` and pools never hand it to the
+application.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+from django.db import connections, transaction
+
+from raftq.client.log import Log
+from raftq.outbox.connections import (
+    IDLE_SECONDS,
+    LOCK_SECONDS,
+    POSTGRES_DEFAULTS,
+    Connection,
+    begin_when_idle,
+    check_writable,
+)
+from raftq.outbox.watchdog import Watchdog
+
+#: MySQL has no settings for one transaction, so these are set before it, and restored after it.
+_MYSQL_TIMEOUTS = {
+    "innodb_lock_wait_timeout": LOCK_SECONDS,
+    "lock_wait_timeout": LOCK_SECONDS,
+    "wait_timeout": IDLE_SECONDS,
+}
+_SET_MYSQL_TIMEOUTS = ", ".join(f"@raftq_{name} = @@{name}, {name} = {it}" for name, it in _MYSQL_TIMEOUTS.items())
+_RESTORE_MYSQL_TIMEOUTS = ", ".join(f"{name} = @raftq_{name}" for name in _MYSQL_TIMEOUTS)
+
+_numbers = count()
+_log = Log("raftq.worker")
+
+
+class RelayConnection(Connection):
+    """A connection to a database of any vendor. One thread at a time uses it."""
+
+    def __init__(self, alias: str) -> None:
+        self.label, self.name = alias, f"the database {alias}"
+        self._private_alias = f"raftq relay {next(_numbers)}"
+        self._wrapper: Any = None
+        self._watchdog = Watchdog(self.name, lambda: self._wrapper.connection.fileno())
+
+    @property
+    def dialect(self) -> str:  # type: ignore[override] # an alias that is not in use may lack its driver
+        return str(self.wrapper.vendor)
+
+    @property
+    def wrapper(self) -> Any:
+        """Django's `DatabaseWrapper`, which may not be connected yet."""
+        if self._wrapper is None:
+            wrapper = connections.create_connection(self.label)
+            options = self._options(wrapper)
+            wrapper.settings_dict = wrapper.settings_dict | {"AUTOCOMMIT": True, "OPTIONS": options}
+            wrapper.execute_wrappers.append(self._watch_statement)
+            wrapper.inc_thread_sharing()
+            self._wrapper = wrapper
+        return self._wrapper
+
+    def _options(self, wrapper: Any) -> dict[str, Any]:
+        options = dict(wrapper.settings_dict["OPTIONS"])
+        if wrapper.vendor == "postgresql":
+            options.pop("pool", None)
+            options["connect_timeout"] = options.get("connect_timeout") or POSTGRES_DEFAULTS["connect_timeout"]
+        elif wrapper.vendor == "mysql" and wrapper.Database.__name__ in ("MySQLdb", "pymysql"):
+            # These drivers do not show their socket to the watchdog.
+            seconds = max(round(self._watchdog.timeout_seconds), 1)
+            options |= dict.fromkeys(("connect_timeout", "read_timeout", "write_timeout"), seconds)
+            options["isolation_level"] = "read committed"
+        return options
+
+    def _watch_statement(self, execute: Callable[..., Any], *arguments: Any) -> Any:
+        if self.dialect == "sqlite":  # its busy timeout bounds each wait
+            return execute(*arguments)
+        with self._watchdog.watching():
+            return execute(*arguments)
+
+    def connect(self) -> str:
+        """Connect if necessary, and return the alias that the ORM must use in this thread."""
+        wrapper = connections[self._private_alias] = self.wrapper
+        if wrapper.connection is None:
+            with self._watchdog.watching(is_query=False):
+                wrapper.ensure_connection()
+        return self._private_alias
+
+    def has_table(self, name: str) -> bool:
+        self.connect()
+        return name in self.wrapper.introspection.table_names(include_views=True)
+
+    def may_have_outbox(self) -> bool:
+        """Return whether this database can have an outbox.
+
+        A read replica does not count, since it only mirrors the rows of its primary. This check never creates an SQLite
+        file.
+        """
+        if self.dialect == "sqlite":
+            return Path(self.wrapper.settings_dict["NAME"]).is_file()
+        is_replica = {"postgresql": "SELECT pg_is_in_recovery()", "mysql": "SELECT @@read_only"}.get(self.dialect)
+        return is_replica is None or self.execute(is_replica)[0][0] in (0, "OFF")
+
+    def warn_about_settings(self) -> None:
+        """Warn if SQLite is in WAL mode with deferred transactions.
+
+        In that mode the relay cannot detect an application transaction that has read and is about to write. If the
+        relay writes in between, that transaction fails with "database is locked".
+        """
+        mode = self.wrapper.settings_dict["OPTIONS"].get("transaction_mode") or "DEFERRED"
+        if (
+            self.dialect == "sqlite"
+            and mode.upper() == "DEFERRED"
+            and self.execute("PRAGMA journal_mode") == [("wal",)]
+        ):
+            _log.warning(
+                'transactions may fail with "database is locked" while this worker writes to SQLite: add '
+                '"transaction_mode": "IMMEDIATE" to DATABASES[%r]["OPTIONS"]',
+                self.label,
+            )
+
+    def execute(self, sql: str, *parameters: Any) -> list[Any]:
+        self.connect()
+        with self.wrapper.cursor() as cursor:
+            cursor.execute(sql, parameters)
+            return list(cursor.fetchall()) if cursor.description else []
+
+    @contextmanager
+    def transaction(self) -> Iterator[None]:
+        using, wrapper = self.connect(), self.wrapper
+        if self.dialect == "sqlite":
+            yield
+            return
+        is_outermost = not wrapper.in_atomic_block
+        with ExitStack() as stack:
+            if is_outermost and self.dialect == "mysql":
+                self.execute(f"SET {_SET_MYSQL_TIMEOUTS}")
+                stack.callback(self._restore_mysql_timeouts)
+            stack.enter_context(self._watchdog.watching_ends(transaction.atomic(using)))
+            if is_outermost and self.dialect == "postgresql":
+                self.execute("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
+                self.limit_postgres_transaction(self._watchdog)
+            yield
+            if wrapper.needs_rollback:  # Django would roll back without an error
+                raise ConnectionError(f"the transaction in {self.name} was aborted")
+
+    def _restore_mysql_timeouts(self) -> None:
+        if self.wrapper.connection is not None:
+            with suppress(Exception):  # the connection is lost, and its settings with it
+                self.execute(f"SET {_RESTORE_MYSQL_TIMEOUTS}")
+
+    @contextmanager
+    def send_transaction(self) -> Iterator[None]:
+        if self.dialect == "sqlite":
+            check_writable(Path(self.wrapper.settings_dict["NAME"]))
+        with self.transaction():
+            yield
+
+    @contextmanager
+    def write_transaction(self) -> Iterator[None]:
+        with self.transaction(), ExitStack() as stack:
+            if self.dialect == "sqlite":
+                wrapper, using = self.wrapper, self.connect()
+                with wrapper.execute_wrapper(_begin_exclusive):
+                    begin_when_idle(wrapper.connection, lambda: stack.enter_context(transaction.atomic(using)))
+            yield
+
+    def close(self) -> None:
+        self._watchdog.close()
+        wrapper, self._wrapper = self._wrapper, None
+        if wrapper is not None:
+            with suppress(Exception):
+                wrapper.close()
+            with suppress(AttributeError):
+                del connections[self._private_alias]
+
+
+def _begin_exclusive(execute: Callable[..., Any], sql: str, *arguments: Any) -> Any:
+    """Make Django's SQLite transaction exclusive. The option `transaction_mode` exists only since Django 5.1."""
+    return execute("BEGIN EXCLUSIVE" if sql.startswith("BEGIN") else sql, *arguments)
