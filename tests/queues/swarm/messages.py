@@ -68,17 +68,45 @@ def parts_with_options(load: Workload, *, published: bool = False) -> tuple[list
     for option in options:
         first = 0 if isinstance(option, HoldsId) else load.pick(0, 0, load.random.randrange(count))
         chosen.append(AppliedOption(_raw(option), list(range(first, count)) if first else None))
+    if not published and _uses_waits(load):
+        found[0].request_indexes = found[0].request_indexes or list(range(count))
+        added = list(range(count, count + load.pick(1, 2, 3)))
+        found += [_waiting_beside(load, found[0], index) for index in added]
+        chosen.append(AppliedOption(_raw(commands.Waits()), added))
     return found, chosen
+
+
+def _uses_waits(load: Workload) -> bool:
+    return load.mixes_waits and load.view.version >= commands.Waits.since and load.uses("waits")
+
+
+def _waiting(load: Workload) -> EnqueuePart:
+    extension = message_format.Extension(wait_for=load.pick("s0", "s1", "s2"))
+    data = message_format.pack_message(b"1", group=load.pick(b"", *[load.group().encode()] * 3), extension=extension)
+    return EnqueuePart(load.pick(0, 0, 1), load.pick(1, 300, 60_000), message_format.pack([data]))
+
+
+def _waiting_beside(load: Workload, other: EnqueuePart, index: int) -> EnqueuePart:
+    """Return a waiting message for the request of `other`, perhaps with one of its ids."""
+    found = msgspec.structs.replace(_waiting(load), request_indexes=[index])
+    for field in ("dedup_ids", "replace_keys"):
+        if known := [one for one in getattr(other, field) or () if one]:
+            setattr(found, field, [load.pick(*known) + load.pick("", "w")])
+    return found
 
 
 def then(load: Workload, depth: int = 0) -> list[FollowUp]:
     """Return the messages that follow a batch (depth 0) or a message."""
     if depth >= _CHAIN_MAX or not load.uses("then"):
         return []
-    return [
+    steps = [
         FollowUp(load.queue(), part(load), list(map(_raw, _options(load, depth + 1))), depth > 0 and load.uses("piped"))
         for _ in range(load.pick(1, 1, 2))
     ]
+    for step in steps:
+        if _uses_waits(load):
+            step.part, step.options = _waiting(load), [*step.options, _raw(commands.Waits())]
+    return steps
 
 
 def _in_batch(load: Workload, depth: int) -> InBatch | None:

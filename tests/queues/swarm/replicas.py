@@ -51,6 +51,9 @@ class _Archive:
     def purged_blocks(self, *_: object) -> tuple[()]:
         return ()
 
+    def is_lagging(self) -> bool:
+        return False
+
     def lose(self, kind: int) -> None:
         raise AssertionError(f"the archive lacks records of kind {kind}")
 

@@ -9,8 +9,9 @@ from raftq.chaos.simulation.reference import table_audit
 from raftq.queues import commands as c
 from raftq.replication.commands import SetVersion, Void
 from tests.queues.swarm import drain, limits, message_commands, other_commands, queue_commands, reads  # noqa: F401
+from tests.queues.swarm.cold import ColdReplicas
 from tests.queues.swarm.replicas import Replicas
-from tests.queues.swarm.themes import THEMES
+from tests.queues.swarm.themes import COLD_THEMES, THEMES
 from tests.queues.swarm.workload import GENERATORS, Workload
 
 ENTRIES = 150
@@ -22,11 +23,11 @@ _HOUR_MS = 3_600_000
 
 
 class Run:
-    def __init__(self, seed: int) -> None:
-        self.seed, self.replicas = seed, Replicas()
+    def __init__(self, seed: int, *, is_cold: bool = False) -> None:
+        self.seed, self.replicas, self._is_cold = seed, ColdReplicas() if is_cold else Replicas(), is_cold
         self._random = random = Random(seed)
-        theme = random.choice(THEMES)
-        self.load = Workload(random, self.replicas, theme.rates)
+        theme = random.choice(COLD_THEMES if is_cold else THEMES)
+        self.load = Workload(random, self.replicas, theme.rates, mixes_waits=is_cold)
         share = random.choice([0.5, 0.9, 1])
         self.limits = {name: random.choice(small) for name, small in limits.STEP_LIMITS.items()}
         self.limits = {name: value for name, value in self.limits.items() if random.random() < share}
@@ -45,7 +46,8 @@ class Run:
             with limits.shrunk(self.limits):
                 self._run()
         except Exception as error:
-            error.add_note(f"Seed {self.seed} failed in entry {self.replicas.index}: make swarm SEED={self.seed}")
+            command = f"make swarm {'COLD=1 ' * self._is_cold}SEED={self.seed}"
+            error.add_note(f"Seed {self.seed} failed in entry {self.replicas.index}: {command}")
             raise
 
     def _run(self) -> None:

@@ -51,3 +51,10 @@ _CANCELLED_BATCHES = Theme(
     {"no batch": 0.2},
 )
 THEMES = (_NONE, _NONE, _BUSY_FAIR_QUEUES, _FAILING_BATCHES, _FAILING_CHAINS, _CANCELLED_BATCHES)
+_WAITS = Theme(
+    dict.fromkeys([c.SendSignal, c.CopySignals, c.MoveMessages, c.EditMessage, c.Transact, c.Ack], 2)
+    | dict.fromkeys([c.CreateBatch, c.CloseBatch], 2),
+    {"waits": 0.5, "then": 0.6},
+)
+#: Waiting messages have the most state in memory.
+COLD_THEMES = (*THEMES, *[_WAITS] * 4)

@@ -30,9 +30,12 @@ class MessageId(NamedTuple):
 
 
 class Workload:
-    def __init__(self, random: Random, replicas: Replicas, rates: dict[str, float]) -> None:
-        """rates: how often some features are used. The seed decides for the others."""
-        self.random, self.replicas = random, replicas
+    def __init__(self, random: Random, replicas: Replicas, rates: dict[str, float], *, mixes_waits: bool = False) -> None:
+        """rates: how often some features are used. The seed decides for the others.
+
+        mixes_waits: messages that wait for a signal can be in any request and any `then`.
+        """
+        self.random, self.replicas, self.mixes_waits = random, replicas, mixes_waits
         self.queues = [f"default/{name}" for name in "abc"[: random.randint(1, 3)]]
         self.queues += self.pick([], [], ["default/parted", "default/parted.0"])
         self.group_count, self.bulk_max = self.pick(2, 5, 40), self.pick(2, 4, 8, 20)

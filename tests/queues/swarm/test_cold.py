@@ -1,0 +1,40 @@
+"""The cold mode of the swarm test, and that it finds planted bugs."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftq.queues.features.ids_after_restore import IdSkips
+from raftq.storage.write_overlay import Overlay
+from tests.queues.swarm import cold
+from tests.queues.swarm.run import Run
+
+
+def check(seed: int) -> None:
+    run = Run(seed, is_cold=True)
+    run.check()
+    cold.replay(seed, run.limits, run.replicas.entries)
+
+
+@pytest.mark.long
+def test_a_restart_after_every_entry_changes_no_result() -> None:
+    for seed in range(3):
+        check(seed)
+
+
+@pytest.mark.long
+@pytest.mark.extended
+def test_state_that_lives_in_memory_for_one_entry_is_found(monkeypatch) -> None:
+    monkeypatch.setattr(IdSkips, "request", lambda self: setattr(self, "pending", True))
+    with pytest.raises(AssertionError) as found:
+        list(map(check, range(50)))
+    assert "make swarm COLD=1" in found.value.__notes__[0]
+
+
+@pytest.mark.long
+@pytest.mark.extended
+def test_a_checkpoint_that_loses_a_change_is_found(monkeypatch) -> None:
+    begin_flush = Overlay.begin_flush
+    monkeypatch.setattr(Overlay, "begin_flush", lambda self: dict(list(begin_flush(self).items())[1:]))
+    with pytest.raises(AssertionError, match="on LMDB"):
+        list(map(check, range(50)))
