@@ -19,6 +19,7 @@ import msgspec
 import structlog
 
 from raftq.common import text_files
+from raftq.common.fsync import sync_file, sync_folder
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.settings.config import Config
 
@@ -47,7 +48,9 @@ def add(file: Path, cluster_id: str, folder_uuid: str = NO_FOLDER) -> None:
     with open(file, "a", encoding="utf-8", opener=lambda path, flags: os.open(path, flags, 0o600)) as out:
         out.write(f"{start}{cluster_id} {folder_uuid}\n")
         out.flush()
-        os.fsync(out.fileno())
+        sync_file(out.fileno())
+    if not content:
+        sync_folder(file.parent)
 
 
 def restrict(config: Config, folder_uuid: str, *, is_empty: bool) -> Config:

@@ -36,8 +36,14 @@ def raise_file_limit() -> int:
     wanted = FILES_WANTED if hard == resource.RLIM_INFINITY else min(hard, FILES_WANTED)
     if soft == resource.RLIM_INFINITY or soft >= wanted:
         return FILES_WANTED if soft == resource.RLIM_INFINITY else soft
-    resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
-    return wanted
+    while wanted > soft:
+        try:
+            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+        except (ValueError, OSError):  # older versions of macOS allow less than the hard limit
+            wanted //= 2
+        else:
+            return wanted
+    return soft
 
 
 def connection_limit(config: Config, files_max: int) -> int:

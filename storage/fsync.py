@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import errno
-import fcntl
 import os
 import sys
 from pathlib import Path
-from typing import Final
 
-#: Error codes of F_FULLFSYNC on file systems that do not support it, such as network shares.
-_UNSUPPORTED: Final = (errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL)
+from raftq.common.fsync import sync_file, sync_folder
+
+__all__ = ["allocate", "create_folder", "replace_file", "sync_data", "sync_file", "sync_folder"]
 
 
 def sync_data(file: int) -> None:
@@ -19,28 +17,6 @@ def sync_data(file: int) -> None:
         sync_file(file)
     else:
         os.fdatasync(file)
-
-
-def sync_file(file: int) -> None:
-    """Sync an open file or directory to disk: a file's content and size, or a directory's entries."""
-    if sys.platform == "darwin":  # on macOS, fsync leaves the data in the disk's write cache
-        try:
-            fcntl.fcntl(file, fcntl.F_FULLFSYNC)
-        except OSError as exc:
-            if exc.errno not in _UNSUPPORTED:
-                raise
-        else:
-            return
-    os.fsync(file)
-
-
-def sync_folder(folder: Path) -> None:
-    """Sync the directory's entries to disk."""
-    descriptor = os.open(folder, os.O_RDONLY)
-    try:
-        sync_file(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def create_folder(folder: Path, mode: int = 0o700) -> None:

@@ -23,8 +23,9 @@ import msgspec
 from raftq.client.client import AsyncClient
 from raftq.client.errors import FileRefused, NotFound
 from raftq.client.files.line_format import NotALine, Pointer, check_is_line, to_json_line, to_line
-from raftq.client.files.sidecar import sync_folder, write_all
+from raftq.client.files.sidecar import write_all
 from raftq.client.models import LeasedMessage
+from raftq.common.fsync import sync_file, sync_folder
 
 _BLOCK_BYTES = 1024 * 1024
 #: A line that exceeds the body size limit is stored as several messages. This many of them are fetched, and held in
@@ -225,7 +226,7 @@ class _SpoolWriter:
 
     def finish(self) -> SpooledLines:
         self._flush()
-        os.fsync(self._fd)
+        sync_file(self._fd)
         return self._lines
 
     def close(self) -> None:
@@ -251,7 +252,7 @@ class OutputFile:
     def __init__(self, path: Path) -> None:
         self.path = path
         self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o666)
-        sync_folder(path)
+        sync_folder(path.parent)
 
     def close(self) -> None:
         os.close(self._fd)
@@ -285,7 +286,7 @@ class OutputFile:
                 for block in _blocks(lines, segment.start, segment.end):
                     write_all(self._fd, block)
                 open_line = segment.open_end
-        os.fsync(self._fd)
+        sync_file(self._fd)
         return os.lseek(self._fd, 0, os.SEEK_CUR), open_line
 
 

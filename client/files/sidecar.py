@@ -19,6 +19,7 @@ from typing import Generic, TypeVar
 import msgspec
 
 from raftq.client.errors import FileInUse, FileRefused
+from raftq.common.fsync import sync_file, sync_folder
 
 State = TypeVar("State")
 
@@ -56,9 +57,9 @@ class Sidecar(Generic[State]):
         try:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
             write_all(fd, msgspec.json.encode(state))
-            os.fsync(fd)
+            sync_file(fd)
             new.rename(self.path)
-            sync_folder(self.path)
+            sync_folder(self.path.parent)
         except BaseException:
             os.close(fd)
             raise
@@ -74,15 +75,6 @@ def write_all(fd: int, data: bytes | bytearray) -> None:
     rest = memoryview(data)
     while rest:
         rest = rest[os.write(fd, rest) :]
-
-
-def sync_folder(path: Path) -> None:
-    """Fsync the parent folder of `path`, to make its directory entry durable."""
-    fd = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(fd)
-    finally:
-        os.close(fd)
 
 
 def _open_locked(path: Path) -> int:

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import os
-import shutil
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO, Final
 
 from raftq.client.connection.request_retries import DownloadFailed
 from raftq.client.connection.transport import Response
+from raftq.client.log import Log
 from raftq.client.models import BackedUp
+from raftq.client.operations.backup_files import copy_mode, replace_backup
+from raftq.common.fsync import sync_file
 
 #: Downloads a backup and passes each chunk to a callback. Returns the node's URL, and its response without the body.
 Download = Callable[[Callable[[bytes], Awaitable[None]]], Awaitable[tuple[str, Response]]]
@@ -24,6 +24,8 @@ PREFER_STREAM: Final = {"Prefer": "raftq-stream"}
 _END_MARKER_BYTES: Final = 32
 #: A file is synced in steps of this size. One large sync would hold up the log of a node on the same disk.
 _SYNC_BYTES: Final = 8 * 1024 * 1024
+
+_log = Log("raftq.client")
 
 
 async def save_backup(target: Path | BinaryIO, download: Download) -> BackedUp:
@@ -37,35 +39,15 @@ async def save_backup(target: Path | BinaryIO, download: Download) -> BackedUp:
             copy_mode(replaced, part)
             saved = await _save(file, download, syncs=True)
             await asyncio.to_thread(_sync, file)
-        part.replace(replaced)
+        warning = await asyncio.to_thread(replace_backup, part, replaced)
     except BaseException as error:
         part.unlink(missing_ok=True)
         if isinstance(error, OSError):  # an OSError from `write` does not include the file name
             error.filename = error.filename or str(target)
         raise
-    await asyncio.to_thread(sync_folder, replaced.parent)
+    if warning is not None:
+        _log.warning("%s", warning)
     return saved
-
-
-def copy_mode(replaced: Path, new: Path) -> None:
-    """Copy the permissions of the file `replaced`, if it exists and the file system supports them, to
-    the file `new`.
-    """
-    with suppress(FileNotFoundError, PermissionError):
-        shutil.copymode(replaced, new)
-
-
-def sync_folder(folder: Path) -> None:
-    """Fsync a folder to make a rename in it durable.
-
-    Errors are ignored, since some file systems do not support this.
-    """
-    with suppress(OSError):
-        descriptor = os.open(folder, os.O_RDONLY)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
 
 
 def _resolve_target(target: Path) -> Path:
@@ -126,4 +108,4 @@ class _WriteFailed(Exception):
 
 def _sync(file: BinaryIO) -> None:
     file.flush()
-    os.fsync(file.fileno())
+    sync_file(file.fileno())

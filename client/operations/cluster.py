@@ -142,11 +142,12 @@ class ClusterOperations(BaseOperations):
 
     async def backup(self, target: Path | BinaryIO, *, silent_seconds: float = 600.0) -> BackedUp:
         """Save a backup of everything that one node has applied, from the first of the client's `urls` that can
-        make one.
+        make one. A node that has a leader is preferred.
 
         Args:
             target: A path either gets the complete backup or stays unchanged. After an error, a file object may
-                contain a partial backup.
+                contain a partial backup. If the new backup may not continue the history of the file at the path, that
+                file is kept with the suffix `.kept-N`, and a warning is logged.
             silent_seconds: How long the node may send nothing. The whole backup can take any time.
 
         Raises:

@@ -12,9 +12,13 @@ import shutil
 import signal
 import subprocess
 import tempfile
+import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
+from http import HTTPStatus
+from http.client import HTTPConnection, HTTPException
 from pathlib import Path
+from urllib.parse import urlsplit
 
 from raftq.client.errors import NotFound, Refused
 from raftq.common.node_process import RAFTQ, last_event, spawn_node, wait_until_ready
@@ -62,7 +66,7 @@ class Server:
         )
         self._process = self._spawn()
         try:
-            self._url = wait_until_ready(self._process, self._log, self._seconds)
+            self._url = self._wait_until_ready()
         except BaseException:
             self._kill()
             raise
@@ -107,7 +111,22 @@ class Server:
             shutil.rmtree(self.folder / "data")
             self._log.unlink()
             self._process = self._spawn(self._url.removeprefix("http://"))
-            wait_until_ready(self._process, self._log, self._seconds)
+            self._wait_until_ready()
+
+    def _wait_until_ready(self) -> str:
+        """Return the node's URL once `/readyz` succeeds, which is shortly after the node has a leader."""
+        deadline = time.monotonic() + self._seconds
+        url = wait_until_ready(self._process, self._log, self._seconds)
+        while url.startswith("http://") and self._process.poll() is None and time.monotonic() < deadline:
+            with closing(HTTPConnection(urlsplit(url).netloc, timeout=self._seconds)) as connection:
+                try:
+                    connection.request("GET", "/readyz")
+                    if connection.getresponse().status != HTTPStatus.SERVICE_UNAVAILABLE:
+                        break
+                except (OSError, HTTPException):  # a flag may have given the node a URL that only clients can reach
+                    break
+            time.sleep(0.005)
+        return url
 
     def apply(self, *files: str | os.PathLike[str], namespace: str = "default") -> None:
         """Give the node the queues, topics and schedules of these files, as `raftq apply --yes` does.

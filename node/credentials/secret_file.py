@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from raftq.common import text_files
+from raftq.common.fsync import sync_file
 
 SECRET_BYTES_MIN = 32
 SECRET_BYTES_MAX = 4096
@@ -110,7 +111,7 @@ def _temporary_file(path: Path, data: bytes, owner: tuple[int, int] | None = Non
                 os.fchmod(descriptor, mode)  # not by name, which the folder's owner could turn into a link
             file.write(data)
             file.flush()
-            os.fsync(file.fileno())
+            sync_file(file.fileno())
         yield temporary
     finally:
         temporary.unlink(missing_ok=True)

@@ -8,7 +8,6 @@ the supervisor, starts and stops nodes to match the file.
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -16,6 +15,7 @@ from pathlib import Path
 import msgspec
 
 from raftq.common import disk_errors, text_files
+from raftq.common.fsync import sync_file
 from raftq.node.exit_codes import Exit, Fatal
 
 
@@ -111,7 +111,7 @@ class ClusterFile:
             with self._temporary.open("wb") as file:
                 file.write(msgspec.json.format(encoded, indent=2) + b"\n")
                 file.flush()
-                os.fsync(file.fileno())
+                sync_file(file.fileno())
             self._temporary.rename(self.path)
         except OSError as error:
             raise self._write_error(error) from error

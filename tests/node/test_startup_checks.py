@@ -110,3 +110,13 @@ def test_the_limit_of_open_files_is_raised_to_what_is_allowed() -> None:
         )
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
+
+
+def test_a_file_limit_that_the_system_refuses_is_halved(monkeypatch: pytest.MonkeyPatch) -> None:
+    def setrlimit(_kind: int, limits: tuple[int, int]) -> None:
+        if limits[0] > 10_240:
+            raise ValueError("current limit exceeds maximum limit")
+
+    monkeypatch.setattr("resource.getrlimit", lambda _kind: (256, startup_checks.resource.RLIM_INFINITY))
+    monkeypatch.setattr("resource.setrlimit", setrlimit)
+    assert 5_120 < startup_checks.raise_file_limit() <= 10_240

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+import raftq
 from raftq.storage import fsync
 
 FULL = 51
@@ -74,3 +75,11 @@ def test_files_and_names_leave_the_cache_of_the_disk_on_macos(
     with pytest.raises(OSError, match=os.strerror(errno.EIO)):
         sync(path)
     assert len(mac.synced) == 2
+
+
+def test_only_one_module_calls_fsync() -> None:
+    """A plain fsync elsewhere would leave the data in the cache of a Mac's disk."""
+    root = Path(raftq.__file__).parent
+    parts = [part for part in root.iterdir() if part.is_dir() and part.name not in ("bench", "chaos")]
+    callers = [file for part in parts for file in part.glob("**/*.py") if "os.fsync(" in file.read_text()]
+    assert callers == [root / "common" / "fsync.py"]

@@ -18,6 +18,7 @@ import pytest
 from raftq.client.client import AsyncClient
 from raftq.client.connection.transport import AiohttpTransport, Exchange, Response
 from raftq.client.files import output_file, sidecar
+from raftq.common import fsync
 from tests.client.fake_nodes import IMPATIENT
 
 
@@ -46,7 +47,7 @@ class Crasher:
     def on_disk(self, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         """Also count the system calls of the code under test."""
         with monkeypatch.context() as patch:
-            for module in (sidecar, output_file):
+            for module in (sidecar, output_file, fsync):
                 patch.setattr(module, "os", _Calls(self))
             rename = Path.rename
             patch.setattr(Path, "rename", lambda path, target: self.pass_through() or rename(path, target))
