@@ -24,7 +24,7 @@ from raftq.api.app import Api
 from raftq.api.interfaces import Backup, BackupRefused, Limits, NodeMetric, SecretState
 from raftq.api.request import advertised_urls
 from raftq.api.state.member_reports import CertificateExpiry, MemberReport
-from raftq.node import damage, listen_sockets, log_buffer, startup_checks
+from raftq.node import damage, listen_sockets, log_buffer, second_cluster, startup_checks
 from raftq.node.archive.archive import Archive
 from raftq.node.archive.store import Budget
 from raftq.node.backups import Backups
@@ -60,7 +60,7 @@ class Node:
         self.leaders_met = 0
         #: Future whose result is the fatal error, if the node fails.
         self.failed: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
-        self.folder = environment.folder
+        self.folder, self._node_uuid = environment.folder, identity.node_uuid
         self._role = "follower"
         self._leader: str | None = None
         self._api = Api(self)
@@ -194,7 +194,7 @@ class Node:
         return peers
 
     def _report(self) -> MemberReport:
-        old_site = self._old_site
+        old_site, config = self._old_site, self.config
         links = filter(None, [certificates.first_to_expire for certificates in self.security.certificate_sets])
         first = min(links, key=lambda link: link.end, default=None)
         expiry = None if first is None else CertificateExpiry(first.description, 1000 * int(first.end.timestamp()))
@@ -204,6 +204,7 @@ class Node:
             stopped_by=old_site.stopped_by,
             certificate=expiry,
             dropped_log_lines=log_buffer.current_gap().lines,
+            bootstraps_alone=len(config.first_members) == 1 and not (config.join or config.bootstrap_record_file),
         )
 
     async def _on_peer_request(self, name: str, data: bytes) -> bytes:
@@ -224,6 +225,7 @@ class Node:
     def _on_fatal(self, error: BaseException) -> None:
         if not self.failed.done():
             damage.remember(self.folder, error)  # now, because the process may be killed while it stops
+            second_cluster.remember(self.folder, self._node_uuid, error)
             self.failed.set_result(error)
 
 

@@ -1,4 +1,4 @@
-"""Measures a member's lag in the log, and decides when this node has caught up after its start."""
+"""Measures a member's lag in the log, and decides when this node has caught up after its start or a snapshot."""
 
 from __future__ import annotations
 
@@ -34,8 +34,11 @@ class CatchUp:
         self._raft = raft
         #: The arguments of `measure_lag`, as of the start of the running measurement.
         self._noted: tuple[int, int, int] | None = None
-        #: Stays true, so that a busy follower does not flap.
+        #: Stays true until `reset`, so that a busy follower does not flap.
         self.is_done = False
+
+    def reset(self) -> None:
+        self.is_done, self._noted = False, None
 
     def update(self) -> None:
         raft = self._raft

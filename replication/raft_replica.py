@@ -79,7 +79,9 @@ class RaftReplica(Cycle[View]):
         return CatchUp(self._raft)
 
     def _check_caught_up(self) -> bool:
-        if not self._catch_up.is_done and self._applier.has_tables:
+        if self._applier.forwarder.needs_snapshot:
+            self._catch_up.reset()
+        elif not self._catch_up.is_done and self._applier.has_tables:
             raft = self._raft
             # Entries also arrive while this node cannot dial the leader, and so cannot acknowledge them.
             if raft.is_leader or (raft.leader is not None and self._peers.reachable(raft.leader)):
@@ -120,11 +122,18 @@ class RaftReplica(Cycle[View]):
             standby=member.standby,
             lag_seconds=None if lag is None or lag.lag_ms is None else lag.lag_ms / 1000,
             recovery_point_ms=None if lag is None else lag.recovery_point_ms,
-            disk_low=member.standby and node in self._lags.low_disks,
+            disk_low=self._waits_for_room(node),
             copy_stage=copy.stage,
             copy_bytes=copy.done_bytes,
             copy_total_bytes=copy.total_bytes,
         )
+
+    def _waits_for_room(self, node: str) -> bool:
+        member = self._raft.configuration.members[node]
+        if member.is_learner and self._raft.is_leader:
+            problem = self._snapshots.problems().get(node)
+            return node in self._lags.low_disks or (problem is not None and problem.missing_bytes > 0)
+        return member.standby and node in self._lags.low_disks
 
     def jump_ms(self) -> int:
         return self.clock_jump.ms

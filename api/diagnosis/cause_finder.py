@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from raftq.api.diagnosis import (
     backup_rules,
     batch_rules,
+    bootstrap_rules,
     certificate_rules,
     discard_rules,
     failure_rules,
@@ -152,8 +153,10 @@ class CauseFinder:
                     *self._sweeps.find(now_ms, is_sweeping=view.is_sweeping()),
                 ]
                 self._findings_at = monotonic()
-            quarantines = quarantine_rules.find_all(self._node.replica.stale())  # cheap, so never cached
-            return [*quarantines, *self._findings] if quarantines else self._findings
+            # These are cheap, so never cached. `raftq cluster add` asks right after its change.
+            quarantines = quarantine_rules.find_all(self._node.replica.stale())
+            bootstraps = bootstrap_rules.find(self._node.replica.status(), self._members.all())
+            return [*quarantines, *self._findings, *bootstraps]
 
     async def find_for_queues(self, keys: Sequence[str]) -> list[Finding]:
         """Return the causes of these queues, and cluster-wide causes that stop every queue.

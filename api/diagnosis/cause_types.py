@@ -71,6 +71,7 @@ CauseType = Literal[
     "discarded-messages",
     "other-cluster",
     "few-voters",
+    "unguarded-bootstrap",
 ]
 
 _DAY_MS = 86_400_000
@@ -541,7 +542,8 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "Ack or delete messages, purge a queue, delete other files on that disk, or use a larger disk.{advice}",
         "The free disk space of a node has been close to `disk_reserve_bytes` for 5 minutes. When the cluster starts "
         "to refuse enqueues, the cause is reported immediately, at the level `stuck`. The advice then lists "
-        "[the ways to accept enqueues again](runbooks.md#raftqenqueuesrefused).",
+        "[the ways to accept enqueues again](runbooks.md#raftqenqueuesrefused). It is also reported for a new node "
+        "that waits for room before it votes.",
         harm=Harm.ENDANGERS_WORK,
         alert="RaftqDiskAlmostFull",
     ),
@@ -704,6 +706,18 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         harm=Harm.ENDANGERS_WORK,
         alert="RaftqFewVoters",
         added=Added("0.6", "lagging-node"),
+    ),
+    "unguarded-bootstrap": CauseTemplate(
+        "look",
+        "`{node}` would start a second cluster if its data folder were ever empty, and confirm messages that this "
+        "cluster never gets.",
+        "",
+        "Give `{node}` the setting `join = true` and all `members`, or a `bootstrap_record_file` outside its data "
+        "disk. Then restart it.",
+        "The cluster has several members, and the settings of one name no other member, as is usual for the first node "
+        "of a cluster that has grown.",
+        harm=Harm.ENDANGERS_WORK,
+        added=Added("0.10", "lagging-node"),
     ),
 }
 assert set(TEMPLATES) == set(get_args(CauseType))

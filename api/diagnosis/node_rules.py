@@ -96,8 +96,13 @@ def find(
     for node, problem in sorted(status.copy_problems.items()):
         if node not in asking:
             yield _failed_copy_cause(node, problem, is_standby=node in standbys)
+    full_learners = [peer.id for peer in status.peers if peer.disk_low and not peer.standby and peer.reachable]
+    for node in full_learners:
+        if node not in status.copy_problems:
+            state = "less free disk than its reserve, so it stays a learner and replaces no node"
+            yield make_finding("disk", None, None, node=node, state=state, advice=" The node then votes by itself.")
     for issue in status.troubles:
-        is_explained = issue.kind in ("lag", "behind") and issue.node in status.copy_problems
+        is_explained = issue.kind in ("lag", "behind") and issue.node in (*status.copy_problems, *full_learners)
         if issue.seconds >= _GRACE_SECONDS[issue.kind] and not is_explained:
             yield _health_cause(status, issue, now_ms)
 

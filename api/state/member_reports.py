@@ -60,6 +60,8 @@ class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
     dropped_log_lines: int = 0
     #: The ids of the tokens that expire soon, and that were used on the member.
     expiring_tokens: Sequence[str] = ()
+    #: True if the member's settings would let it create the cluster alone on an empty data folder.
+    bootstraps_alone: bool = False
 
 
 class MemberReports:

@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -177,7 +178,16 @@ def _join(node: str, address: str, replaces: str | None, wait: bool, *, standby:
         lambda client: client.add_node(node, address, replaces=replaces, standby=standby), hints=_HINTS
     )
     _print_progress(f"{node} is now a {role} (entry {index:,})")
+    _warn_of_second_cluster()
     _wait_and_report(node, replaces, index, wait)
+
+
+def _warn_of_second_cluster() -> None:
+    """Name the members that would create the cluster again on an empty folder, now that it has other members."""
+    with suppress(Fatal):  # the change itself has succeeded
+        for cause in call_cluster(lambda client: client.causes(), timeout_seconds=5):
+            if cause.type == "unguarded-bootstrap":
+                echo(f"raftq: {cause.text} {cause.help}", err=True)
 
 
 def _joining_role(replaces: str | None, standby: bool, url: str | None = None) -> str:
@@ -240,7 +250,7 @@ class _JoinProgress:
         if not member.reachable:
             return f"waiting for {self._node} at {member.peer_address}: start it with raftq node --join"
         if member.disk_low:
-            return f"{self._node} is short of disk space: free some, or enlarge its disk"
+            return f"{self._node} is short of disk space, and waits: free some, or enlarge its disk"
         if member.voter:
             return f"{self._node} votes; waiting for the removal of {self._replaces}"
         if leader.match_index is None:  # a follower responded: only the leader knows the match indexes

@@ -46,9 +46,11 @@ def _file_sets_archive(config_file: str | None) -> bool:
 def setting_flags(state: LocalClusterState, node: LocalNode) -> list[str]:
     """Return the node's command-line flags.
 
-    `--members` lists all nodes for a joining node, and only the initial members for the others.
+    `--members` lists all nodes for a joining node, and only the initial members for the others. A sole initial
+    member joins too once the cluster has grown, or it would start a second cluster on an empty folder.
     """
-    listed = [member for member in state.nodes if node.joins or not member.joins]
+    joins = node.joins or sum(not member.joins for member in state.nodes) == 1
+    listed = [member for member in state.nodes if joins or not member.joins]
     members = ",".join(f"{member.id}={member.peer_address}" for member in listed)
     settings = {
         "node-id": node.id,
@@ -61,7 +63,7 @@ def setting_flags(state: LocalClusterState, node: LocalNode) -> list[str]:
         "peer-address": node.peer_address,
         "log-format": "logfmt",
     }
-    switches = ["--join"] if node.joins and len(state.nodes) > 1 else []
+    switches = ["--join"] if joins and len(state.nodes) > 1 else []
     return [*switches, *(f"--{name}={value}" for name, value in settings.items())]
 
 

@@ -30,6 +30,8 @@ from raftq.replication.commands import UnknownCommand
 from raftq.replication.halts import promises
 from raftq.replication.members import backup_identity
 from raftq.replication.raft.journal import REGULAR
+from raftq.replication.raft.membership import Memberships
+from raftq.replication.raft.metadata_keys import MEMBERSHIP
 from raftq.replication.replica import MEMORY_ERROR
 from raftq.storage import checkpoint, digest, snapshot
 from raftq.storage.checkpoint import Checkpoint
@@ -154,6 +156,10 @@ def _open_folders(folders: Sequence[Path], stack: ExitStack, warnings: list[str]
         else:
             if summary.damage:
                 warnings.append(f"{folder} is damaged: {summary.damage}")
+    if first_cluster := [folder for folder in opened if not folder.summary.is_second_cluster]:
+        others = [folder.summary.folder for folder in opened if folder.summary.is_second_cluster]
+        warnings += [f"{folder} was not used: it is a second cluster, so back it up alone" for folder in others]
+        opened = first_cluster
     clusters = {folder.summary.identity.cluster_id: folder.summary.folder for folder in opened}
     if len(clusters) > 1:
         listed = ", ".join(f"{folder} to {cluster}" for cluster, folder in clusters.items())
@@ -182,7 +188,7 @@ def _write_from(source: _Folder, folders: list[_Folder], work: Path, file: Path,
             tails = [_tail(folder, applied, term) for folder in (source, *folders)]
             tail = max(tails, key=lambda found: found.end)
             _check_not_voided(source, applied, tail)
-            _copy_tables(source.reader, database, applied, term)
+            _copy_tables(source, database, applied, term)
         except EnvironmentDamaged as error:
             raise _Unusable(str(error)) from error
         failed = Replay(database, tail.read, tail.voided).run()
@@ -244,13 +250,16 @@ def _entries(reader: FolderReader, first: int, last: int) -> Iterator[Entry]:
         first += len(chunk)
 
 
-def _copy_tables(reader: FolderReader, database: Database, applied: int, term: int) -> None:
+def _copy_tables(source: _Folder, database: Database, applied: int, term: int) -> None:
     """Copy the tables, and verify each checksum. Raises EnvironmentDamaged."""
+    reader, configuration = source.reader, source.summary.configuration
     with reader.begin_read() as txn:
         for _, chunk in digest.pack_chunks(reader.records, txn, chunk_bytes=_COPY_BYTES):
             with database.begin_write() as writing:
                 database.records.add(writing, digest.unpack_chunk(chunk), append=True)
     values = {"applied": u64(applied), "applied_term": u64(term), "clocks": reader.value("clocks")}
+    # The members' folders tell whether a later backup continues this one.
+    values[MEMBERSHIP] = None if configuration is None else Memberships((applied, configuration)).encode()
     checkpoint.write(database, Checkpoint({name: value for name, value in values.items() if value}))
 
 

@@ -5,17 +5,18 @@ Recovery commits every entry in that folder, even entries that were never commit
 folder lacks. So an operator must compare the surviving folders (`inspect_folder`) and choose one.
 
 Invariant: the cluster gets a new id, the folder gets a new uuid, and this node is the only member. So no lost node can
-come back with conflicting data. Lease receipts from before the recovery can no longer ack or nack a message, and old
-message ids are not reused.
+come back with conflicting data. Lease receipts from before the recovery can no longer ack or nack a message, and new
+messages get no old id.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from raftq.node import data_folders, identity
+from raftq.node import data_folders, identity, second_cluster
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.identity import Identity
 from raftq.node.offline.restore import incarnation_entry, is_incarnation_entry
@@ -57,8 +58,13 @@ class FolderSummary(NamedTuple):
     #: Unix time in milliseconds of the last change to the data. The log entry that a recovery or restore adds is
     #: ignored, unless the node has run since.
     changed_ms: int
+    #: The same for the last change that is known to be committed. A deposed leader appends later entries while its
+    #: successor already acknowledges others, so the time of such an entry says nothing about what the folder has.
+    committed_ms: int
     #: Why the folder was permanently excluded from the cluster, or "" if it was not.
     exclusion: str
+    #: True if the folder has founded its cluster a second time, and so has another history than the other folders.
+    is_second_cluster: bool
     #: Description of the corruption that makes the rest of the log unreadable, or that the node has recorded.
     #: "" if there is none.
     damage: str
@@ -86,6 +92,8 @@ class FolderSummary(NamedTuple):
         """
         if self.exclusion:
             return self.exclusion
+        if self.is_second_cluster:
+            return "a second cluster"
         if self.damage:
             return "damaged"
         return "" if self.last_term else "empty"
@@ -119,9 +127,10 @@ def recover(
         old_cluster_id=summary.identity.cluster_id,
         node=summary.identity.node_id,
         at_ms=wall_ms,
-        point_ms=summary.recovery_point_ms or summary.changed_ms,
+        point_ms=summary.recovery_point_ms or summary.committed_ms,
         last_entry_ms=summary.changed_ms,
         stops_old_site=stops_old_site,
+        committed_ms=summary.committed_ms,
     )
     owner = identity.new(cluster_id, summary.identity.node_id)
     address = peer_address or _peer_address(summary)
@@ -137,6 +146,8 @@ def recover(
             {identity.IDENTITY_KEY: identity.encode(owner), "term": u64(term), "vote": b"", ROSTER: b"", EXCLUDED: b""},
             [(term, CONFIGURATION + single_node.encode()), (term, incarnation_entry(summary.clocks, wall_ms))],
         )
+    with suppress(OSError):  # the record no longer counts, because it names the old uuid
+        (folder / second_cluster.FILE).unlink()
     return summary
 
 
@@ -158,16 +169,18 @@ def _summarize(reader: FolderReader) -> FolderSummary:
     stored = reader.value(MEMBERSHIP)
     configuration = membership.decode_base(stored)[1] if stored else None
     clocks = applied_clocks = decode_clocks(reader.value("clocks"))
-    changed_ms = clocks.wall_ms
+    changed_ms = committed_ms = clocks.wall_ms
+    first = max(reader.applied() + 1, log.first)
     last_term = log.entries(log.last, 0, 1)[0][2]
     try:
-        for command in _commands(log, max(reader.applied() + 1, log.first)):
+        for index, command in enumerate(_commands(log, first), first):
             if command[:1] == CONFIGURATION:
                 configuration = membership.decode(memoryview(command)[1:])
             elif command[:1] == REGULAR:
                 clocks = entries.clocks(command, 1)
                 if not is_incarnation_entry(command):
                     changed_ms = clocks.wall_ms
+                    committed_ms = changed_ms if index <= log.committed else committed_ms
         damage_record.check(reader.folder)
     except EnvironmentDamaged as error:
         damage = damage or error
@@ -184,7 +197,9 @@ def _summarize(reader: FolderReader) -> FolderSummary:
         configuration=configuration,
         clocks=clocks,
         changed_ms=changed_ms,
+        committed_ms=committed_ms,
         exclusion=log.named.get(EXCLUDED, b"").decode(),
+        is_second_cluster=bool(second_cluster.verdict(reader.folder, owner.node_uuid)),
         damage=str(damage or ""),
         torn=log.torn,
         is_standby=is_standby,

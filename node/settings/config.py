@@ -271,8 +271,9 @@ class Config(Struct, frozen=True, kw_only=True):
     disk_reserve_bytes: Annotated[
         Size,
         about(
-            "Disk space to keep free. If a voter or a learner has less space than this for new messages, the "
-            "cluster refuses enqueues with status 507. Leases and acks keep working."
+            "Disk space to keep free. If a voter has less space than this for new messages, the "
+            "cluster refuses enqueues with status 507. Leases and acks keep working. A learner with less "
+            "does not become a voter."
         ),
     ] = ByteCount(256 << 20)
     archive_seconds: Annotated[

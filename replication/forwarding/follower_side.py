@@ -45,6 +45,8 @@ _READ_RETRY_SECONDS = 1.0
 _OUTCOME_TIMEOUT_SECONDS = 60.0
 #: How long forwarded commands keep waiting after this node has stopped hearing from the leader.
 _SILENT_SECONDS = 1.0
+#: How long reads wait for their index while this node applies nothing, as before the leader has offered a snapshot.
+_STALLED_SECONDS = 5.0
 
 
 class _PendingCommand(NamedTuple):
@@ -92,6 +94,15 @@ class Forwarder:
         self._read_request_number, self._read_requested_at = self._next_number, 0.0
         #: (read index from the leader, reads to serve once that index is applied)
         self.confirmed_reads: list[tuple[int, list[asyncio.Future[Any]]]] = []
+        #: The applied index while reads wait for a later one, and since when it is unchanged.
+        self._stalled_at: tuple[int, float] | None = None
+        #: True while only a snapshot can bring this node up to date, which may take hours or never happen.
+        self.needs_snapshot = False
+
+    def set_needs_snapshot(self, needs_snapshot: bool) -> None:
+        self.needs_snapshot = needs_snapshot
+        if needs_snapshot:
+            self.refuse_reads()
 
     @property
     def idle(self) -> bool:
@@ -206,6 +217,8 @@ class Forwarder:
 
         Raises NotLeader and Overloaded.
         """
+        if self.needs_snapshot:
+            raise NotLeader(self._raft.leader)
         self._schedule_flush()
         future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         self._unsent_reads.append(future)
@@ -252,7 +265,7 @@ class Forwarder:
             self.fail_all()
 
     def tick(self) -> None:
-        """Resend a ReadIndex request that got no response, and fail the commands that have timed out."""
+        """Resend a ReadIndex request that got no response, and fail the commands and reads that have timed out."""
         now = self._clock()
         if self._silent_since is not None and now - self._silent_since > _SILENT_SECONDS:
             self.fail_all()
@@ -262,6 +275,12 @@ class Forwarder:
             and (leader := self.leader()) is not None
         ):
             self._request_read_index(leader)
+        if not self.confirmed_reads:
+            self._stalled_at = None
+        elif self._stalled_at is None or self._stalled_at[0] != self._raft.applied_index:
+            self._stalled_at = self._raft.applied_index, now
+        elif now - self._stalled_at[1] >= _STALLED_SECONDS:
+            self.refuse_reads()
         while self._pending:
             number = next(iter(self._pending))
             if now - self._pending[number].proposed_at < _OUTCOME_TIMEOUT_SECONDS:

@@ -25,6 +25,10 @@ _REMINDER_SECONDS = 60.0
 _log = structlog.get_logger("raftq.replica")
 
 
+class SecondCluster(Diverged):
+    """This data folder has founded a cluster that existed already."""
+
+
 class BootstrapGuard:
     def __init__(
         self,
@@ -79,7 +83,7 @@ class BootstrapGuard:
         # The folder of an older release may only seem to be a founder, and a removed peer may know its predecessor.
         if is_alone and hello.config_index >= raft.memberships.index and hello.folders.get(raft.id, uuid) != uuid:
             self._on_fatal(
-                Diverged(
+                SecondCluster(
                     f"this node has started a second cluster on an empty data folder: {hello.node_id} knows {raft.id} "
                     "with another folder. Keep this folder if it holds messages. Start the node on its old folder, or "
                     f"on an empty one with `join` and `members`, and run: raftq cluster replace {raft.id} {raft.id}"

@@ -93,6 +93,8 @@ class Recovery(msgspec.Struct, frozen=True, kw_only=True):
     last_entry_ms: Number
     #: Whether the nodes of the old cluster are to stop serving clients.
     stops_old_site: bool = False
+    #: Timestamp of the last entry that was known to be committed. None if a release up to 0.9.0 wrote the record.
+    committed_ms: Number | None = None
 
 
 class Hello(msgspec.Struct, tag="hello", tag_field="kind"):

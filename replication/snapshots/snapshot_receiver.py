@@ -219,6 +219,11 @@ class SnapshotReceiver:
         """Return (bytes received, total bytes) of the running download, or None."""
         return None if self._download is None else (self._download.written_bytes or 0, self._download.bytes)
 
+    def is_needed(self) -> bool:
+        """Return whether this node is loading a snapshot, or has had to refuse one that it still needs."""
+        offer = self._download or self._refused
+        return offer is not None and not self._is_obsolete(*offer.log_position)
+
     def refused_bytes(self) -> int | None:
         """Return the size of the tables that this node needs and has no room for, or None."""
         refused = self._refused

@@ -177,7 +177,7 @@ def test_a_node_that_has_copied_the_recovery_knows_the_old_site_until_it_is_shut
 
 
 def test_each_recovery_is_recorded_and_no_earlier_cluster_id_is_used_again(tmp_path: Path) -> None:
-    folder = folder_of(tmp_path / "n1", (2, regular(7, 8000)))
+    folder = folder_of(tmp_path / "n1", (2, regular(7, 8000)), committed=2)
     records.allow_serving(folder, 9999)
     recovery.recover(folder, "c2", "h:1", 9000, stops_old_site=True)
     recovery.recover(folder, "c3", "h:1", 9500)

@@ -78,6 +78,7 @@ const CAUSE_TYPES = {
   "discarded-messages": { title: "Old messages were discarded" },
   "other-cluster": { title: "Another cluster runs" },
   "few-voters": { title: "Too few voters" },
+  "unguarded-bootstrap": { title: "A node could start a second cluster" },
 };
 
 /** Return the title of a cause. Falls back to the type's name, because a newer cluster may report unknown types. */

@@ -104,3 +104,9 @@ def test_a_drill_does_not_hide_that_production_has_no_leader() -> None:
     reports = {"n1": MemberReport(other_nodes=[OtherNode("new", "dr1", recovery=RECOVERY)])}
     [found] = recovery_rules.find(status(leader=None, leaderless_seconds=30.0), reports, NOW_MS)
     assert ("has no leader" in found.cause.text, "start the nodes" in found.cause.help) == (True, True)
+
+
+def test_a_learner_that_waits_for_disk_space_is_reported_without_stopping_work() -> None:
+    learner = msgspec.structs.replace(peer("n4", disk_low=True), role="learner", voter=False)
+    [found] = node_rules.find(status(learner), NOW_MS)
+    assert (found.cause.type, found.cause.level, "stays a learner" in found.cause.text) == ("disk", "look", True)

@@ -14,6 +14,7 @@ from raftq.node import bootstrap_record
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.local.cluster_file import ClusterFile, LocalClusterState, LocalNode
 from raftq.node.offline import recovery
+from raftq.node.old_site import records
 from raftq.node.settings import config_sources
 from raftq.queues import commands
 from raftq.replication import entries
@@ -224,7 +225,7 @@ def test_a_repeated_recovery_says_that_it_is_done(tmp_path: Path) -> None:
 
 
 def test_a_second_recovery_prints_the_time_of_the_data(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    folder = folder_of(tmp_path / "n1", (2, CONFIGURATION + THREE.encode()), (2, regular(7, 86_400_000)))
+    folder = folder_of(tmp_path / "n1", (2, CONFIGURATION + THREE.encode()), (2, regular(7, 86_400_000)), committed=3)
     for _ in range(2):
         assert run(["recover", "--data", str(folder), "--yes"]) == 0
         assert "The folder has the state of 1970-01-02" in capsys.readouterr().out
@@ -320,3 +321,12 @@ def test_a_recovery_warns_if_the_clock_is_behind_the_data(
     assert run(["recover", "--data", str(standby_folder(tmp_path / "n1", recovery_point_ms)), "--yes"]) == 0
     output = capsys.readouterr().out
     assert ("Correct the clock" in output, " ago)" in output) == (is_behind, not is_behind)
+
+
+def test_the_recovery_point_of_a_voter_is_its_last_committed_entry_and_the_whole_log_stays(tmp_path: Path) -> None:
+    folder = folder_of(tmp_path / "n1", (2, regular(7, 8000)), (2, regular(8, 9000)), committed=2)
+    before = stored(folder)[1]
+    recovery.recover(folder, "c2", "h:1", 20_000)
+    [record] = records.read_recoveries(folder, "c2")
+    assert (record.point_ms, record.committed_ms, record.last_entry_ms) == (8000, 8000, 9000)
+    assert stored(folder)[1][:3] == before

@@ -1,0 +1,49 @@
+"""Remembers that a data folder has founded its cluster a second time, so that a restart does not let it serve again.
+
+The other members stop dialing such a node once it is removed, so it may never be told again. No other cause of exit
+code 22 is stored, because such a folder can be the only good copy.
+
+The record names the folder's uuid. A recovery changes the uuid, and so clears the record in the same atomic step.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+import structlog
+
+from raftq.node.exit_codes import Exit, Fatal
+from raftq.replication.members.bootstrap_guard import SecondCluster
+from raftq.storage.fsync import replace_file
+
+FILE: Final = "second-cluster"
+
+_log = structlog.get_logger("raftq.node")
+
+
+def remember(folder: Path, node_uuid: str, error: BaseException) -> None:
+    """Write the record if the fatal `error` says that `folder` is a second cluster."""
+    if not isinstance(error, SecondCluster):
+        return
+    try:
+        replace_file(folder / FILE, f"{node_uuid}\n{error}\n".encode())
+    except OSError as failure:
+        _log.error(f"cannot record that {folder} is a second cluster: {failure.strerror}. Do not start a node on it")
+
+
+def verdict(folder: Path, node_uuid: str) -> str:
+    """Return why the folder is a second cluster, or "" if it is none. Raises Fatal."""
+    try:
+        uuid, _, reason = (folder / FILE).read_text(encoding="utf-8", errors="replace").partition("\n")
+    except FileNotFoundError:
+        return ""
+    except OSError as error:
+        raise Fatal(Exit.CONFIG, f"cannot read {folder / FILE}: {error.strerror}") from error
+    return reason.strip() if uuid == node_uuid else ""
+
+
+def check(folder: Path, node_uuid: str) -> None:
+    """Raise SecondCluster if an earlier start has found that the folder is one."""
+    if reason := verdict(folder, node_uuid):
+        raise SecondCluster(reason)
