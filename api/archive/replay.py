@@ -16,6 +16,7 @@ from raftq.api.archive.recovery_gaps import recovery_gaps
 from raftq.api.archive.routes import archived_name
 from raftq.api.archive.run_schemas import ReplayProgress, ReplayRequest
 from raftq.api.archive.runs import Run, RunStore
+from raftq.api.archive.targets import Target
 from raftq.api.http import identifiers, problems
 from raftq.api.http.responses import Response
 from raftq.api.page_sender import Outgoing
@@ -95,10 +96,16 @@ class _Step:
         if run is None or (run.is_done and request.run > run.number):
             run = await self._new_run(run)
             await self._check_purges(run)
+        target, warnings = Target(self._ctx, self._key), []
         if run.is_done:
-            return _progress(run)
+            return replace(_progress(run), warnings=target.finished_run_warnings(run) if request.dry_run else [])
+        if await target.must_start_again(run, request):
+            warnings = [target.refill_warning()] if run.report.messages else []
+            run = self._from_start(run)
+            run.target = target.mark
         if request.dry_run:
-            return await self._count(run)
+            counted = await self._count(run)
+            return replace(counted, warnings=[*warnings, *counted.warnings])
         before = run.report.messages
         if run.page_end is not None:
             items = await self._read_saved_page(run, run.page_end)
@@ -142,9 +149,19 @@ class _Step:
         await self._check_purges(rest)
         if await self._has_new_messages(replace(rest, cursor=after)):
             return rest
-        fresh = queue_copy.CopyReport()
+        return self._from_start(previous)
+
+    def _from_start(self, previous: ReplayRun) -> ReplayRun:
+        """Return a new run with the same range."""
         return replace(
-            previous, number=run.number, start_index=run.start_index, cursor=previous.start, is_done=False, report=fresh
+            previous,
+            number=max(previous.number, self._request.run),
+            start_index=self._reader.whole.last,
+            cursor=previous.start,
+            page_end=None,
+            is_done=False,
+            report=queue_copy.CopyReport(),
+            target=None,
         )
 
     async def _has_new_messages(self, run: ReplayRun) -> bool:

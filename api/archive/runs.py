@@ -39,6 +39,18 @@ _SKIPPED: Final = ("refused", "cancelled", "replaced", "expired", "part", "body"
 _DETAILS_MAX, _DETAIL_CHARACTERS_MAX = 20, 300
 
 
+class TargetMark(msgspec.Struct):
+    """The state of a queue before a run has filled it, see `targets`."""
+
+    index: int
+    #: The number of the queue, or the numbers of its partitions. A purge or a deletion changes them.
+    numbers: list[int]
+    #: Number of messages that had left the queue in any way. None rules out that the run fills the queue again.
+    gone: int | None
+    #: The same without those that were purged, cancelled, deleted or replaced.
+    finished: int
+
+
 class Run(msgspec.Struct, kw_only=True):
     """The saved state of a run. It is stored and read by other nodes, so a new field needs a default."""
 
@@ -51,6 +63,8 @@ class Run(msgspec.Struct, kw_only=True):
     page_end: tuple[int, int] | None = None
     is_done: bool = False
     report: CopyReport = msgspec.field(default_factory=CopyReport)
+    #: None if a node up to 0.9.0 has taken the last step.
+    target: TargetMark | None = None
 
     def progress(self, wait_seconds: float) -> dict[str, Any]:
         """Return the fields that the responses of replay and undo share."""

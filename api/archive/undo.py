@@ -11,7 +11,7 @@ import shlex
 from collections.abc import Iterator, Sequence
 from copy import deepcopy
 from functools import partial
-from typing import Final, Literal
+from typing import Final
 
 import msgspec
 
@@ -22,7 +22,9 @@ from raftq.api.archive.purge_cache import PurgedQueue, SignalProgress, position_
 from raftq.api.archive.reader import ArchiveReader, Purge
 from raftq.api.archive.routes import archived_name, describe_purge
 from raftq.api.archive.run_schemas import UndoProgress, UndoRequest
-from raftq.api.archive.runs import Run, RunStore
+from raftq.api.archive.runs import RunStore
+from raftq.api.archive.targets import Target
+from raftq.api.archive.undo_runs import Refill, UndoRun, store_of_purge
 from raftq.api.http import identifiers, problems
 from raftq.api.http.problems import Problem
 from raftq.api.http.responses import Response
@@ -48,28 +50,6 @@ _NOT_KEPT: Final = {
     "no-bodies": "the queue kept no bodies in the archive",
     "too-large": "it was larger than the archive's budget for purges",
 }
-
-
-class UndoRun(Run, kw_only=True):
-    #: Which messages this pass enqueues. A pass with only the parts follows a plain pass if they are requested later.
-    takes: Literal["plain", "all", "parts"]
-    #: Whether the undo gives the queue its old settings, and whether that step is behind it.
-    defines_queue: bool
-    is_prepared: bool = False
-    keeps_dedup_ids: bool
-    #: Only nodes of 0.5.0 read this field, and they require it.
-    keeps_replace_keys: bool
-    #: The name of the queue that gets the messages, if it is another one.
-    to: str | None = None
-    #: True if an undo of this or an earlier purge has run since this purge. Its copies look newer than they are, so
-    #: they must not count as replacements.
-    follows_undo: bool = False
-    #: Number of messages that this pass has read.
-    passed: int = 0
-    #: The wall time that decides which messages of the saved page have expired.
-    page_ms: int = 0
-    #: Whether the step that copies the stored signals is behind it.
-    has_signals: bool = False
 
 
 async def undo(ctx: RequestContext) -> Response:
@@ -132,8 +112,7 @@ def _choose(name: str, purges: list[Purge], gaps: list[Span], request: UndoReque
 
 
 def _store_of(ctx: RequestContext, purge: Purge) -> RunStore[UndoRun]:
-    event = purge.events[0]
-    return RunStore(ctx, ctx.node.replica.stale(), UndoRun, [ctx.queue, event.purge_id, event.index])
+    return store_of_purge(ctx, UndoRun, ctx.queue, purge)
 
 
 def _next_steps(name: str, to: str, subscriptions: Sequence[SubscriptionCopy]) -> list[str]:
@@ -164,6 +143,8 @@ class _Step:
         self._to = request.to or self._name
         #: A queue that was only purged has kept its definition, which may have changed since.
         self._restores_definition = self._event.kind == "queue-deleted" or request.to is not None
+        #: What the rule for a second run has to say.
+        self._target_warnings: list[str] = []
 
     def _target(self) -> QueueInfo | None:
         return self._ctx.node.replica.stale().queue(identifiers.queue_key(self._to))
@@ -175,8 +156,13 @@ class _Step:
             del run.report.counts["part"]
         elif run is None or (run.is_done and request.run > run.number):
             run = self._new_run()
+        target = Target(self._ctx, identifiers.queue_key(run.to or self._name))
         if run.is_done:
+            self._target_warnings = target.finished_run_warnings(run)
             return self._progress(run)
+        if await target.must_start_again(run, request):
+            self._target_warnings = [target.refill_warning()] if run.report.messages else []
+            run = self._started_again(run)
         if run.to != request.to:
             if run.passed or run.page_end is not None or run.takes == "parts":
                 advice = f"with --to {run.to}" if run.to else "without --to"
@@ -232,6 +218,13 @@ class _Step:
             keeps_replace_keys=info is None or not info.ready + info.delayed + info.leased,
         )
 
+    def _started_again(self, earlier: UndoRun) -> UndoRun:
+        run = self._new_run()
+        if run.number <= earlier.number:  # no copy of the earlier run is left, so none can pass for a replacement
+            run.number, run.follows_undo = earlier.number, earlier.follows_undo
+        run.takes = run.takes if earlier.takes == "plain" else "all"
+        return run
+
     def _unaddable_settings(self) -> list[str]:
         info, old, definition = self._target(), self._event.queue, self._event.definition
         if info is None or old is None or definition is None or not self._restores_definition:
@@ -253,6 +246,8 @@ class _Step:
         count = 0 if info is None else info.ready + info.delayed + info.leased
         if count and self._purge.messages and not run.report.messages:
             yield f"The restored messages go behind the {count:,} that {self._to} has now, also within a group."
+        if store_of_purge(self._ctx, Refill, self._ctx.queue, self._purge).latest is not None:
+            yield "An undo, a replay or a restore has already enqueued some of these messages again. They run twice."
         if not run.is_prepared and (names := self._unaddable_settings()):
             yield f"{self._to} does not get {' and '.join(names)} back."
         for other in self._purges:
@@ -434,8 +429,17 @@ class _Step:
         current = self._ctx.node.replica.stale().subscription_copies(self._ctx.queue)
         return list({(item.topic, item.queue): item for item in (*removed, *current)}.values())
 
+    def _next_steps(self, to: str) -> list[str]:
+        name, is_in_use = self._name, self._ctx.node.replica.stale().queue(self._ctx.queue) is not None
+        steps = _next_steps(name, to, self._subscriptions()) if is_in_use else []
+        return [
+            *steps,
+            f"If programs send signals to {name}, switch them to {to}. Until then, a signal to {name} wakes no "
+            "restored job, and the job can time out.",
+            f"To copy the signals that {name} has got meanwhile, stop its workers and run: raftq move {name} --to {to}",
+        ]
+
     def _progress(self, run: UndoRun, wait_seconds: float = 0.0) -> UndoProgress:
-        is_in_use = self._ctx.node.replica.stale().queue(self._ctx.queue) is not None
         return UndoProgress(
             **run.progress(wait_seconds) | {"done": run.is_done and not self._lacks_parts(run)},
             purge=describe_purge(self._purge),
@@ -443,11 +447,11 @@ class _Step:
             defines_queue=run.defines_queue,
             signals=run.report.signals,
             subscribed=run.report.subscribed,
-            warnings=list(self._warnings(run)) if self._request.dry_run and not run.is_done else [],
-            to=run.to,
-            next_steps=_next_steps(self._name, run.to, self._subscriptions())
-            if run.to and run.is_done and is_in_use
+            warnings=[*self._target_warnings, *(() if run.is_done else self._warnings(run))]
+            if self._request.dry_run
             else [],
+            to=run.to,
+            next_steps=self._next_steps(run.to) if run.to and run.is_done else [],
         )
 
 

@@ -47,7 +47,8 @@ def _run_options(command: Callable[..., Any]) -> Callable[..., Any]:
         click.option(
             "--again",
             is_flag=True,
-            help="Run again, although an earlier run of the same command has finished.",
+            help="Run again, although an earlier run of the same command has finished, or its messages may have "
+            "run before the queue was purged or deleted.",
         ),
         click.option(
             "--messages-per-second",

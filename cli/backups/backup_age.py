@@ -22,10 +22,6 @@ def backup_time_ms(head: SnapshotHead) -> int:
     return decode_clocks(head.clocks).wall_ms
 
 
-def backup_warning(head: SnapshotHead) -> str:
-    return data_age_warning("backup", backup_time_ms(head))
-
-
 def future_backup_warning(head: SnapshotHead, *, resets_clock: bool, is_single_node: bool) -> str:
     """Return what it means that the backup's time is ahead of this machine's clock, or "" if it is not."""
     now = time.time()
@@ -65,19 +61,25 @@ def standby_warning(node: str, recovery_point_ms: int | None) -> str:
     )
 
 
-def data_age_warning(source: str, wall_ms: int) -> str:
-    """Return the warning that work after `wall_ms` is missing from the restored data.
+def voter_warning(node: str, committed_ms: int) -> str:
+    return (
+        f"The folder has the state of {_when(committed_ms)}, which is the last that {node} knew to be committed. "
+        "Messages that were enqueued later may be missing, and work that was finished later may run again."
+    )
 
-    `source` is "backup" or "folder". `wall_ms` is the time of the last change in the source, or 0 if there was none.
-    """
+
+def backup_warning(head: SnapshotHead) -> str:
+    return (
+        f"The backup has the state of {_when(backup_time_ms(head))}. Work that was finished after that will run again, "
+        "and messages that were enqueued after that are not in it."
+    )
+
+
+def _when(wall_ms: int) -> str:
+    """Describe the time of the last change, which is 0 if there was none."""
     age = time.time() - wall_ms / 1000
     if not wall_ms:
-        when = "before the first write"
-    elif age < -60:
-        when = f"{format_utc(wall_ms)}, which is in the future"
-    else:
-        when = f"{format_utc(wall_ms)}, {format_duration(max(age, 0))} ago"
-    return (
-        f"The {source} has the state of {when}. Work that was finished after that will run again, and messages that "
-        f"were enqueued after that are not in it."
-    )
+        return "before the first write"
+    if age < -60:
+        return f"{format_utc(wall_ms)}, which is in the future"
+    return f"{format_utc(wall_ms)}, {format_duration(max(age, 0))} ago"

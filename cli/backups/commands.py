@@ -37,8 +37,9 @@ from raftq.cli.common.progress import with_byte_count
 from raftq.cli.common.suggested_commands import suggest
 from raftq.client.encoding.body_encoding import encode_json
 from raftq.client.models import BackedUp
-from raftq.client.operations.backups import copy_mode, sync_folder
+from raftq.client.operations.backup_files import copy_mode, replace_backup
 from raftq.common import disk_errors, text_files
+from raftq.common.fsync import sync_file
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.local import http_probe
 from raftq.node.local.local_cluster import FIRST_PORT
@@ -78,9 +79,12 @@ _HINTS = ErrorHints(unavailable="check with raftq cluster which nodes run, and n
 def backup(file: Path, folders: tuple[Path, ...], stop_at_memory_error: bool) -> None:
     """Save a backup of the cluster while it runs.
 
-    The backup comes from the first node in --url that can provide one, after that node has caught up. To keep the load
-    off the leader, name a follower. FILE is replaced only after the new backup is complete and verified. If FILE is -,
-    the backup goes to standard output, and status messages go to standard error.
+    The backup comes from the first node in --url that can provide one, after that node has caught up. Nodes without a
+    leader come last. To keep the load off the leader, name a follower. If FILE is -, the backup goes to standard
+    output, and status messages go to standard error.
+
+    FILE is replaced only after the new backup is complete and verified. If the new backup is older, or may be of
+    another cluster, the old file is kept as FILE.kept-1, and so on.
 
     With --data, the backup is made from the data folders of stopped nodes, without changing the folders. It includes
     their log up to the first command that cannot be applied. The output says what was left out.
@@ -176,8 +180,8 @@ def _replacing(file: Path) -> Iterator[Path]:
             staging.touch()
             copy_mode(target, staging)
             yield staging
-            staging.replace(target)
-            sync_folder(target.parent)
+            if (warning := replace_backup(staging, target)) is not None:
+                echo(f"raftq: {warning}", err=True)
     except OSError as error:
         raise Fatal(Exit.FILE_REFUSED, disk_errors.format_write_error(file, error)) from error
 
@@ -223,7 +227,7 @@ def _standard_output() -> Iterator[_CountingWriter]:
             yield out
             out.flush()
             if stat.S_ISREG(os.fstat(out.fileno()).st_mode):
-                os.fsync(out.fileno())
+                sync_file(out.fileno())
     except BrokenPipeError:
         raise
     except OSError as error:
@@ -287,6 +291,12 @@ def _staging_file(file: Path) -> Iterator[Path]:
     "days, no message is added twice.",
 )
 @click.option(
+    "--again",
+    is_flag=True,
+    help="With --queue or --stranded: fill a queue that was purged or deleted after an earlier run, although some "
+    "messages of that run may have run.",
+)
+@click.option(
     "--partial",
     "is_partial",
     is_flag=True,
@@ -310,6 +320,7 @@ def restore(
     queue: str | None,
     target: str | None,
     adds: bool,
+    again: bool,
     is_partial: bool,
     stranded: bool,
     config_file: Path | None,
@@ -337,10 +348,11 @@ def restore(
         with rereadable_file(file) as backup_file:
             from raftq.cli.backups.stranded_messages import restore_stranded  # imported lazily, like `restore_queue`
 
-            restore_stranded(backup_file, queue, is_partial=is_partial)
+            restore_stranded(backup_file, queue, is_partial=is_partial, again=again)
         return
-    if queue is None and is_partial:
-        raise click.UsageError("--partial is for a running cluster: add --queue or --stranded")
+    if queue is None and (is_partial or again):
+        flag = "--partial" if is_partial else "--again"
+        raise click.UsageError(f"{flag} is for a running cluster: add --queue or --stranded")
     if queue is None and (target is not None or adds):
         raise click.UsageError("--as and --add are for a single queue: add --queue")
     if queue is not None:
@@ -350,7 +362,7 @@ def restore(
             # imported lazily: it loads the storage layer and the state machine
             from raftq.cli.backups.restore_queue import restore_queue
 
-            restore_queue(backup_file, queue, target or queue, adds=adds, is_partial=is_partial)
+            restore_queue(backup_file, queue, target or queue, adds=adds, is_partial=is_partial, again=again)
         return
     variables = (config_sources.FILE_VARIABLE, config_sources.variable("node_id"))
     if config_file or flags["node_id"] or any(name in os.environ for name in variables):

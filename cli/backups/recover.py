@@ -11,7 +11,7 @@ from pathlib import Path
 
 import click
 
-from raftq.cli.backups.backup_age import data_age_warning, standby_warning
+from raftq.cli.backups.backup_age import standby_warning, voter_warning
 from raftq.cli.common.option_types import FOLDER, PATH
 from raftq.cli.common.output import echo
 from raftq.cli.common.suggested_commands import suggest
@@ -217,7 +217,12 @@ def _recover(
     if summary.is_standby:
         echo(standby_warning(node, summary.recovery_point_ms))
     else:
-        echo(data_age_warning("folder", summary.changed_ms))
+        echo(voter_warning(node, summary.committed_ms))
+    if summary.changed_ms > summary.committed_ms:
+        echo(
+            f"The entries above {summary.committed_index:,} are kept, although the old cluster may have dropped them. "
+            "Their messages can have ids that the old cluster has confirmed for other messages."
+        )
     if not yes:
         warning = _STANDBY_WARNING if summary.is_standby else _DATA_LOSS_WARNING
         echo(warning.format(node=node, applied=summary.committed_index))

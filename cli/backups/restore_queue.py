@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
 
 
-def restore_queue(file: Path, queue: str, target: str, *, adds: bool, is_partial: bool) -> None:
+def restore_queue(file: Path, queue: str, target: str, *, adds: bool, is_partial: bool, again: bool) -> None:
     """Restore `queue` from the backup `file` under the name `target`.
 
     With `adds`, the target may already exist. Raises Fatal.
@@ -43,7 +43,9 @@ def restore_queue(file: Path, queue: str, target: str, *, adds: bool, is_partial
         head = restore.verify_backup(file)
         with open_backup(file) as view:
             report = call_cluster(
-                lambda client: _restore(client, view, head.digest, queue, target, adds=adds, is_partial=is_partial)
+                lambda client: _restore(
+                    client, view, head.digest, queue, target, adds=adds, is_partial=is_partial, again=again
+                )
             )
     left_out, warning = report.left_out(), backup_warning(head)
     lines = [f"restored {target} with {format_count(report.messages)}, from entry {head.index:,} of {head.cluster_id}"]
@@ -77,21 +79,21 @@ def open_backup(file: Path) -> Iterator[View]:
 
 
 async def _restore(
-    client: AsyncClient, view: View, digest: str, queue: str, target: str, *, adds: bool, is_partial: bool
+    client: AsyncClient, view: View, digest: str, queue: str, target: str, *, adds: bool, is_partial: bool, again: bool
 ) -> CopyReport:
     token = (await client.read("/v1/token", dict[str, Any]))["token"]
     key = f"{effective_namespace(client.namespace, token)}/{queue}"
     source = view.copy(key, time.time_ns() // 1_000_000)
     if source is None:
         raise Fatal(Exit.REFUSED, f"the backup has no queue {key}: name another one, or add --namespace")
-    copier = QueueCopier(client, source, target, digest, is_partial=is_partial)
+    copier = QueueCopier(client, source, target, digest, is_partial=is_partial, again=again)
     if not await queue_exists(client, target):
         # a plain queue with a partition's name would block creating the partitioned queue
         if target == queue and _is_partition(view, key):
             parent = queue.rpartition(".")[0]
             advice = f"To restore all partitions: --queue {parent}. To restore this one as a plain queue: --as NAME"
             raise Fatal(Exit.REFUSED, f"{queue} is a partition of {parent}, and the cluster does not have it. {advice}")
-        await copier.create()
+        await copier.create(continues=adds)
     elif adds:
         await copier.add()
     else:

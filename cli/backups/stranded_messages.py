@@ -6,18 +6,22 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
+from http import HTTPStatus
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
+
+import msgspec
 
 from raftq.api.http import identifiers
 from raftq.api.queue_copy import CopyReport
 from raftq.cli.backups.queue_copy import QueueCopier
 from raftq.cli.backups.restore_queue import effective_namespace, open_backup, queue_exists
-from raftq.cli.common.connection import call_cluster, print_result
+from raftq.cli.common.connection import ErrorHints, call_cluster, errors_as_fatal, print_result
 from raftq.cli.common.interruption import reporting_interruption
 from raftq.cli.common.left_out import copied_signals_lines, left_out_lines
 from raftq.cli.common.output import echo
 from raftq.cli.common.table_output import format_utc_ms
+from raftq.client.errors import Refused
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.offline import restore
 from raftq.queues.features.queue_export import QueueCopy
@@ -31,18 +35,32 @@ if TYPE_CHECKING:
 _PAGE_QUEUES = 500
 #: A standby that has heard from the leader this long after its last entry has all entries of that millisecond.
 _SETTLED_MS = 500
+#: How long a deposed leader may have gone on appending, if the record of a recovery has no `committed_ms`. That is
+#: normally at most twice `election_ms_min`, and longer while the leader's disk stalls.
+_MARGIN_MS = 30_000
 
 
-def restore_stranded(file: Path, queue: str | None, *, is_partial: bool) -> None:
+class _Result(msgspec.Struct):
+    since_ms: int
+    reports: dict[str, CopyReport] = {}
+    #: Number of added messages from the time of which the recovered cluster has a part.
+    possible_duplicates: int = 0
+    #: Why some queues were not copied.
+    refusals: list[Refused] = []
+
+
+def restore_stranded(file: Path, queue: str | None, *, is_partial: bool, again: bool) -> None:
     """Enqueue the stranded messages of one queue, or of all queues of the namespace. Raises Fatal."""
     advice = "To continue, run the same command within 7 days: later, messages are added twice"
     with reporting_interruption(f"some stranded messages are still missing. {advice}"):
         head = restore.verify_backup(file)
         with open_backup(file) as view:
-            since_ms, reports = call_cluster(lambda client: _copy_all(client, view, head, queue, is_partial=is_partial))
+            copied = call_cluster(
+                lambda client: _copy_all(client, view, head, queue, is_partial=is_partial, again=again)
+            )
     total = CopyReport()
     lines = []
-    for name, report in reports.items():
+    for name, report in copied.reports.items():
         before = f", and {report.restored_before:,} by an earlier run" if report.restored_before else ""
         lines.append(f"{name}: {report.messages:,} added{before}")
         total.messages += report.messages
@@ -51,27 +69,50 @@ def restore_stranded(file: Path, queue: str | None, *, is_partial: bool) -> None
             total.leave_out(kind, count)
             total.details.setdefault(kind, []).extend(f"{name}: {text}" for text in report.details.get(kind, []))
     left_out = total.left_out()
-    lines.append(f"added {total.messages:,} messages that {head.cluster_id} got since {format_utc_ms(since_ms)}")
+    lines.append(f"added {total.messages:,} messages that {head.cluster_id} got since {format_utc_ms(copied.since_ms)}")
+    if copied.possible_duplicates:
+        lines.append(f"{copied.possible_duplicates:,} of them may also have reached this cluster, and then run twice")
     lines += copied_signals_lines(total.signals)
-    result = {"since_ms": since_ms, "queues": {name: report.messages for name, report in reports.items()}}
-    result["signals"] = total.signals
-    print_result(result | {"left_out": left_out}, "\n".join([*lines, *left_out_lines(left_out)]))
+    result = {
+        "since_ms": copied.since_ms,
+        "queues": {name: report.messages for name, report in copied.reports.items()},
+        "signals": total.signals,
+        "possible_duplicates": copied.possible_duplicates,
+        "left_out": left_out,
+    }
+    print_result(result, "\n".join([*lines, *left_out_lines(left_out)]))
+    if copied.refusals:
+        with errors_as_fatal(ErrorHints()):
+            raise Refused(HTTPStatus.CONFLICT, {"detail": "\n".join(refusal.detail for refusal in copied.refusals)})
     if "refused" in left_out:
         raise Fatal(Exit.REFUSED, f"the cluster refused {left_out['refused']['count']:,} of the messages")
+
+
+def after_log_ms(recovery: Recovery) -> int:
+    """Return the earliest enqueue time of a message that is newer than the recovered log.
+
+    Several log entries can share a millisecond, so in doubt the millisecond of the last entry counts. Request ids
+    depend on positions among the messages from this time on, so the result must never change between releases.
+    """
+    return recovery.last_entry_ms + (recovery.point_ms >= recovery.last_entry_ms + _SETTLED_MS)
 
 
 def first_missing_ms(recovery: Recovery) -> int:
     """Return the earliest enqueue time of a message that the recovered cluster may lack.
 
-    This is not the recovery point: a message gets its time before it is acknowledged. Several log entries can share a
-    millisecond, so in doubt the millisecond of the last entry counts as missing. A duplicate is better than a loss.
+    This is not the recovery point: a message gets its time before it is acknowledged. A duplicate is better than a
+    loss, so only a committed entry counts, unless a majority has confirmed the standby's leader after the last entry.
     """
-    return recovery.last_entry_ms + (recovery.point_ms >= recovery.last_entry_ms + _SETTLED_MS)
+    if (after_ms := after_log_ms(recovery)) > recovery.last_entry_ms:
+        return after_ms
+    if recovery.committed_ms is not None:
+        return recovery.committed_ms
+    return max(min(recovery.last_entry_ms, recovery.point_ms) - _MARGIN_MS, 0)
 
 
 async def _copy_all(
-    client: AsyncClient, view: View, head: SnapshotHead, queue: str | None, *, is_partial: bool
-) -> tuple[int, dict[str, CopyReport]]:
+    client: AsyncClient, view: View, head: SnapshotHead, queue: str | None, *, is_partial: bool, again: bool
+) -> _Result:
     cluster = await client.cluster(of_leader=True)
     recovery = next((item for item in cluster.recoveries if item.old_cluster_id == head.cluster_id), None)
     if recovery is None:
@@ -81,21 +122,34 @@ async def _copy_all(
     namespace = effective_namespace(client.namespace, (await client.read("/v1/token", dict[str, Any]))["token"])
     if queue is not None and view.queue(f"{namespace}/{queue}") is None:
         raise Fatal(Exit.REFUSED, f"the backup has no queue {namespace}/{queue}: name another one, or add --namespace")
-    reports, other_namespaces = {}, set[str]()
+    result, other_namespaces = _Result(since_ms), set[str]()
     for key in dict.fromkeys(_queue_keys(view)) if queue is None else [f"{namespace}/{queue}"]:
         key_namespace, name = identifiers.split_key(key)
-        stranded = _stranded(view, key, since_ms)
+        stranded = stranded_since(view, key, since_ms)
         if not stranded.signals and next(stranded.messages, None) is None:
             continue
         if key_namespace != namespace:
             other_namespaces.add(key_namespace)
             continue
-        copier = QueueCopier(client, _stranded(view, key, since_ms), name, f"s{head.digest}", is_partial=is_partial)
-        await (copier.add_stranded(since_ms) if await queue_exists(client, name) else copier.create())
-        reports[name] = copier.report
+        newer_ms = after_log_ms(recovery)
+        source = stranded._replace(messages=stranded_since(view, key, newer_ms).messages)
+        copier = QueueCopier(client, source, name, f"s{head.digest}", is_partial=is_partial, again=again)
+        older = (
+            item for item in stranded_since(view, key, since_ms).messages if item.message.enqueued_at_ms < newer_ms
+        )
+        copier.share_history(recovery.last_entry_ms, f"m{since_ms}", older if since_ms < newer_ms else ())
+        try:
+            await (copier.add_stranded() if await queue_exists(client, name) else copier.create(continues=True))
+        except Refused as refusal:
+            if refusal.status != HTTPStatus.CONFLICT:
+                raise
+            result.refusals.append(refusal)
+            continue
+        result.reports[name] = copier.report
+        result.possible_duplicates += copier.added_from_shared_time
     for other in sorted(other_namespaces):
         echo(f"raftq: another namespace has stranded messages: repeat this with --namespace {other}", err=True)
-    return since_ms, reports
+    return result
 
 
 def _queue_keys(view: View) -> Iterator[str]:
@@ -108,7 +162,7 @@ def _queue_keys(view: View) -> Iterator[str]:
                 yield view.names(counters.key)[-1]
 
 
-def _stranded(view: View, key: str, since_ms: int) -> QueueCopy:
+def stranded_since(view: View, key: str, since_ms: int) -> QueueCopy:
     source = view.copy(key, time.time_ns() // 1_000_000)
     assert source is not None, key
     return source._replace(

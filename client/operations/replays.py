@@ -101,6 +101,7 @@ class ReplayOperations(ArchiveOperations):
             worker, text, message_id: Select messages as in `archived`.
             messages_per_second: Maximum rate of the replay.
             again: Run a finished replay once more. If newer messages match the selection, it takes only these.
+                Also start again if the queue was purged or deleted after messages of an unfinished replay had run.
             partial: Continue even if the archive has a gap.
             dry_run: Only count the messages, as `left`. Pass the result as `counted` to replay exactly these.
             counted: The result of a dry run.
@@ -168,6 +169,18 @@ class ReplayOperations(ArchiveOperations):
         fixed = {"purge": plan.purge.id, "messages_per_second": messages_per_second}
         return await self._take_steps(path, body | fixed, plan, on_progress)
 
+    async def begin_restore(self, queue: str, restore_id: str, *, again: bool = False) -> dict[str, Any]:
+        """Begin or continue a restore, as `raftq restore --queue` does. It needs the scope `produce`.
+
+        Returns the response of `POST /v1/queues/{queue}/restores`.
+
+        Args:
+            restore_id: The start of the request ids with which the restore calls `enqueue_copies`.
+            again: Go on although messages of an earlier run may have run before the queue was purged or deleted.
+        """
+        request = ApiRequest("POST", f"/v1/queues/{queue_name(queue)}/restores", idempotent=True)
+        return await self._exchange(request, dict[str, Any], {"id": restore_id, "again": again})
+
     async def enqueue_copies(
         self,
         queue: str,
@@ -204,7 +217,12 @@ class ReplayOperations(ArchiveOperations):
             await asyncio.sleep(_POLL_SECONDS)
 
     async def _plan(self, path: str, body: dict[str, Any], kind: type[P], *, again: bool) -> P:
-        plan = await self._step(path, body | {"dry_run": True}, kind)
+        try:
+            plan = await self._step(path, body | {"dry_run": True}, kind)
+        except Refused as error:
+            if not again or error.fields.get("reason") != "target-emptied":
+                raise
+            return await self._step(path, body | {"dry_run": True, "run": error.fields["run"] + 1}, kind)
         if again and plan.done:
             return await self._step(path, body | {"dry_run": True, "run": plan.run + 1}, kind)
         return plan

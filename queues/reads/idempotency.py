@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from itertools import islice
+
 from raftq.queues import dedup, keys, repeated_requests
-from raftq.queues.command_base import QueueCommand
-from raftq.queues.enqueue import Enqueue
+from raftq.queues.command_base import QueueCommand, decode_reply
+from raftq.queues.enqueue import Enqueue, Enqueued
 from raftq.queues.reads.peek import PeekReads
+from raftq.queues.reply_cache import decode_cached_reply
 
 
 class IdempotencyReads(PeekReads):
@@ -17,6 +21,22 @@ class IdempotencyReads(PeekReads):
         """Return whether the reply cache has a reply for the command's request id. That reply may have expired."""
         key = repeated_requests.request_key(self._state, command)
         return key is not None and repeated_requests.find(self._state, key) is not None
+
+    def cached_enqueues(self, key: str, prefix: str, limit: int) -> Iterator[tuple[str, Enqueued]]:
+        """Yield the request ids with this prefix and their replies, up to `limit` for each type of enqueue.
+
+        Only a reply that is cached for longer than `reply_cache.SHARED_MS_MAX` is found.
+        """
+        if (number := self._ids_number(key)) is None:
+            return
+        for tag in sorted({kind.request_tag() for kind in (Enqueue, *Enqueue.__subclasses__())}):
+            start = len(keys.request(number, tag, ""))
+            first = keys.request(number, tag, prefix)
+            for request, value in islice(self._state.txn.scan(first, first + b"\xff"), limit):
+                cached = decode_cached_reply(value)
+                reply = decode_reply(cached.reply)
+                if cached.expires_ms > self._state.cluster.wall_ms and isinstance(reply, Enqueued):
+                    yield request[start:].decode(), reply
 
     def enqueued_before_ms(self, command: Enqueue, position: tuple[int, int, int], dedup_id: str | None) -> int | None:
         """Return the wall time at which an earlier command enqueued the message that `command` would enqueue again.

@@ -432,7 +432,7 @@ async def test_stranded_messages_complete_the_queue_of_an_interrupted_run(scene:
     source = source._replace(messages=iter(list(source.messages)))
     await scene.lose()
     await scene.client.define_queue("jobs", {})
-    await QueueCopier(scene.client, source, "jobs", "backup").add_stranded(0)
+    await QueueCopier(scene.client, source, "jobs", "backup").add_stranded()
     assert (scene.copy().subscriptions, scene.copy().info.settings.max_messages) == (source.subscriptions, 1)
 
 
@@ -497,7 +497,8 @@ async def test_an_earlier_restore_does_not_count_once_its_queue_is_emptied(scene
     if not may_read:
         monkeypatch.setattr(AsyncClient, "peek", refuse)
     for _ in range(3):
-        await scene.restore("--add")
+        # Without an archive, nothing says whether the messages of a deleted queue have run.
+        await scene.restore(*["--add"] * (removal == "purge_queue"))
         await scene.restore("--add")
         assert scene.bodies() == [b"1"]
         await getattr(scene.client, removal)("jobs")
@@ -518,5 +519,5 @@ async def test_a_repeated_restore_refills_a_purged_partition(scene, monkeypatch,
     for partition in 1, 2, 1:
         assert (purged := await scene.client.purge_queue(f"jobs.{partition}"))
         added = [(await scene.run("--json", "--add")).json["messages"] for _ in range(2)]
-        assert added == [purged if may_read else 9, 0]
-        assert sorted(scene.bodies() if may_read else set(scene.bodies())) == expected
+        assert added == [purged, 0]
+        assert sorted(scene.bodies()) == expected

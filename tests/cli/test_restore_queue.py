@@ -93,7 +93,7 @@ def test_sigterm_reports_an_incomplete_restore(
     before = signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job ignores it
     try:
         with pytest.raises(SystemExit) as ended:
-            restore_queue.restore_queue(BACKUP, "jobs", "jobs", adds=False, is_partial=False)
+            restore_queue.restore_queue(BACKUP, "jobs", "jobs", adds=False, is_partial=False, again=False)
     finally:
         signal.signal(signal.SIGINT, before)
     assert ended.value.code == 128 + signal.SIGTERM
@@ -126,4 +126,4 @@ async def test_every_restore_prints_the_time_of_the_backup_and_a_warning(raftq: 
     assert (ended.code, when in ended.out, "finished after that will run again" in ended.out) == (0, True, True), ended
     if "n1" in how:
         ended = await raftq("recover", "--data", "n1", "--yes")
-        assert (ended.code, when in ended.out, "will run again" in ended.out) == (0, True, True), ended
+        assert (ended.code, when in ended.out, "may run again" in ended.out) == (0, True, True), ended

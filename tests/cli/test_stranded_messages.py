@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from raftq.api.state.member_reports import MemberReport
 from raftq.cli.backups import restore_queue, stranded_messages
@@ -45,8 +46,53 @@ async def test_a_backup_of_another_cluster_is_refused(raftq: Raftq) -> None:
 
 
 def test_the_millisecond_of_the_last_entry_is_copied_if_the_standby_may_lack_a_part_of_it() -> None:
-    assert [stranded_messages.first_missing_ms(recovery(5000, point)) for point in (4999, 5001, 6000)] == [
+    assert [stranded_messages.after_log_ms(recovery(5000, point)) for point in (4999, 5001, 6000)] == [
         5000,
         5000,
         5001,
     ]
+
+
+def test_only_a_committed_entry_ends_the_search_unless_a_majority_has_confirmed_the_leader_since() -> None:
+    deposed, settled = recovery(90_000, 89_000), recovery(90_000, 91_000)
+    records = [replace(deposed, committed_ms=88_000), deposed, replace(settled, committed_ms=88_000), settled]
+    assert list(map(stranded_messages.first_missing_ms, records)) == [88_000, 59_000, 90_001, 90_001]
+
+
+async def test_a_run_after_one_of_a_released_version_adds_only_the_margin(scene, raftq, monkeypatch) -> None:  # noqa: F811
+    replica, client = raftq.node.replica, scene.client
+    await scene.enqueue(NewMessage(body=1))
+    await client.signal("jobs", "paid", 7)
+    replica.later(1)
+    recorded = recovery(replica.clock_ms, replica.clock_ms)
+    await scene.enqueue(NewMessage(body=2), NewMessage(body=3))
+    await scene.lose()
+    monkeypatch.setattr(stranded_messages, "open_backup", restore_queue.open_backup)
+    raftq.node.api.shared.members.own = lambda: MemberReport(recoveries=[recorded])
+    with monkeypatch.context() as patch:
+        patch.setattr(stranded_messages, "first_missing_ms", stranded_messages.after_log_ms)
+        await raftq("restore", str(BACKUP), "--stranded")
+    for added in (1, 0):
+        result = (await raftq("restore", str(BACKUP), "--stranded", "--json")).json
+        assert (result["queues"]["jobs"], result["signals"], result["possible_duplicates"]) == (added,) * 3
+        assert scene.bodies() == [b"2", b"3", b"1"]
+
+
+async def test_all_signals_that_repeated_jobs_wait_for_are_listed_at_once(scene, raftq, monkeypatch) -> None:  # noqa: F811
+    replica, client = raftq.node.replica, scene.client
+    recorded = recovery(replica.clock_ms, replica.clock_ms + 2000)
+    replica.later(3)
+    awaited = [("jobs", "first"), ("jobs", "second"), ("mails", "third")]
+    for queue, name in awaited:
+        await client.signal(queue, name, 7)
+    await client.enqueue("other", [NewMessage(body=1)])
+    await scene.lose()
+    for queue in ("mails", "other"):
+        await client.delete_queue(queue)
+    for queue, name in awaited:
+        await client.enqueue(queue, [NewMessage(body=1, wait_for=name, delay_seconds=600)])
+    monkeypatch.setattr(stranded_messages, "open_backup", restore_queue.open_backup)
+    raftq.node.api.shared.members.own = lambda: MemberReport(recoveries=[recorded])
+    ended = await raftq("restore", str(BACKUP), "--stranded")
+    assert (ended.code, "other: 1 added" in ended.out) == (Exit.REFUSED, True)
+    assert all(name in ended.error for _, name in awaited), ended

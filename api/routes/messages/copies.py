@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import re
 from collections.abc import Mapping, Sequence
 from typing import Annotated, Final, Literal, NamedTuple
 
@@ -44,6 +45,8 @@ _SQS_BODY_BYTES_MAX: Final = 2 * 2**20 + 2
 _ATTRIBUTES_BYTES_MAX: Final = 2**16 - 1
 #: Number of messages that are packed before other tasks get a turn.
 _STEP_MESSAGES: Final = 200
+#: Number of earlier requests for one page that are examined. Each purge of the queue can add one for each message.
+_SPLIT_REQUESTS_MAX: Final = 50
 
 _Number = Annotated[int, Meta(ge=0, le=NUMBER_MAX)]
 #: A wall time that readers can still format as a date.
@@ -141,6 +144,7 @@ async def enqueue_copies(ctx: RequestContext, source: FromArchive | None) -> Res
     # Look for an earlier attempt first, because it may have lacked a message that is refused.
     if (earlier := await _earlier_reply(ctx, request)) is not None:
         return _respond(ctx, messages, earlier, None)
+    _refuse_split_page(ctx.node.replica.stale(), ctx.queue, payload.request_id or "")
     packed, progress = [], await _checked_progress(ctx, messages)
     for index, message in enumerate(messages):
         if index % _STEP_MESSAGES == 0:
@@ -197,17 +201,33 @@ async def _checked_progress(ctx: RequestContext, messages: Sequence[CopiedMessag
 
 
 async def _earlier_reply(ctx: RequestContext, request: commands.RequestKey | None) -> replies.Enqueued | None:
-    """Return the cached reply to an earlier attempt of this request, or None."""
-    probe = commands.Enqueue(ctx.queue, [commands.EnqueuePart(0, None, b"")], request, auto_create=False)
+    """Return the cached reply to an earlier attempt of this request, or None.
+
+    Each type of command has its own replies, and the type of that attempt depended on the messages that it kept.
+    """
     view = await up_to_date_view(ctx)
-    if request is None or not view.has_cached_reply(probe):
-        return None
-    try:
-        return (await propose(ctx, probe, replies.Enqueued, ctx.queue))[0]
-    except problems.Problem as problem:
-        if problem.kind != "invalid":
-            raise
-        return None  # the reply has expired, so the state machine has run the probe, which has no messages
+    for kind in (commands.Enqueue, commands.EnqueueWithOptions) if request is not None else ():
+        probe = kind(ctx.queue, [commands.EnqueuePart(0, None, b"")], request, auto_create=False)
+        if view.has_cached_reply(probe):
+            try:
+                return (await propose(ctx, probe, replies.Enqueued, ctx.queue))[0]
+            except problems.Problem as problem:
+                # The reply has expired, so the state machine has run the probe, which has no messages.
+                if problem.kind != "invalid":
+                    raise
+    return None
+
+
+def _refuse_split_page(view: View, queue: str, request_id: str) -> None:
+    """Raise Problem 413 if an earlier restore has sent the messages of this page one by one, as `PageSender` does.
+
+    The page may be acceptable by now, for example after a limit was raised. Its messages must still keep their ids.
+    """
+    start, _, suffix = request_id.rpartition("-")
+    if start.startswith("restore-"):
+        for earlier, _ in view.cached_enqueues(queue, f"{start}-", _SPLIT_REQUESTS_MAX):
+            if re.fullmatch(rf"\d+-{re.escape(suffix)}", earlier[len(start) + 1 :]):
+                raise problems.too_large("messages", "An earlier attempt has sent these messages one by one.")
 
 
 def _has_timely_signal(ctx: RequestContext, message: CopiedMessage) -> bool:

@@ -1,0 +1,138 @@
+"""The route with which `raftq restore` begins to fill a queue. It applies the rule of `targets` to a second run.
+
+The request id of a page is `{id}-{position}-{suffix}`. The suffix is normally the number of the target, which a purge
+changes. Releases up to 0.9.0 chose other suffixes for a token without `read`, so a second run asks for the suffix.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from raftq.api.archive.runs import Run, RunStore, TargetMark
+from raftq.api.archive.targets import EMPTIED, Target
+from raftq.api.http.problems import Problem
+from raftq.api.http.request_schemas import Schema
+from raftq.api.http.response_schemas import Count, ResponseStruct
+from raftq.api.http.responses import Response
+from raftq.api.request.context import RequestContext
+from raftq.api.request.reads import linearizable_view
+from raftq.queues import commands
+from raftq.queues.reads import END
+from raftq.queues.views.view import View
+from raftq.requests import Id
+
+#: Number of earlier requests that are examined for each partition.
+_REQUESTS_MAX: Final = 16
+
+
+class RestoreRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
+    """Names the messages that a restore is about to enqueue."""
+
+    #: The start of the request ids of its pages.
+    id: Id
+    #: Go on although messages of an earlier run may have run before the queue was purged or deleted.
+    again: bool = False
+
+
+class RestorePartition(ResponseStruct):
+    """A queue or a partition that a restore fills."""
+
+    #: The first part of its message ids, and the last part of the next id.
+    number: Count
+    next_sequence: Count
+    #: The end of the request ids of its pages.
+    suffix: str
+
+
+class RestoreTarget(ResponseStruct):
+    """What a restore must know to enqueue no message twice."""
+
+    #: The partitions, or the queue itself. Empty if the queue does not exist.
+    partitions: list[RestorePartition]
+    #: The end of the request ids of pages that are sent to the queue's own name.
+    suffix: str
+    #: true if an earlier run has enqueued messages.
+    continues: bool
+    warnings: list[str]
+
+
+class RestoreRun(Run, kw_only=True):
+    """Only its mark is used."""
+
+
+RESTORE: Final = Schema(RestoreRequest)
+
+
+async def begin(ctx: RequestContext) -> Response:
+    """POST /v1/queues/{queue}/restores: Begin or continue a restore, as `raftq restore --queue` does. It is refused
+    if messages of an earlier run may have run, and the queue was then purged or deleted.
+    """
+    request = await ctx.decode(RESTORE)
+    view = await linearizable_view(ctx)
+    target, store = Target(ctx, ctx.queue), RunStore(ctx, view, RestoreRun, [ctx.queue, request.id])
+    response, filled = _describe(view, ctx.queue, request.id)
+    mark = None if store.latest is None else store.latest.target
+    if mark is not None and not filled and target.info is not None and target.info.created_index <= mark.index:
+        mark = None  # the earlier run has enqueued nothing
+    if mark is None and filled and target.info is not None:  # the earlier run was by a release without marks
+        mark = TargetMark(target.info.created_index, sorted(filled), 0, 0)
+    can_save = view.version >= commands.SaveReplayState.since
+    with ctx.shared.scanner.permit(ctx):
+        change = "kept" if mark is None else await target.change_since(mark)
+    if change != "kept":
+        if change not in ("emptied", "purged") and not request.again:
+            detail = target.refusal("add --again (in the API, `again`)")
+            raise Problem("conflict", detail, reason="target-unknown" if change == "unknown" else EMPTIED)
+        response.warnings.append(target.refill_warning())
+        if change == "purged":
+            response.warnings.append("None of them has run. Any that were cancelled or deleted return too.")
+        elif change != "emptied":
+            response.warnings.append("Those that have run meanwhile run again.")
+            if mark is not None and set(mark.numbers) & set(target.mark.numbers):
+                target.mark.gone = None  # the partitions that were not purged have had their messages for longer
+    if target.info is not None and can_save:
+        await target.note_refill()
+        if mark is None or change != "kept":
+            mark = target.mark
+        mark.numbers = target.mark.numbers
+        await store.save(RestoreRun(number=1, start_index=0, cursor=(0, 0), target=mark))
+    return ctx.respond(response)
+
+
+def _describe(view: View, key: str, restore_id: str) -> tuple[RestoreTarget, set[int]]:
+    """Return the response, and the numbers of the queues that earlier runs have filled."""
+    if view.settings(key) is None:
+        return RestoreTarget([], "", False, []), set()
+    keys = [f"{key}.{index}" for index in range(view.partitions(key) or 0)] or [key]
+    earlier = {name: _earlier_suffixes(view, name, restore_id) for name in dict.fromkeys([*keys, key])}
+    partitions = []
+    for name in keys:
+        number, next_sequence = map(int, (view.peek(name, "any", 1, END)[1] or "").split("-"))
+        suffixes = [suffix for suffix, numbers in earlier[name].items() if number in numbers]
+        partitions.append(RestorePartition(number, next_sequence, _latest(suffixes, str(number))))
+    suffix = partitions[0].suffix
+    if keys != [key]:  # these pages have messages of several partitions, so the purge of one must not change their ids
+        live = {partition.number for partition in partitions}
+        suffixes = [suffix for suffix, numbers in earlier[key].items() if numbers & live]
+        suffix = _latest(suffixes or [*earlier[key]], str(partitions[0].number))
+    filled = {number for found in earlier.values() for numbers in found.values() for number in numbers}
+    return RestoreTarget(partitions, suffix, bool(filled), []), filled
+
+
+def _earlier_suffixes(view: View, key: str, restore_id: str) -> dict[str, set[int]]:
+    """Return the suffixes of earlier requests, with the numbers of the queues that got their messages."""
+    found: dict[str, set[int]] = {}
+    for request_id, reply in view.cached_enqueues(key, f"{restore_id}-", _REQUESTS_MAX):
+        numbers = found.setdefault(request_id.rpartition("-")[2], set())
+        numbers |= {reply.queue_number} if reply.queue_numbers is None else _new_in(reply.messages())
+    return found
+
+
+def _new_in(messages: list[tuple[int, int, int, bool]]) -> set[int]:
+    return {number for number, _, _, is_duplicate in messages if not is_duplicate}
+
+
+def _latest(suffixes: list[str], default: str) -> str:
+    return max(suffixes, key=lambda suffix: (len(suffix), suffix), default=default)

@@ -1,0 +1,133 @@
+"""The rule for a second run of an undo, a replay or a restore whose target queue was purged or deleted meanwhile.
+
+A run marks its target before the first message. Later, the target's counters and the archived purges say how many
+messages have left it in any other way since: acked, cancelled, deleted, moved or dead. If there is none, the run may
+fill the target again. Otherwise it cannot tell which of its messages have run, and stops.
+"""
+
+from __future__ import annotations
+
+from typing import Final, Literal
+
+from raftq.api.archive.reader import ArchiveReader, Purge
+from raftq.api.archive.run_schemas import RunRequest
+from raftq.api.archive.runs import Run, TargetMark
+from raftq.api.archive.undo_runs import Refill, UndoRun, store_of_purge
+from raftq.api.http import identifiers
+from raftq.api.http.problems import Problem
+from raftq.api.request.context import RequestContext
+from raftq.api.request.reads import PAGE_MAX
+from raftq.queues.records import QueueRecord
+from raftq.queues.views.view import QueueInfo
+
+#: The reason of the refusal of a second run.
+EMPTIED: Final = "target-emptied"
+
+#: What has happened to a target since its mark:
+#: - kept: it was neither purged nor deleted.
+#: - undone: it was, and an undo has brought its messages back.
+#: - emptied: it was, and no message has left it in another way.
+#: - purged: the same for a purge, except that cancelled and deleted messages cannot be counted without the archive.
+#: - used: it was, and messages have left it in another way, or some have come back.
+#: - unknown: it was or may have been, and there is no record of its messages.
+Change = Literal["kept", "undone", "emptied", "purged", "used", "unknown"]
+
+
+def _live(queue: QueueInfo | QueueRecord) -> int:
+    return queue.ready + queue.leased + queue.delayed
+
+
+def _finished(info: QueueInfo) -> int:
+    return info.acked + info.dead_lettered + info.discarded + info.redriven
+
+
+class Target:
+    """The queue that a run fills, as it is at the time of this object's creation."""
+
+    def __init__(self, ctx: RequestContext, key: str) -> None:
+        view, archive = ctx.node.replica.stale(), ctx.shared.archive
+        self._ctx, self._key, self.name = ctx, view.names(key)[-1], identifiers.queue_name(key)
+        self.info = info = view.queue(self._key)
+        self._reader = ArchiveReader(ctx.node, archive, view, self._key) if archive and archive.enabled else None
+        self._is_archived = view.archive_mode(self._key).mode != "off"
+        self._purges: list[Purge] = []
+        self.mark = TargetMark(view.index, [], 0, 0)
+        if info is not None:
+            keys = [f"{self._key}.{at}" for at in range(info.partitions)] if info.partitions else [self._key]
+            self.mark = TargetMark(
+                view.index, [*map(view.number_of, keys)], info.enqueued - _live(info), _finished(info)
+            )
+
+    async def change_since(self, mark: TargetMark) -> Change:
+        """A mark without numbers stands for a run of a release that made no marks."""
+        info, reader = self.info, self._reader
+        if mark.numbers and set(mark.numbers) <= set(self.mark.numbers):
+            return "kept"
+        if reader is not None:
+            if reader.whole.after > mark.index:  # the archive was erased
+                return "unknown"
+            self._purges = [purge for purge in await reader.purges(PAGE_MAX) if purge.events[0].index > mark.index]
+        events = [event for purge in self._purges for event in purge.events]
+        if not mark.numbers and not events:
+            has_gap = reader is None or not self._is_archived or reader.has_gap(mark.index + 1, None)
+            return "kept" if info is not None and not (has_gap and info.removed) else "unknown"
+        if set(mark.numbers) - {*self.mark.numbers, *[event.queue_number for event in events]}:
+            if info is None or info.created_index > mark.index:
+                return "unknown"
+            return "purged" if mark.gone is not None and _finished(info) == mark.finished else "used"
+        undos = [
+            store_of_purge(self._ctx, UndoRun, self._key, purge).latest for purge in self._purges if purge.messages
+        ]
+        if any(undo is not None and (undo.report.messages or undo.page_end is not None) for undo in undos):
+            is_undone = all(undo is not None and undo.is_done and undo.to is None for undo in undos)
+            return "undone" if is_undone and info is not None else "used"
+        # A purge keeps the counters, and a deletion ends them.
+        arrived = sum(event.queue.enqueued for event in events if event.queue and event.kind == "queue-deleted")
+        gone = arrived + (info.enqueued - _live(info) if info else 0) - sum(purge.messages for purge in self._purges)
+        return "emptied" if gone == mark.gone else "used"
+
+    async def must_start_again(self, run: Run, request: RunRequest) -> bool:
+        """Apply the rule to an unfinished undo or replay, and keep its mark up to date. Raises Problem 409."""
+        if not run.report.messages and run.page_end is None:
+            before, run.target = run.target, self.mark
+            return before is not None and not set(before.numbers) <= set(self.mark.numbers)
+        mark = run.target or TargetMark(run.start_index, [], 0, 0)
+        change = await self.change_since(mark)
+        if change in ("kept", "undone"):
+            if change == "undone" or run.target is None:
+                run.target = TargetMark(self.mark.index, self.mark.numbers, 0 if change == "kept" else None, 0)
+            return False
+        # A message in the target may be a copy that has arrived after the purge, or that is in another partition.
+        is_safe = change == "emptied" and (self.info is None or not _live(self.info))
+        if not is_safe and request.run <= run.number:
+            again = f'add --again (in the API, `"run": {run.number + 1}`)'
+            advice = (
+                f"Or bring back what {self.name} had with raftq queues undelete {self.name}, and repeat this command."
+            )
+            raise Problem("conflict", f"{self.refusal(again)} {advice}", reason=EMPTIED, run=run.number)
+        if not request.dry_run:
+            await self.note_refill()
+        return True
+
+    def refusal(self, again: str) -> str:
+        return (
+            f"{self.name} was purged or deleted after an earlier run had put messages there, and it is unknown which "
+            f"of them have run, were cancelled or are back. To enqueue these messages too, {again}."
+        )
+
+    def refill_warning(self) -> str:
+        return (
+            f"{self.name} was purged or deleted after an earlier run had put messages there, so they are enqueued "
+            "again. If you also undo that purge or deletion, they run twice."
+        )
+
+    async def note_refill(self) -> None:
+        """Let a later undo of these purges warn that it would double messages."""
+        for purge in self._purges:
+            if (store := store_of_purge(self._ctx, Refill, self._key, purge)).latest is None:
+                await store.save(Refill(number=1, start_index=0, cursor=(0, 0)))
+
+    def finished_run_warnings(self, run: Run) -> list[str]:
+        if run.target is None or not run.report.messages or set(run.target.numbers) <= set(self.mark.numbers):
+            return []
+        return [f"{self.name} was purged or deleted since, so it may no longer have the messages of that run."]
