@@ -30,7 +30,9 @@ class MessageId(NamedTuple):
 
 
 class Workload:
-    def __init__(self, random: Random, replicas: Replicas, rates: dict[str, float], *, mixes_waits: bool = False) -> None:
+    def __init__(
+        self, random: Random, replicas: Replicas, rates: dict[str, float], *, mixes_waits: bool = False
+    ) -> None:
         """rates: how often some features are used. The seed decides for the others.
 
         mixes_waits: messages that wait for a signal can be in any request and any `then`.

@@ -1,0 +1,19 @@
+"""Generated days on which a repair is interrupted and repeated: nothing is lost or doubled, and the counts are true."""
+
+# ruff: noqa: F811 - imported fixtures
+
+from __future__ import annotations
+
+import pytest
+
+from tests.api.archive.conftest import cluster  # noqa: F401 - a fixture
+from tests.api.conftest import serve  # noqa: F401 - a fixture
+from tests.cli.bad_day_helpers import BadDay
+from tests.cli.repairs_helpers import site  # noqa: F401 - a fixture
+
+_MORE = [pytest.param(seed, marks=[pytest.mark.long, pytest.mark.extended]) for seed in range(24, 360)]
+
+
+@pytest.mark.parametrize("seed", [*range(24), *_MORE])
+async def test_a_repeated_repair_loses_and_doubles_nothing_and_counts_truly(site, monkeypatch, seed) -> None:
+    await BadDay(site, monkeypatch, seed).check()
