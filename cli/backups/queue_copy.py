@@ -217,16 +217,25 @@ class QueueCopier:
         results = await self._enqueue(queue, copies, request_id, has_expired=has_expired)
         purged: dict[int, list[int]] = {}
         newest = max(self._first_new_sequence, default=0)
-        for index, result in enumerate(results[: len(copies)]):
+        for index, result in enumerate(results):
             position = identifiers.parse_message_id(result.id or "") if result.outcome == "enqueued" else None
             if position is not None and position[0] < newest and position[0] not in self._first_new_sequence:
                 purged.setdefault(position[0], []).append(index)
+        if purged and len(results) > len(copies):  # messages have expired since, so the positions no longer match
+            is_whole_page = [len(indexes) for indexes in purged.values()] == [len(results)]
+            if not is_whole_page and not self._again:
+                line = (
+                    f"messages have expired, so it is unknown which of a page the purge of {self._target} has removed"
+                )
+                raise Fatal(Exit.REFUSED, f"{line}: add --again, which may add some messages twice")
+            request_id += "" if is_whole_page else " all"
+            purged = {max(purged): list(range(len(copies)))}
         for number, indexes in purged.items():
             refill_id = hashlib.sha256(f"{request_id} {number}".encode()).hexdigest()
             refilled = await self._enqueue_or_refill(
                 queue, [copies[index] for index in indexes], refill_id, has_expired=has_expired
             )
-            for index, result in zip(indexes, refilled, strict=True):
+            for index, result in zip(indexes, refilled, strict=False):
                 results[index] = result
         return results
 

@@ -116,7 +116,6 @@ class BadDay:
         if ended.code == Exit.REFUSED and "--again" in ended.error:
             assert self.was_emptied, ended
             assert self.has_other_causes or self.is_legacy, f"nothing has run: {ended}"
-            assert present == before, "a run that stops adds nothing"
             ended = await self.site.raftq(*self.command, "--json", "--again")
             assert ended.code == 0, ended
             self._check_complete(set())

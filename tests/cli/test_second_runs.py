@@ -132,3 +132,17 @@ async def test_an_undo_continues_if_the_purge_of_its_target_was_undone(site, hal
 async def test_an_undo_does_not_refill_a_target_whose_archive_was_erased(site, half_undone):
     await site.client.forget_archive("new")
     assert ((await site.raftq(*half_undone)).code, site.copy("new").info.ready) == (Exit.REFUSED, 0)
+
+
+async def test_a_refill_of_one_partition_loses_nothing_after_a_message_of_its_page_has_expired(scene, monkeypatch):
+    await scene.enqueue(
+        NewMessage(body=0, expires_seconds=5), *[NewMessage(body=at, group=str(at)) for at in range(1, 9)]
+    )
+    await scene.lose()
+    await scene.client.define_queue("jobs", {"partitions": 3})
+    await scene.restore("--add")
+    await scene.client.purge_queue("jobs.1")
+    monkeypatch.setattr("time.time_ns", lambda: 1_800_000_010 * 10**9)
+    assert "--again" in (await scene.run("--add")).error
+    await scene.restore("--add", "--again")
+    assert set(scene.bodies()) >= {b"%d" % at for at in range(1, 9)}

@@ -105,7 +105,7 @@ class CopyResult(ResponseStruct):
 
 
 class CopyResponse(ResponseStruct):
-    """One result for each message, in the order of the request."""
+    """One result for each message, in the order of the request. A repeat also has those of a larger first attempt."""
 
     messages: list[CopyResult]
 
@@ -332,6 +332,9 @@ def _respond(
 
         indexes = sorted(sorted(range(len(messages)), key=likelihood)[: reply.count])
     results = [CopyResult("refused" if message.replace_key is None else "replaced") for message in messages]
+    if (surplus := reply.count - len(indexes)) > 0:  # messages have expired since, and the client has left them out
+        indexes = range(reply.count)
+        results += [CopyResult("refused")] * surplus
     for index, (*position, is_duplicate) in zip(indexes, reply.messages(), strict=False):
         results[index] = CopyResult("duplicate" if is_duplicate else "enqueued", identifiers.message_id(*position))
     ctx.activity = activity_for_messages(0 if is_repeat else sum([item.outcome == "enqueued" for item in results]))
