@@ -430,14 +430,15 @@ class _Step:
         return list({(item.topic, item.queue): item for item in (*removed, *current)}.values())
 
     def _next_steps(self, to: str) -> list[str]:
-        name, is_in_use = self._name, self._ctx.node.replica.stale().queue(self._ctx.queue) is not None
-        steps = _next_steps(name, to, self._subscriptions()) if is_in_use else []
-        return [
-            *steps,
-            f"If programs send signals to {name}, switch them to {to}. Until then, a signal to {name} wakes no "
-            "restored job, and the job can time out.",
-            f"To copy the signals that {name} has got meanwhile, stop its workers and run: raftq move {name} --to {to}",
-        ]
+        name = self._name
+        signals = (
+            f"If programs send signals to {name}, switch them to {to}, and then run raftq move {name} --to {to} for "
+            f"those that came meanwhile. Until then, a signal to {name} wakes no restored job, which can time out."
+        )
+        if self._ctx.node.replica.stale().queue(self._ctx.queue) is None:
+            return [signals]
+        first, *others = _next_steps(name, to, self._subscriptions())
+        return [first, signals, *others]
 
     def _progress(self, run: UndoRun, wait_seconds: float = 0.0) -> UndoProgress:
         return UndoProgress(

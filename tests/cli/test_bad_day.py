@@ -11,9 +11,13 @@ from tests.api.conftest import serve  # noqa: F401 - a fixture
 from tests.cli.bad_day_helpers import BadDay
 from tests.cli.repairs_helpers import site  # noqa: F401 - a fixture
 
-_MORE = [pytest.param(seed, marks=[pytest.mark.long, pytest.mark.extended]) for seed in range(24, 360)]
+#: In the last two, the only message of a page that has options expires between two runs of a restore.
+_QUICK = [*range(24), 108, 120]
+_MORE = [
+    pytest.param(seed, marks=[pytest.mark.long, pytest.mark.extended]) for seed in range(360) if seed not in _QUICK
+]
 
 
-@pytest.mark.parametrize("seed", [*range(24), *_MORE])
+@pytest.mark.parametrize("seed", [*_QUICK, *_MORE])
 async def test_a_repeated_repair_loses_and_doubles_nothing_and_counts_truly(site, monkeypatch, seed) -> None:
     await BadDay(site, monkeypatch, seed).check()
