@@ -157,7 +157,8 @@ class PeerStatus(msgspec.Struct):
     lag_seconds: float | None = None
     #: For a standby: the cluster time up to which it has everything that was acknowledged. null if unknown.
     recovery_point_ms: int | None = None
-    #: For a standby: True if its free disk space is below its reserve. When the disk is full, it gets no more entries.
+    #: For a standby or a learner: True if it lacks disk space, so that it cannot become a voter. When the disk is
+    #: full, it gets no more entries.
     disk_low: bool = False
     #: While the member copies the data: `preparing` (the leader reads it), `sending` or `loading`. Only the leader
     #: knows this.
@@ -293,7 +294,7 @@ class Status(msgspec.Struct):
     clock_offset_ms: float | None
     #: For how long this node has neither been the leader nor heard from one.
     leaderless_seconds: float = 0.0
-    #: False from this node's start until its lag has once been small.
+    #: False from this node's start, and while it needs a snapshot, until its lag has once been small.
     has_caught_up: bool = True
     #: On the leader: the lag of each other member.
     lags: dict[str, Lag] = {}

@@ -353,7 +353,7 @@ async def health(ctx: RequestContext) -> Response:
 
 
 async def readiness(ctx: RequestContext) -> Response:
-    """GET /readyz: Check that this node is a voter, has caught up since its start, and can serve writes."""
+    """GET /readyz: Check that this node is a voter, has caught up, and can serve writes."""
     node = ctx.node
     if node.stopping:
         raise problems.stopping()
@@ -372,5 +372,5 @@ async def readiness(ctx: RequestContext) -> Response:
     if not any(peer.voter for peer in status.peers if peer.id == status.node_id):
         raise Problem("catching-up", "Not ready: this node does not vote before it has all data. Retry.", retry_after=1)
     if not status.has_caught_up:
-        raise Problem("catching-up", "Not ready: this node has not caught up since its start. Retry.", retry_after=1)
+        raise Problem("catching-up", "Not ready: this node has not caught up with the leader. Retry.", retry_after=1)
     return Response(b"ready\n", content_type=TEXT)
