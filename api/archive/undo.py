@@ -432,8 +432,8 @@ class _Step:
     def _next_steps(self, to: str) -> list[str]:
         name = self._name
         signals = (
-            f"If programs send signals to {name}, switch them to {to}, and then run raftq move {name} --to {to} for "
-            f"those that came meanwhile. Until then, a signal to {name} wakes no restored job, which can time out."
+            f"If programs send signals to {name}, switch them to {to}, and copy those that came meanwhile: "
+            f"raftq move {name} --to {to}. Until then, a signal to {name} wakes no restored job, which can time out."
         )
         if self._ctx.node.replica.stale().queue(self._ctx.queue) is None:
             return [signals]

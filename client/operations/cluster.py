@@ -19,7 +19,6 @@ from raftq.client.models import (
     Quarantines,
     VerificationStarted,
 )
-from raftq.client.operations.backups import PREFER_STREAM, save_backup
 from raftq.client.operations.base import BaseOperations, decode_response
 
 
@@ -153,5 +152,7 @@ class ClusterOperations(BaseOperations):
         Raises:
             OSError: The target cannot be written.
         """
+        from raftq.client.operations.backups import PREFER_STREAM, save_backup  # imported lazily: few programs need it
+
         download = partial(self._caller.download, "/v1/cluster/snapshot", PREFER_STREAM, silent_seconds)
         return await save_backup(target, download)
