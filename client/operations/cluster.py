@@ -139,7 +139,7 @@ class ClusterOperations(BaseOperations):
         path = f"/v1/quarantines/{quote(kind, safe='')}/{quote(name, safe='')}"
         return await self._exchange(ApiRequest("DELETE", path, idempotent=True), Quarantine)
 
-    async def backup(self, target: Path | BinaryIO, *, silent_seconds: float = 600.0) -> BackedUp:
+    async def backup(self, target: str | Path | BinaryIO, *, silent_seconds: float = 600.0) -> BackedUp:
         """Save a backup of everything that one node has applied, from the first of the client's `urls` that can
         make one. A node that has a leader is preferred.
 
@@ -155,4 +155,4 @@ class ClusterOperations(BaseOperations):
         from raftq.client.operations.backups import PREFER_STREAM, save_backup  # imported lazily: few programs need it
 
         download = partial(self._caller.download, "/v1/cluster/snapshot", PREFER_STREAM, silent_seconds)
-        return await save_backup(target, download)
+        return await save_backup(Path(target) if isinstance(target, str) else target, download)

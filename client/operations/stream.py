@@ -77,6 +77,11 @@ class Subscription:
             raise StopAsyncIteration
         raise pushed
 
+    def _take_back(self, message: LeasedMessage) -> None:
+        """Called by the blocking client if its caller was interrupted before it got the message. It comes next."""
+        for item in [message, *(self._pushed.get_nowait() for _ in range(self._pushed.qsize()))]:
+            self._pushed.put_nowait(item)
+
     async def add_credit(self, credit: int) -> None:
         """Allow the node to push `credit` more unsettled messages."""
         await self._stream.ask("credit", dict[str, int], subscription=self._name, credit=credit)

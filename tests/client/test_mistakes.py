@@ -109,3 +109,9 @@ async def test_refusals_name_the_cure(client):
         with pytest.raises(Refused) as refused:
             await client.enqueue("jobs", [NewMessage(body=1)] * count)
         assert "atomic=False" in str(refused.value)
+
+
+async def test_a_backup_takes_its_path_as_a_string(node, client, tmp_path):
+    node.backup_body = b"data"
+    await client.backup(str(tmp_path / "backup"))
+    assert (tmp_path / "backup").read_bytes() == b"data"

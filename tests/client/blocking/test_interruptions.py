@@ -12,7 +12,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftq import Client, Unavailable
+from raftq import Client, NewMessage, Unavailable
 from raftq.client.blocking import background_loop
 from raftq.client.blocking.background_loop import BackgroundLoop
 from tests.support.waiting import until
@@ -49,6 +49,17 @@ async def test_a_delivery_that_an_interrupted_next_never_returned_is_released(no
 
     assert await asyncio.wait_for(asyncio.to_thread(program), 90) == ("ada", 0)
     assert "neither acked nor nacked" not in caplog.text
+
+
+async def test_a_pushed_message_that_an_interrupted_next_never_returned_comes_next(node, monkeypatch):
+    def program():
+        with Client(node.url) as client, client.stream() as stream:
+            client.enqueue("jobs", [NewMessage(body="ada"), NewMessage(body="bob")])
+            subscription = stream.subscribe("jobs", credit=2)
+            interrupt_next(subscription, monkeypatch)
+            return next(subscription).body
+
+    assert await asyncio.to_thread(program) == "ada"
 
 
 def test_a_result_that_arrives_after_the_interruption_is_passed_on(monkeypatch):
