@@ -18,7 +18,7 @@ from raftq.api.http.responses import JSON, Response
 from raftq.api.request import auth
 from raftq.api.request.audit import RequestActivity
 from raftq.api.request.context import RequestContext
-from raftq.api.request.proposals import check_version, propose, read_before_change, request_key
+from raftq.api.request.proposals import check_version, once, propose, read_before_change, request_key
 from raftq.api.request.reads import (
     PAGE_BYTES_MAX,
     PAGE_MAX,
@@ -257,7 +257,7 @@ async def read(ctx: RequestContext) -> Response:
 async def remove(ctx: RequestContext) -> Response:
     """DELETE /v1/schedules/{schedule}: Remove a schedule. The messages that it enqueued stay."""
     key = _key(ctx)
-    await propose(ctx, commands.DeleteSchedule(key), replies.ScheduleDefined, key)
+    await propose(ctx, once(ctx, commands.DeleteSchedule(key)), replies.ScheduleDefined, key)
     return Response(status=204, content_type="")
 
 
@@ -265,6 +265,7 @@ async def run(ctx: RequestContext) -> Response:
     """POST /v1/schedules/{schedule}/run: Send the message of a schedule now.
 
     This does not affect its ticks, and also works while it is paused. This needs `produce` on the queue or topic, too.
+    With `dedup_until`, nothing is sent while the previous run holds the id, and the response has `duplicate`.
     """
     key = _key(ctx)
     name = identifiers.queue_name(key)
@@ -290,14 +291,16 @@ async def run(ctx: RequestContext) -> Response:
     ]
     if schedule.topic is None:
         enqueued, committed = await propose(ctx, commands.Enqueue(target, parts, request), replies.Enqueued, target)
-        [(number, priority, position, _)] = enqueued.messages()
-        repeated, message_id, queues = enqueued.repeated, identifiers.message_id(number, priority, position), 1
+        [(number, priority, position, duplicate)] = enqueued.messages()
+        repeated, message_id = enqueued.repeated, identifiers.message_id(number, priority, position)
+        queues = 0 if duplicate else 1
     else:
         published, committed = await propose(ctx, commands.Publish(target, parts, request), replies.Published, target)
         repeated, message_id, queues = published.repeated, None, published.queues[0]
-    if repeated:
+        duplicate = not queues and any(published.duplicates or ())
+    if repeated or duplicate:
         ctx.activity = RequestActivity("")
-    return ctx.respond(response_schemas.ScheduleRun(message_id, queues, committed.index), 201)
+    return ctx.respond(response_schemas.ScheduleRun(message_id, queues, committed.index, duplicate), 201)
 
 
 async def list_all(ctx: RequestContext) -> Response:

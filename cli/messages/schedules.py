@@ -155,6 +155,8 @@ def run(schedule: str) -> None:
     result = call_cluster(
         lambda client: client.run_schedule(schedule), hints=ErrorHints(unknown="check with raftq messages peek")
     )
+    if result.duplicate:
+        echo("Nothing was sent: an earlier run still holds the schedule's dedup id (dedup_until).", err=True)
     print_result(dict(result), result.id or f"queues: {result.queues}")
 
 

@@ -1,6 +1,6 @@
 // The Schedules view: lists schedules with their next ticks and latest runs, and can create, run, pause and delete them.
 
-import { field, requestDialog } from "./dialog.js";
+import { field, notice, requestDialog } from "./dialog.js";
 import { h, render, simpleTable } from "./dom.js";
 import { count, duration, time } from "./format.js";
 import { getAll, path } from "./http.js";
@@ -21,7 +21,9 @@ export const schedules = () => {
   const list = h("div", { class: "scroll", tabindex: "0", role: "region", "aria-label": "Schedules" });
   const stable = stableRows(() => list, (schedule) => schedule.name);
   const act = (dialogOptions, schedule) => async () => {
-    if (!(await requestDialog(dialogOptions(schedule)))) return;
+    const response = await requestDialog(dialogOptions(schedule));
+    if (!response) return;
+    if (response.duplicate) notice("Nothing was sent: an earlier run still holds the schedule's dedup id.");
     runs.forget(schedule?.name);
     load();
   };
