@@ -55,6 +55,7 @@ BODIES: dict[str, Any] = {
     "POST /v1/batches/{batch}/close": {},
     "POST /v1/batches/{batch}/cancel": {},
     f"POST {QUEUE}/copies": {"messages": [{"body": 1}]},
+    f"POST {QUEUE}/restores": {"id": "r"},
     f"POST {QUEUE}/signals": {"name": "paid"},
     f"POST {QUEUE}/signals/copies": {"signals": [{"name": "paid", "value_json": "1", "expires_at_ms": 10**13}]},
     f"POST {QUEUE}/signals/delete": {"name": "paid"},
