@@ -20,7 +20,7 @@ from raftq.client.consuming.current_delivery import current_delivery, in_bulk_ca
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.consuming.progress_record import NO_RESULT
 from raftq.client.encoding.codec import CodecFailure
-from raftq.client.errors import Refused, is_content_error, one_line
+from raftq.client.errors import Refused, is_invalid_for_node, one_line
 from raftq.client.log import Log
 from raftq.client.worker.checkpoint_results import ResultType, changed_type
 from raftq.client.worker.delivery import HandlerDelivery, Rejected
@@ -247,7 +247,7 @@ class _Checkpoint:
         except (TypeError, ValueError, RecursionError) as error:
             raise Rejected(f"checkpoint {self._name!r} cannot be saved: {error}. {_CURE}") from error
         except Refused as error:
-            if not is_content_error(error):
+            if not is_invalid_for_node(error):
                 raise
             # An old leader has a lower limit.
             raise Rejected(f"checkpoint {self._name!r} cannot be saved: {error}") from error

@@ -15,7 +15,7 @@ from typing import Any, Literal, NamedTuple, Protocol
 from raftq.client.client import AsyncClient
 from raftq.client.consuming.consumer import Consumer
 from raftq.client.consuming.delivery import Delivery
-from raftq.client.errors import Busy, RaftqError, Refused
+from raftq.client.errors import Busy, RaftqError, Refused, is_foreign
 from raftq.client.log import Log
 from raftq.client.worker.failures import circuit_breaker, poison
 from raftq.client.worker.failures.decision import DeliveryOutcome
@@ -342,6 +342,8 @@ async def record_lone_attempt(
     except Busy:
         return "release"
     except Refused as refusal:
+        if is_foreign(refusal):
+            return "release"
         return "give up" if poison.gives_up_unrecorded(delivery, refusal, retries) else "run"
     except RaftqError:
         return "release"

@@ -13,7 +13,8 @@ from typing import Any, Protocol
 from raftq.client.client import AsyncClient
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.consuming.leases import WorkSpec
-from raftq.client.errors import BatchCancelled, Busy, LeaseLost, RaftqError, Refused, Unavailable
+from raftq.client.encoding.codec import CodecFailure
+from raftq.client.errors import BatchCancelled, Busy, LeaseLost, RaftqError, Refused, Unavailable, is_foreign
 from raftq.client.log import Log
 from raftq.client.worker.arguments.parameters import check_intact
 from raftq.client.worker.delivery import HandlerDelivery, Rejected
@@ -26,6 +27,9 @@ from raftq.client.worker.handler_context import HandlerContext
 from raftq.client.worker.threads.thread_pool import (
     Outcome,
 )
+
+#: How long the ack of a finished job is repeated while a codec or a proxy fails on its result.
+RESULT_RETRY_SECONDS = 60.0
 
 _STORABLE = "Return None or up to 64 KiB of JSON, or give its batch result_seconds=0 if nothing reads the results"
 
@@ -124,7 +128,7 @@ class Settler:
         """Ack the message with its result, and return the outcome.
 
         If the result cannot be stored and a batch or a follow-up message needs it, the message is rejected. If nothing
-        needs it, the result is dropped, since the work is done.
+        needs it, the result is dropped, since the work is done. A proxy's refusal rejects no message.
         """
         if self._handler.result_seconds is not None or delivery.needs_result:
             try:
@@ -135,6 +139,8 @@ class Settler:
             except Busy:
                 raise
             except (TypeError, ValueError, Refused) as error:
+                if delivery.needs_result and is_foreign(error):
+                    return await self.fail(delivery, error, context)
                 if delivery.needs_result:
                     rejected = Rejected(f"its result is needed, but cannot be stored: {error}. {_STORABLE}")
                     return await self.fail(delivery, rejected, context)
@@ -155,9 +161,10 @@ class Settler:
         if decide(cause, delivery, retries).action == "dead letter":
             try:
                 settings = await self._settings_for_reject(delivery, context.client)
-            except Unavailable:
+            except (Unavailable, Refused) as failure:
                 # A nack would exceed the retries, and its reason would replace the record of a lone attempt.
-                delivery._release_after_block()
+                if isinstance(failure, Unavailable) or is_foreign(failure):
+                    delivery._release_after_block()
                 raise
         else:
             settings = await handler.settings.cached(context.client, delivery.queue)
@@ -237,15 +244,18 @@ async def _reject(
 async def _ack_with_result(delivery: Delivery, result: Any) -> None:
     """Ack the message with its result.
 
-    If a follow-up message needs the result and a node's disk is almost full, retry until there is space. The lease is
-    extended meanwhile.
+    If a follow-up message needs the result and a node's disk is almost full, retry until there is space. After an error
+    of the codec or a proxy, retry for RESULT_RETRY_SECONDS. The lease is extended meanwhile.
     """
-    has_warned = False
+    has_warned, deadline = False, asyncio.get_running_loop().time() + RESULT_RETRY_SECONDS
     while True:
         try:
             return await delivery.ack_with_others(result=result)
-        except Refused as error:
-            if error.status != 507 or not delivery.needs_result:
+        except (Refused, CodecFailure) as error:
+            if isinstance(error, CodecFailure) or is_foreign(error):
+                if asyncio.get_running_loop().time() >= deadline:
+                    raise
+            elif error.status != 507 or not delivery.needs_result:
                 raise
             if not has_warned:
                 _log.warning("%s is done, and waits until its result can be stored: %s", label(delivery), error)

@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Collection
 from typing import Any
 
 from raftq.client.client import AsyncClient
-from raftq.client.errors import NotFound, OutcomeUnknown, RaftqError, Refused, Unavailable
+from raftq.client.errors import NotFound, OutcomeUnknown, RaftqError, Refused, Unavailable, is_foreign
 from raftq.client.log import Log
 from raftq.client.settings import QueueState
 
@@ -25,6 +25,8 @@ FAILURES_MAX = 20
 EXTRA_ATTEMPTS = 1
 #: Delay between retries while no node responds.
 PAUSE_SECONDS = 1.0
+#: How often a worker repeats a request of its setup that a proxy refuses.
+_PROXY_REFUSALS_MAX = 10
 
 _log = Log("raftq.worker")
 
@@ -94,19 +96,21 @@ async def lacks_settings(client: AsyncClient, queue: str, settings: Collection[s
 
 
 async def _with_retries(what: str, request: Callable[[], Awaitable[QueueState]]) -> QueueState | None:
-    """Retry `request` until a node responds. Return None if a node refused it."""
-    last_error = ""
+    """Retry `request` until a node responds. Return None if a node refuses it, or if a proxy keeps doing so."""
+    last_error, proxy_refusals = "", 0
     while True:
         try:
             return await request()
-        except (Unavailable, OutcomeUnknown) as error:
+        except (Unavailable, OutcomeUnknown, Refused) as error:
+            if not isinstance(error, Unavailable | OutcomeUnknown):
+                proxy_refusals += 1
+                if not is_foreign(error) or proxy_refusals > _PROXY_REFUSALS_MAX:
+                    _log.warning("cannot %s: %s", what, error)
+                    return None
             if str(error) != last_error:
                 last_error = str(error)
                 _log.warning("cannot %s, retrying: %s", what, error)
             await asyncio.sleep(PAUSE_SECONDS)
-        except Refused as error:
-            _log.warning("cannot %s: %s", what, error)
-            return None
 
 
 def settings_command(client: AsyncClient, queue: str) -> str:

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from raftq.celery import envelope, large_replies, routing
 from raftq.client.client import AsyncClient
 from raftq.client.connection.request_ids import FRESH
-from raftq.client.errors import NotFound, OutcomeUnknown, RaftqError, Refused, Unavailable, is_content_error
+from raftq.client.errors import NotFound, OutcomeUnknown, RaftqError, Refused, Unavailable, is_content_error, is_foreign
 from raftq.client.log import Log, RateLimitedLog
 from raftq.client.models import NewMessage
 
@@ -202,7 +202,9 @@ class Listener:
         except NotFound:  # the next message creates the queue again
             await asyncio.sleep(min(wait_seconds, _RETRY_SECONDS))
             return True
-        except (Unavailable, OutcomeUnknown) as error:
+        except (Unavailable, OutcomeUnknown, Refused) as error:
+            if not isinstance(error, Unavailable | OutcomeUnknown) and not is_foreign(error):
+                raise
             _log.warning(f"cannot read {self._queue}, retrying: {error}")
             await asyncio.sleep(_RETRY_SECONDS)
             return False

@@ -65,6 +65,7 @@ class Broker:
             transport=AiohttpTransport(ca_file=settings.ca_file, defers_import=True),
             patience=patience,
         )
+        self.client._caller.trusts_only_nodes = True
         self.client._caller.identify(worker_headers())
         self.broadcasts = broadcasts.Broadcasts(self.client)
         self.priorities = Priorities(is_reversed=settings.reverse_priorities)

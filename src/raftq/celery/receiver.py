@@ -17,7 +17,7 @@ from raftq.celery.broadcasts import Listener
 from raftq.celery.broker import Broker
 from raftq.client.consuming.consumer import IDLE_SECONDS, MESSAGES_MAX, Consumer
 from raftq.client.consuming.delivery import LINGER_SECONDS, Delivery
-from raftq.client.errors import NotFound, RaftqError
+from raftq.client.errors import NotFound, RaftqError, Refused, is_foreign
 from raftq.client.log import Log, RateLimitedLog
 
 if TYPE_CHECKING:
@@ -172,6 +172,11 @@ class Receiver:
                 await asyncio.sleep(_MISSING_QUEUE_SECONDS)
                 if restore is not None:
                     await restore()
+            except Refused as error:
+                if not is_foreign(error):
+                    raise
+                _log.warning(f"cannot receive from {queue}, retrying: {error}")
+                await asyncio.sleep(_MISSING_QUEUE_SECONDS)
 
     async def _receive_tasks(self, tag: str, consumer: Consumer, suspects: Suspects) -> None:
         """Return when the turn of a suspect has closed the consumer."""

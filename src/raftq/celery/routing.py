@@ -26,7 +26,7 @@ from typing import Final, NamedTuple
 from kombu.exceptions import OperationalError
 
 from raftq.client.client import AsyncClient
-from raftq.client.errors import Forbidden, NotFound, Refused
+from raftq.client.errors import Forbidden, NotFound, Refused, is_foreign
 from raftq.requests import NAME_CHARACTERS_MAX
 
 _SUBSCRIPTIONS_MAX: Final = 64
@@ -211,7 +211,9 @@ async def route(client: AsyncClient, exchange: str, routing_key: str) -> list[st
 
     try:
         topics = await _topics(client, exchange)
-    except Forbidden:  # a default binding needs no other topic, and any other key raises NoRoute
+    except Forbidden as error:  # a default binding needs no other topic, and any other key raises NoRoute
+        if is_foreign(error):
+            raise
         topics = [exchange]
         if len(await _bindings(client, exchange)) >= _SUBSCRIPTIONS_MAX:
             raise  # further queues may be bound through topics that this token cannot see

@@ -26,7 +26,7 @@ from kombu.exceptions import OperationalError
 
 from raftq.celery.receiver import LAST_ATTEMPT
 from raftq.celery.routing import NoRoute
-from raftq.client.errors import RaftqError, is_content_error
+from raftq.client.errors import RaftqError, is_invalid_for_node
 
 _logger = logging.getLogger(__name__)
 
@@ -166,7 +166,7 @@ def _is_from_successor(error: Exception) -> bool:
 
 def _may_requeue(task: Any, request: Any, error: Exception) -> bool:
     is_last_attempt = (request.properties or {}).get(LAST_ATTEMPT)
-    return task.acks_late and not is_last_attempt and not is_content_error(error.__cause__ or error)
+    return task.acks_late and not is_last_attempt and not is_invalid_for_node(error.__cause__ or error)
 
 
 def _rejection(error: Exception) -> Any:

@@ -9,6 +9,8 @@ from contextlib import closing, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import urlsplit
 
+import msgspec
+
 
 class SocketProxy:
     """Forwards a Unix socket. After `silence`, its open connections pass nothing on, not even their end."""
@@ -70,21 +72,28 @@ class HttpProxy(ThreadingHTTPServer):
 class _Handler(BaseHTTPRequestHandler):
     def forward(self):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        # Without the list of nodes, a client keeps using the proxy.
-        own = 403 if self.path == "/v1/cluster" else self.server.answer(self.command, self.path, body)
+        own = self.server.answer(self.command, self.path, body)
         if own in (None, 502):
             with closing(http.client.HTTPConnection(self.server.node, timeout=120)) as node:
                 node.request(self.command, self.path, body, dict(self.headers))
                 response = node.getresponse()
                 status, data = response.status, response.read()
+                if self.path == "/v1/cluster" and status == 200:
+                    data = self._behind_proxy(data, response.getheader("Content-Type"))
                 headers = {name: value for name, value in response.getheaders() if name.lower() != "raftq-leader"}
         if own is not None:
-            self.server.answered += self.path != "/v1/cluster"
+            self.server.answered += 1
             status, data, headers = own, b"<html>Sorry</html>", {"Content-Type": "text/html", "Server": "proxy"}
         self.send_response_only(status)
         for name, value in (headers | {"Content-Length": str(len(data)), "Connection": "close"}).items():
             self.send_header(name, value)
         self.end_headers()
         self.wfile.write(data)
+
+    def _behind_proxy(self, data, content_type):
+        """Name the proxy as the node's URL, so that clients keep using it."""
+        form = msgspec.msgpack if "msgpack" in content_type else msgspec.json
+        cluster = form.decode(data)
+        return form.encode(cluster | {"nodes": [node | {"api_url": self.server.url} for node in cluster["nodes"]]})
 
     do_GET = do_POST = do_PUT = do_PATCH = do_DELETE = forward  # noqa: N815 - the names are those of `http.server`

@@ -53,6 +53,10 @@ class Fault:
     async def silent_node(self):
         await self._last(self._world, "silent_until", self._seconds)
 
+    async def proxy(self):
+        """A proxy refuses many requests of the workers that have reached a node."""
+        await self._last(self._world, "refusing_until", min(self._seconds, 15))
+
     async def partition(self):
         await self._last(self._process, "partitioned_until", self._seconds)
 

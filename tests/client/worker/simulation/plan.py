@@ -77,12 +77,12 @@ KINDS = {
 #: Each fault strikes twice. See `faults.py`.
 FAULTS = (
     "lossy", "unanswered", "silent-node", "outage", "partition", "kill", "stop", "stop-twice", "pause", "cancel",
-    "cancel-batch", "delete", "dependency", "suspension", "child-dies", "failed-start",
+    "cancel-batch", "delete", "dependency", "suspension", "child-dies", "failed-start", "proxy",
 )  # fmt: skip
 #: The faults that may make any lease expire.
-LOSES_LEASES = frozenset({"kill", "partition", "unanswered", "silent-node", "suspension"})
+LOSES_LEASES = frozenset({"kill", "partition", "unanswered", "silent-node", "suspension", "proxy"})
 #: The faults that keep a worker from learning news in time.
-DELAYS_RESPONSES = frozenset({"lossy", "unanswered", "silent-node", "outage", "partition", "suspension"})
+DELAYS_RESPONSES = frozenset({"lossy", "unanswered", "silent-node", "outage", "partition", "suspension", "proxy"})
 
 FEATURES = {*SHAPES, *KINDS, *FAULTS} | {name for name, _ in (HANDLER_OPTIONS | QUEUE_SETTINGS).values() if name}
 

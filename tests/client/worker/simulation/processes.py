@@ -13,7 +13,7 @@ from unittest.mock import patch
 
 from raftq import AsyncClient
 from raftq.chaos.simulation.event_loop import Clock, NodeLoop
-from raftq.client.connection.transport import Lost, NotSent
+from raftq.client.connection.transport import Lost, NotSent, Response
 from raftq.client.errors import OutcomeUnknown, Unavailable
 from raftq.client.worker.processes import pool  # noqa: F401 - imported before its clocks are replaced
 from tests.client.fake_nodes import carried_acks, unknown_ack_field
@@ -80,12 +80,16 @@ class Network:
 
     def __init__(self, process, cluster):
         self._process, self._world, self._cluster = process, process.world, cluster
+        self._has_reached_node = False
 
     async def send(self, exchange):
         world, server, connection = self._world, self._cluster.server, MemoryConnection()
         if self._is_down() or self._strikes(world.lossy_until, 0.1):
             await asyncio.sleep(0.001)
             raise NotSent("refused") if self._is_down() else Lost("reset")
+        if self._has_reached_node and self._process.worker and self._strikes(world.refusing_until, 0.5):
+            await asyncio.sleep(0.001)
+            return Response(self._process.random.choice([400, 404, 413]), {}, b"<html>")
         future, arrives_at = self._process.create_future(), world.now + world.latency()
         if not self._is_silent(exchange):
             server.deliver(arrives_at, lambda: server.create_task(self._serve(exchange, connection, future)))
@@ -100,6 +104,7 @@ class Network:
         if self._is_down() or self._strikes(world.lossy_until, 0.1):
             world.trace(self._process.name, "loses the response of", exchange.url)
             raise Lost("reset")
+        self._has_reached_node |= response.status == 200 and exchange.method == "POST"
         return response
 
     async def close(self): ...

@@ -25,6 +25,7 @@ import pytest
         "0 10 --features processes,child-dies,failed-start,slow-start,poison",
         "0 10 --features suspension,two-workers,prefetch",
         "0 10 --features older-node,lossy,unanswered,stop",
+        "0 10 --features proxy,chain,checkpoints,results,bad",
         "0 10 --features lossy,stop,outage,max-leased",
         *(pytest.param(f"{first} {first + 120}", marks=pytest.mark.extended) for first in range(65, 545, 120)),
         "0 5 --twice --features batch,chain,checkpoints,flaky,bad,kill,silent-node,processes,child-dies",

@@ -31,7 +31,7 @@ class World:
         self.enqueues = []
         #: True during the last check, of free slots.
         self.is_probing = False
-        self.lossy_until = self.unanswered_until = self.silent_until = 0.0
+        self.lossy_until = self.unanswered_until = self.silent_until = self.refusing_until = 0.0
         self.dependency_down_since = self.dependency_down_until = 0.0
         rng = self.scheduler.rng_for("network")
         self.latency = partial(rng.uniform, 0.0005, rng.choice([0.002, 0.02]))
