@@ -312,6 +312,8 @@ def body_of(route: Route, held: Held) -> dict[str, Any]:
             return {"signals": [{"name": str(n), "value_json": value, "expires_at_ms": 10**13} for n in range(60)]}
         case _, "/signals" | "/signals/delete":
             return {"name": "paid"}
+        case _, "/restores":
+            return {"id": "r"}
         case _, "/notes":
             return {"notes": {"tag.team": "red"}}
         case _, "/muted":

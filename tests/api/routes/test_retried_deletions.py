@@ -9,6 +9,7 @@ import pytest
 
 from raftq import AsyncClient
 from raftq.queues import versions
+from raftq.replication.replica import OutcomeUnknown
 from tests.api.sqs.helpers import FORM, call
 
 SCHEDULE = {"queue": "jobs", "interval_seconds": 3600, "message": {"body": 1}}
@@ -43,6 +44,28 @@ def state_of(client):
         "schedule": view.schedule("default/hourly") is not None,
         "redrive": view.settings(jobs) and view.redrive(jobs) and view.redrive(jobs).state,
     }
+
+
+@pytest.mark.parametrize("name", CALLS)
+async def test_a_retry_of_the_client_leaves_a_namesake_alone(client, monkeypatch, name):
+    await create_all(client)
+    propose, created = client.replica.propose, []
+
+    async def lose_first_outcome(*arguments):
+        monkeypatch.setattr(client.replica, "propose", propose)
+        await propose(*arguments)
+        await client("DELETE", "/v1/queues/jobs")
+        await create_all(client)
+        created.append(state_of(client))
+        raise OutcomeUnknown
+
+    monkeypatch.setattr(client.replica, "propose", lose_first_outcome)
+    monkeypatch.setattr("raftq.client.connection.request_retries.random.uniform", lambda *_: 0.0)
+    async with AsyncClient(client.node.url) as caller:
+        await CALLS[name](caller)
+        assert state_of(client) == created[0]
+        await CALLS[name](caller)
+        assert state_of(client) != created[0]
 
 
 @pytest.mark.parametrize("action", ["DeleteQueue", "PurgeQueue"])
