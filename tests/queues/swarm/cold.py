@@ -53,8 +53,7 @@ class ColdReplicas(Replicas):
         outcomes = super().apply(entry)
         replies = _digest(reply for reply, _ in outcomes)
         tables = None if self.index % _TABLES_EVERY else _digest(sorted(self.tables.values.items()))
-        may_restart = not self._follower.has_unflushed_follow_up
-        self.entries.append(Entry(self.index, clocks, encoded, replies, tables, may_restart))
+        self.entries.append(Entry(self.index, clocks, encoded, replies, tables, self.is_flushed))
         self.restart_follower()
         self.leader.due(clocks, has_room=True)  # only a leader asks this, so it must change nothing
         return outcomes

@@ -124,8 +124,13 @@ class Replicas:
         self.lease_ms += ms
         self.wall_ms += ms
 
+    @property
+    def is_flushed(self) -> bool:
+        """False while the known defect of a frozen version has left a change out of the tables."""
+        return not self._follower.has_unflushed_follow_up
+
     def restart_follower(self) -> None:
-        if not self._follower.has_unflushed_follow_up:
+        if self.is_flushed:
             self._follower = _Follower(self._follower_tables)
 
     def do(self, command: Command) -> Any:

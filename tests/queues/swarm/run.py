@@ -111,4 +111,5 @@ class Run:
             self.load.observe(command, *outcome)
 
     def _audit(self) -> None:
-        table_audit.check(self.replicas.tables, from_version_10=self._first_version == 10)
+        if self.replicas.is_flushed:
+            table_audit.check(self.replicas.tables, from_version_10=self._first_version == 10)
