@@ -33,8 +33,8 @@ def test_state_that_lives_in_memory_for_one_entry_is_found(monkeypatch) -> None:
 
 @pytest.mark.long
 @pytest.mark.extended
-def test_a_checkpoint_that_loses_a_change_is_found(monkeypatch) -> None:
+def test_a_checkpoint_that_writes_a_stray_record_is_found(monkeypatch) -> None:
     begin_flush = Overlay.begin_flush
-    monkeypatch.setattr(Overlay, "begin_flush", lambda self: dict(list(begin_flush(self).items())[1:]))
-    with pytest.raises(AssertionError, match="on LMDB"):
+    monkeypatch.setattr(Overlay, "begin_flush", lambda self: begin_flush(self) | {b"\xff": b"stray"})
+    with pytest.raises(AssertionError, match=r"the tables differ .* on LMDB"):
         list(map(check, range(50)))
