@@ -267,6 +267,35 @@ def test_both_relays_send_both_kinds_of_rows_of_django_unchanged(
     assert repr([message.body["args"][0] for message in client.queue("default").peek().messages]) == repr(values * 2)
 
 
+ABORTED = """
+from contextlib import nullcontext, suppress
+from django.db import DatabaseError, connections
+from shop import note
+
+call_command("migrate", verbosity=0)
+callbacks = []
+for name, block in [("aborted", nullcontext()), ("recovered", transaction.atomic("replica"))]:
+    with transaction.atomic("replica"):
+        transaction.on_commit(lambda: callbacks.append(name), "replica")
+        note.enqueue(name)
+        with suppress(DatabaseError), block:
+            connections["replica"].cursor().execute("SELECT 1 / 0")
+assert callbacks == ["aborted", "recovered"], "Django runs them in both cases"
+"""
+
+
+def test_a_task_stays_held_if_the_commit_of_another_database_rolls_back_after_a_caught_error(
+    client, url, new_relay, environ, start, tmp_path
+):
+    environ |= {"SERVER": django_database(url)}
+    environ["PYTHONPATH"] += os.pathsep + str(tmp_path)
+    (tmp_path / "project.py").write_text(PROJECT + ABORTED)
+    (tmp_path / "shop.py").write_text("from raftq.django.tasks_api import task\n@task\ndef note(value): ...")
+    done(start("project"))
+    new_relay(url).send_waiting()
+    assert [message.body["args"] for message in client.queue("default").peek().messages] == [["recovered"]]
+
+
 TAKEOVER = """
 import time
 from types import SimpleNamespace

@@ -612,3 +612,19 @@ def test_a_relay_leaves_the_connections_of_the_application_alone(relay):
         relay.send_waiting()
     assert OutboxTask.objects.get().message_id
     assert {each.alias: each.settings_dict["OPTIONS"] for each in databases.all()} == before
+
+
+def test_a_task_stays_held_if_another_database_rolls_back_to_an_earlier_savepoint(client, relay):
+    orders = databases["orders"]
+    with transaction.atomic("orders"):
+        note.enqueue("before")
+        savepoint = orders.savepoint()
+        note.enqueue("rolled back")
+        with transaction.atomic("orders"):
+            note.enqueue("rolled back in a block")
+        orders.savepoint_rollback(savepoint)
+        note.enqueue("after")
+        orders.savepoint_rollback(orders.savepoint())
+    relay.send_waiting()
+    assert bodies(client) == ["before", "after"]
+    assert OutboxTask.objects.filter(message_id="").count() == 2

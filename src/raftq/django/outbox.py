@@ -5,12 +5,9 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
-from collections.abc import Callable, Sequence
-from contextlib import suppress
 from datetime import datetime
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any
 from uuid import UUID
 
 import msgspec
@@ -21,6 +18,7 @@ from django.db import connections, router, transaction
 from raftq.client.connection.request_ids import unique_id
 from raftq.client.encoding import tracing
 from raftq.client.encoding.body_encoding import encode_hook
+from raftq.django.commit_callbacks import after_commit
 from raftq.django.jobs import Job, new_result
 from raftq.django.models import OutboxTask
 from raftq.django.tasks_api import TaskError, TaskResult, TaskResultDoesNotExist, TaskResultStatus
@@ -54,7 +52,9 @@ def put(backend: str, instructions: task_rows.RelayInstructions, queue: str, job
     row.expires_at = database_time(task_rows.HELD_EXPIRY) if others else None
     row.save(using=own.alias)
     if others:
-        _release_after(others, row)
+        release = _Release(row, {each.alias for each in others})
+        for other in others:
+            after_commit(other, partial(release.on_commit, other.alias))
     return job.result_id
 
 
@@ -79,34 +79,6 @@ class _Release:
             rows = OutboxTask.objects.using(self._row._state.db)
             rows.filter(result_id=self._row.result_id, message_id="", refusal="").update(expires_at=None)
             self._is_done = True
-
-
-class _FirstCallback(NamedTuple):
-    """Raises no error, since Django would then skip the application's callbacks."""
-
-    function: Callable[[], None]
-
-    def __call__(self) -> None:
-        with suppress(Exception):
-            self.function()
-
-
-def _release_after(others: Sequence[Any], row: OutboxTask) -> None:
-    """Release the row before the application's `on_commit` callbacks run: if one raises, Django skips the rest."""
-    release = _Release(row, {each.alias for each in others})
-    for other in others:
-        callback = partial(release.on_commit, other.alias)
-        # A `TestCase` never commits, and captures callbacks by their positions.
-        if not getattr(other.atomic_blocks[0], "_from_testcase", False):
-            other.on_commit(_FirstCallback(callback))
-            callbacks = other.run_on_commit  # (savepoint ids, function, whether it is robust)
-            position = bisect_left(callbacks, True, hi=len(callbacks) - 1, key=_is_of_application)
-            callbacks.insert(position, callbacks.pop())
-        other.on_commit(callback)  # tries again if the first has failed, and lets the application see the error
-
-
-def _is_of_application(entry: tuple[Any, ...]) -> bool:
-    return not isinstance(entry[1], _FirstCallback)
 
 
 def database_time(time: datetime) -> datetime:
