@@ -195,7 +195,8 @@ class ProjectOutbox(Outbox):
         elif time.monotonic() < self._takeover_time:
             warning = (
                 f"messages wait in {messages.name}, and this worker leaves them to a separate relay: "
-                "see the log of that relay, which sends only the messages of its own namespace"
+                "see the log of that relay, which sends only the messages of its own namespace. If it has stopped "
+                "behind PgBouncer, start it again, or run RECONNECT in PgBouncer"
             )
         else:
             return examine_served(connection, entry, messages)
