@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import logging
 import os
 import signal
 import sys
@@ -27,11 +28,12 @@ _threads_in_set_up: list[int] = []
 _ASYNC_FLAGS = inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR | inspect.CO_ITERABLE_COROUTINE
 #: (module, function) of the frames under which an event loop runs its callbacks. uvloop has no frames of its own.
 _LOOP_FRAMES = frozenset([("asyncio.events", "Handle._run"), ("asyncio.runners", "Runner.run")])
-#: The frames that call a logging handler, and that run an imported module.
+#: The frames that call a logging handler or a finalizer, and that run an imported module.
 _PLAIN_FRAMES = frozenset(
     [
         ("logging", "Handler.handle"),
         ("logging", "Logger.callHandlers"),
+        ("weakref", "finalize.__call__"),
         ("importlib._bootstrap", "_call_with_frames_removed"),
     ]
 )
@@ -99,10 +101,35 @@ def can_await() -> bool:
             return False
         if not module.startswith("raftq."):  # a call directly from a coroutine skips the slow search
             signal_handlers = _signal_handlers() if signal_handlers is None else signal_handlers
-            if code in signal_handlers:
+            if code in signal_handlers or _is_called_by_a_signal(frame) or _flushes_a_log_handler(frame):
                 return False
         frame = frame.f_back
     return "greenlet" not in sys.modules
+
+
+def _is_called_by_a_signal(frame: FrameType) -> bool:
+    """Python passes the interrupted frame to a signal handler. That also identifies a handler that is a callable
+    object, or that has already replaced itself.
+    """
+    takes_two = frame.f_code.co_argcount >= 2 or bool(frame.f_code.co_flags & inspect.CO_VARARGS)
+    return takes_two and frame.f_back is not None and any(argument is frame.f_back for argument in _arguments(frame))
+
+
+def _flushes_a_log_handler(frame: FrameType) -> bool:
+    """A buffering handler also sends its records outside `Handler.handle`, as when it is closed."""
+    return frame.f_code.co_name in ("flush", "close") and any(
+        isinstance(argument, logging.Handler) for argument in _arguments(frame)[:1]
+    )
+
+
+def _arguments(frame: FrameType) -> list[object]:
+    """Return the current values of the frame's positional arguments."""
+    code, values = frame.f_code, frame.f_locals
+    arguments = [values.get(name) for name in code.co_varnames[: code.co_argcount]]
+    if code.co_flags & inspect.CO_VARARGS:
+        rest = values.get(code.co_varnames[code.co_argcount + code.co_kwonlyargcount])
+        arguments.extend(rest if type(rest) is tuple else ())
+    return arguments
 
 
 def _signal_handlers() -> list[CodeType | None]:

@@ -3,10 +3,12 @@
 import asyncio
 import importlib
 import inspect
-import logging
+import logging.handlers
 import signal
+import subprocess
 import sys
 import threading
+import weakref
 from concurrent.futures import Future
 from contextlib import contextmanager
 from types import SimpleNamespace
@@ -127,6 +129,68 @@ async def test_a_signal_handler_enqueues_from_async_code(jobs):
     finally:
         signal.signal(signal.SIGUSR1, previous)
     assert jobs.ready() == 3
+
+
+@pytest.mark.parametrize("is_object", [False, True])
+async def test_a_signal_handler_that_is_an_object_or_replaces_itself_enqueues_from_async_code(jobs, is_object):
+    class Shutdown:
+        def __call__(self, *_):
+            jobs.send()
+
+    def once(number, _frame):
+        signal.signal(number, signal.SIG_IGN)
+        jobs.send()
+
+    previous = signal.signal(signal.SIGUSR1, Shutdown() if is_object else once)
+    try:
+        signal.raise_signal(signal.SIGUSR1)
+    finally:
+        signal.signal(signal.SIGUSR1, previous)
+    assert jobs.ready() == 3
+
+
+async def test_a_buffering_log_handler_enqueues_when_async_code_closes_it(jobs):
+    class Buffer(logging.handlers.BufferingHandler):
+        def flush(self):
+            if self.buffer:
+                self.buffer.clear()
+                jobs.send()
+
+    handler = Buffer(10)
+    handler.handle(logging.makeLogRecord({}))
+    handler.close()
+    assert jobs.ready() == 3
+
+
+async def test_a_finalizer_enqueues_from_async_code(jobs):
+    weakref.finalize(set(), jobs.send)
+    assert jobs.ready() == 3
+
+
+def test_a_signal_handler_enqueues_and_closes_its_client_while_all_greenlets_wait(jobs, url):
+    program = f"""
+from gevent import monkey; monkey.patch_all()
+import gevent, gevent.event, signal
+from raftq import Client
+
+def on_signal(*_):
+    assert gevent.getcurrent() is gevent.get_hub()
+    with Client({url!r}) as client:
+        client.queue("plain").enqueue(1)
+
+def interrupt():
+    try:
+        signal.raise_signal(signal.SIGUSR1)
+    finally:
+        done.set()
+
+done = gevent.event.Event()
+signal.signal(signal.SIGUSR1, on_signal)
+gevent.get_hub().loop.run_callback(interrupt)
+done.wait()
+"""
+    finished = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=90, check=True)
+    assert (finished.stderr, jobs.ready()) == ("", 1)
 
 
 async def test_a_destructor_enqueues_from_async_code(jobs):
