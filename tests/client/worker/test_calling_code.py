@@ -307,6 +307,26 @@ def test_a_signal_handler_enqueues_while_the_first_enqueue_creates_its_client(jo
     assert jobs.ready() == 2
 
 
+def test_a_signal_handler_enqueues_while_the_program_creates_another_client(jobs, url, monkeypatch):
+    import_aiohttp = transport._import_aiohttp
+
+    def interrupted():
+        monkeypatch.setattr(transport, "_import_aiohttp", import_aiohttp)
+        signal.raise_signal(signal.SIGUSR1)
+        import_aiohttp()
+
+    monkeypatch.setenv("RAFTQ_URL", url)
+    unused = Client()
+    monkeypatch.setattr(transport, "_import_aiohttp", interrupted)
+    previous = signal.signal(signal.SIGUSR1, lambda *_: unused.queue("plain").enqueue(1))
+    try:
+        Client(url).close()
+    finally:
+        signal.signal(signal.SIGUSR1, previous)
+        unused.close()
+    assert jobs.ready() == 1
+
+
 def test_a_call_that_interrupts_the_import_of_aiohttp_is_refused_at_once(jobs, monkeypatch):
     monkeypatch.setattr(sys.modules["aiohttp"].__spec__, "_initializing", True, raising=False)
     with pytest.raises(RuntimeError, match="write `import aiohttp` at the top"):
