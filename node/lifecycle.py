@@ -51,6 +51,7 @@ class Node:
 
     def __init__(self, config: Config, environment: Environment, identity: Identity, security: Security) -> None:
         self.config, self.environment, self.security = config, environment, security
+        self._bootstraps_alone = second_cluster.can_start_alone(config)
         self.version = raftq.__version__
         self.limits = _limits(config, resource.getrlimit(resource.RLIMIT_NOFILE)[0])
         self.stopping = False
@@ -194,7 +195,7 @@ class Node:
         return peers
 
     def _report(self) -> MemberReport:
-        old_site, config = self._old_site, self.config
+        old_site = self._old_site
         links = filter(None, [certificates.first_to_expire for certificates in self.security.certificate_sets])
         first = min(links, key=lambda link: link.end, default=None)
         expiry = None if first is None else CertificateExpiry(first.description, 1000 * int(first.end.timestamp()))
@@ -204,7 +205,7 @@ class Node:
             stopped_by=old_site.stopped_by,
             certificate=expiry,
             dropped_log_lines=log_buffer.current_gap().lines,
-            bootstraps_alone=len(config.first_members) == 1 and not (config.join or config.bootstrap_record_file),
+            bootstraps_alone=self._bootstraps_alone,
         )
 
     async def _on_peer_request(self, name: str, data: bytes) -> bytes:

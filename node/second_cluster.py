@@ -14,12 +14,26 @@ from typing import Final
 import structlog
 
 from raftq.node.exit_codes import Exit, Fatal
+from raftq.node.local.cluster_file import ClusterFile
+from raftq.node.settings.config import Config
 from raftq.replication.members.bootstrap_guard import SecondCluster
 from raftq.storage.fsync import replace_file
 
 FILE: Final = "second-cluster"
 
 _log = structlog.get_logger("raftq.node")
+
+
+def can_start_alone(config: Config) -> bool:
+    """Return whether a later start on an empty folder would create the cluster again, even after it has grown."""
+    if len(config.first_members) > 1 or config.join or config.bootstrap_record_file:
+        return False
+    try:
+        local = ClusterFile(config.data.parent).read()
+    except Fatal:
+        return True
+    # `raftq up` chooses the settings for each start, and lets the first node of a grown cluster join.
+    return local is None or all(Path(node.data) != config.data for node in local.nodes)
 
 
 def remember(folder: Path, node_uuid: str, error: BaseException) -> None:

@@ -9,8 +9,9 @@ import pytest
 from raftq.cli.main import run
 from raftq.node import second_cluster
 from raftq.node.local.child_process import setting_flags
-from raftq.node.local.cluster_file import LocalClusterState, LocalNode
+from raftq.node.local.cluster_file import ClusterFile, LocalClusterState, LocalNode
 from raftq.node.offline import offline_backup, recovery
+from raftq.node.settings.config import Config
 from raftq.replication.members.bootstrap_guard import SecondCluster
 from raftq.replication.raft.follower import Diverged
 from tests.node.offline.helpers import folder_of, regular
@@ -54,3 +55,11 @@ def test_the_first_node_of_a_grown_local_cluster_joins():
     second.joins = True
     assert "--join" not in setting_flags(LocalClusterState("c1", [first]), first)
     assert {"--join", "--members=n1=h:2,n2=h:2"} <= set(setting_flags(LocalClusterState("c1", [first, second]), first))
+
+
+def test_the_first_node_of_a_local_cluster_is_not_reported_as_unguarded(tmp_path: Path) -> None:
+    own, other = (Config(node_id="n1", cluster_id="c1", data=tmp_path / name) for name in ("n1", "other"))
+    assert second_cluster.can_start_alone(own)
+    node = LocalNode(id="n1", api_url="http://h:1", peer_address="h:2", data=str(own.data), pid=None, log="")
+    ClusterFile(tmp_path).create(LocalClusterState("c1", [node]))
+    assert (second_cluster.can_start_alone(own), second_cluster.can_start_alone(other)) == (False, True)
