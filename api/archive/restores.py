@@ -2,6 +2,9 @@
 
 The request id of a page is `{id}-{position}-{suffix}`. The suffix is normally the number of the target, which a purge
 changes. Releases up to 0.9.0 chose other suffixes for a token without `read`, so a second run asks for the suffix.
+
+The id is `restore-{digest}-{queue number}`, with an `s` before the backup's digest for stranded messages. So a run does
+not recognize the messages that a run with another backup has added, and the route says so.
 """
 
 from __future__ import annotations
@@ -25,6 +28,9 @@ from raftq.requests import Id
 
 #: Number of earlier requests that are examined for each partition.
 _REQUESTS_MAX: Final = 16
+#: Number of restores that are remembered for each queue.
+_SOURCES_MAX: Final = 16
+_STRANDED: Final = "restore-s"
 
 
 class RestoreRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
@@ -32,7 +38,8 @@ class RestoreRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 
     #: The start of the request ids of its pages.
     id: Id
-    #: Go on although messages of an earlier run may have run before the queue was purged or deleted.
+    #: Go on although messages of an earlier run may have run before the queue was purged or deleted, or have come
+    #: from another backup of the old site.
     again: bool = False
 
 
@@ -62,6 +69,12 @@ class RestoreRun(Run, kw_only=True):
     """Only its mark is used."""
 
 
+class Sources(Run, kw_only=True):
+    """The ids of the last restores into a queue."""
+
+    ids: list[str]
+
+
 RESTORE: Final = Schema(RestoreRequest)
 
 
@@ -73,6 +86,11 @@ async def begin(ctx: RequestContext) -> Response:
     view = await linearizable_view(ctx)
     target, store = Target(ctx, ctx.queue), RunStore(ctx, view, RestoreRun, [ctx.queue, request.id])
     response, filled = _describe(view, ctx.queue, request.id)
+    # Each recovery has its own stranded messages, and changes the cluster's id.
+    sources = RunStore(ctx, view, Sources, [ctx.queue, ctx.node.replica.status().cluster_id])
+    earlier_ids = [] if sources.latest is None else sources.latest.ids
+    if request.id not in earlier_ids:
+        response.warnings += _check_other_backups(view, ctx.queue, target.name, request, earlier_ids)
     mark = None if store.latest is None else store.latest.target
     if mark is not None and not filled and target.info is not None and target.info.created_index <= mark.index:
         mark = None  # the earlier run has enqueued nothing
@@ -98,7 +116,28 @@ async def begin(ctx: RequestContext) -> Response:
             mark = target.mark
         mark.numbers = target.mark.numbers
         await store.save(RestoreRun(number=1, start_index=0, cursor=(0, 0), target=mark))
+        if request.id not in earlier_ids:
+            ids = [*earlier_ids, request.id][-_SOURCES_MAX:]
+            await sources.save(Sources(number=1, start_index=0, cursor=(0, 0), ids=ids))
     return ctx.respond(response)
+
+
+def _check_other_backups(view: View, key: str, name: str, request: RestoreRequest, earlier_ids: list[str]) -> list[str]:
+    """Return a warning if other restores may have added the same messages. Raises Problem 409 for stranded ones."""
+    source = request.id.rpartition("-")[0]
+    others = [other for other in earlier_ids if other.rpartition("-")[0] != source]
+    if source.startswith(_STRANDED) and any(other.startswith(_STRANDED) for other in others) and not request.again:
+        detail = (
+            f"{name} has already got stranded messages from another backup, and those that both backups have would run "
+            "twice. To continue that run, use its file. To add all stranded messages of this backup, add --again (in "
+            "the API, `again`)."
+        )
+        raise Problem("conflict", detail, reason="other-backup")
+    if any(_describe(view, key, other)[0].continues for other in others):
+        return [
+            f"An earlier restore has put messages into {name}, which this one does not recognize: some may run twice."
+        ]
+    return []
 
 
 def _describe(view: View, key: str, restore_id: str) -> tuple[RestoreTarget, set[int]]:

@@ -294,7 +294,7 @@ def _staging_file(file: Path) -> Iterator[Path]:
     "--again",
     is_flag=True,
     help="With --queue or --stranded: fill a queue that was purged or deleted after an earlier run, although some "
-    "messages of that run may have run.",
+    "messages of that run may have run. With --stranded, also accept another backup than the earlier run's.",
 )
 @click.option(
     "--partial",

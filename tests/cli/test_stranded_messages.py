@@ -9,6 +9,7 @@ from raftq.api.state.member_reports import MemberReport
 from raftq.cli.backups import restore_queue, stranded_messages
 from raftq.client.models import NewMessage
 from raftq.node.exit_codes import Exit
+from raftq.node.offline import restore
 from tests.cli.conftest import Raftq
 from tests.cli.queue_copy_helpers import Scene, scene  # noqa: F401 - a fixture
 from tests.cli.restore_queue_helpers import BACKUP
@@ -96,3 +97,31 @@ async def test_all_signals_that_repeated_jobs_wait_for_are_listed_at_once(scene,
     ended = await raftq("restore", str(BACKUP), "--stranded")
     assert (ended.code, "other: 1 added" in ended.out) == (Exit.REFUSED, True)
     assert all(name in ended.error for _, name in awaited), ended
+
+
+@pytest.fixture
+async def restored_once(scene, raftq, monkeypatch):  # noqa: F811
+    """Bring over one stranded message. From then on, the file is a later backup that has this message too."""
+    recorded = recovery(raftq.node.replica.clock_ms, raftq.node.replica.clock_ms + 2000)
+    raftq.node.replica.later(1)
+    await scene.enqueue(NewMessage(body=1))
+    await scene.lose()
+    monkeypatch.setattr(stranded_messages, "open_backup", restore_queue.open_backup)
+    raftq.node.api.shared.members.own = lambda: MemberReport(recoveries=[recorded])
+    assert (await raftq("restore", str(BACKUP), "--stranded")).code == 0
+    later = replace(restore.verify_backup(BACKUP), digest="0" * 32)
+    monkeypatch.setattr(restore, "verify_backup", lambda _file: later)
+
+
+async def test_another_backup_of_the_old_site_doubles_nothing_without_again(scene, raftq, restored_once) -> None:  # noqa: F811
+    ended = await raftq("restore", str(BACKUP), "--stranded")
+    assert (ended.code, "another backup" in ended.error, scene.bodies()) == (Exit.REFUSED, True, [b"1"])
+    for options in (["--again"], []):
+        ended = await raftq("restore", str(BACKUP), "--stranded", *options)
+        assert (ended.code, "may run twice" in ended.error, scene.bodies()) == (0, bool(options), [b"1", b"1"])
+
+
+async def test_add_warns_that_it_does_not_recognize_the_messages_of_another_backup(raftq, restored_once) -> None:
+    for warns in (True, False):
+        ended = await raftq("restore", str(BACKUP), "--queue", "jobs", "--add")
+        assert (ended.code, "may run twice" in ended.error) == (0, warns)
