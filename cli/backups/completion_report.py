@@ -7,6 +7,7 @@ import time
 from urllib.parse import urlsplit
 
 from raftq.cli.common.output import echo
+from raftq.client.errors import NODE_TYPES
 from raftq.node.local import http_probe
 from raftq.node.local.http_probe import Credentials
 
@@ -28,7 +29,7 @@ def report_completion(node_url: str, credentials: Credentials, nightly_node: str
         except OSError as error:
             reason = str(error)
             continue
-        if response.status == 204 or response.status in _UNSUPPORTED:
+        if response.status == 204 or (response.status in _UNSUPPORTED and NODE_TYPES in response.text):
             return
         reason = f"status {response.status}"
         if response.status in (401, 403, 422):

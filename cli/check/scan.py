@@ -12,7 +12,7 @@ from raftq.cli.check.inspection import Inspector
 from raftq.cli.check.report import HandlerReport, Origin, Problem, QueueReport, Source, Verdict
 from raftq.cli.check.sample import Sample
 from raftq.cli.check.sources import Incomplete, Sources
-from raftq.client.errors import Forbidden, NotFound
+from raftq.client.errors import Forbidden, NotFound, for_commands
 from raftq.client.models import Message
 from raftq.client.worker.bindings import QueueBinding
 from raftq.client.worker.worker import Worker
@@ -38,6 +38,9 @@ async def check_workers(
         bound = {
             name: await stack.enter_async_context(each._connected_bindings(queues)) for name, each in workers.items()
         }
+        for client in {binding.client for bindings in bound.values() for binding in bindings if binding.client}:
+            stack.callback(setattr, client._caller, "convert_foreign", client._caller.convert_foreign)
+            client._caller.convert_foreign = for_commands
         handled = dict.fromkeys(binding.queue for bindings in bound.values() for binding in bindings)
         if unknown := [queue for queue in queues if queue not in handled]:
             raise ValueError(f"no handler for {', '.join(unknown)}: there are handlers for {', '.join(handled)}")

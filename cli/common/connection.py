@@ -23,10 +23,12 @@ from raftq.client.encoding.body_encoding import encode_json
 from raftq.client.errors import (
     Busy,
     FileRefused,
+    ForeignRefusal,
     OutcomeUnknown,
     Refused,
     Unauthorized,
     Unavailable,
+    for_commands,
     reword,
 )
 from raftq.client.older_errors import OLDER_NODE_HINT
@@ -258,6 +260,7 @@ def call_cluster(
             token=token,
             ca_file=ca_file,
         ) as client:
+            client._caller.convert_foreign = for_commands
             if url or click.get_current_context().meta.get("raftq.url"):
                 return await operation(client)
             async with require_local_node(lambda: _read_local_cluster(LOCAL_CLUSTER)):
@@ -308,6 +311,8 @@ def errors_as_fatal(hints: ErrorHints) -> Iterator[None]:
         raise Fatal(Exit.REFUSED, f"{error.detail or error.title} ({hint})") from error
     except Refused as error:
         raise Fatal(Exit.REFUSED, complete_commands(reword(error.detail or error.title, _ROUTE_TO_COMMAND))) from error
+    except ForeignRefusal as error:
+        raise Fatal(Exit.REFUSED, str(error)) from error
     except FileRefused as error:
         # Before its colon, the text describes what `raftq read` did, and suggests nothing.
         problem, colon, advice = str(error).partition(": ")

@@ -10,7 +10,7 @@ from raftq.client.connection.api_request import AttemptFailure
 from raftq.client.connection.transport import (
     Response,
 )
-from raftq.client.errors import Busy, Refused, error_for_refusal, marked_if_foreign
+from raftq.client.errors import Busy, OutcomeUnknown, Refused, error_for_refusal, marked_if_foreign
 from raftq.common.urls import node_url, without_path
 
 
@@ -27,6 +27,13 @@ def classify_response(response: Response, url: str) -> Response | Refused | Atte
     if response.status >= 500 and response.status != 507:
         return failure._replace(maybe_applied=problem.get("applied") != "no", connected=not is_gateway_error(response))
     return error_for_refusal(response.status, problem)
+
+
+def check_deletion(response: Response, url: str) -> None:
+    """Raise OutcomeUnknown unless the success of a DELETE is a node's, which has no content or a document."""
+    if response.status != 204 and not ("msgpack" in response.headers.get("Content-Type", "") and _problem(response)):
+        what = f"the answer of {url} is not from raftq, it begins with {response.body[:30]!r}"
+        raise OutcomeUnknown(f"{what}: check that the URL is that of a node")
 
 
 def is_gateway_error(response: Response) -> bool:

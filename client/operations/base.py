@@ -15,7 +15,7 @@ from raftq.client.connection.request_ids import reply_cache_seconds
 from raftq.client.connection.request_retries import RequestSender
 from raftq.client.encoding.codec import PayloadCodec
 from raftq.client.encoding.text_bodies import with_text_bodies
-from raftq.client.errors import NotFound, OutcomeUnknown, Refused
+from raftq.client.errors import NotFound, OutcomeUnknown, Refused, is_missing
 from raftq.client.validation import check_fields, check_message_id, queue_name
 
 T = TypeVar("T")
@@ -62,7 +62,7 @@ class BaseOperations(ABC):
         try:
             return await self._caller.call(ApiRequest.deletion(path))
         except OutcomeUnknown as error:
-            if not isinstance(error.__cause__, NotFound):
+            if not is_missing(error.__cause__):
                 raise
             return None
 

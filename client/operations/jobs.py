@@ -7,7 +7,7 @@ from functools import partial
 from urllib.parse import quote
 
 from raftq.client.connection.api_request import ApiRequest
-from raftq.client.errors import NotFound, OutcomeUnknown, Refused
+from raftq.client.errors import OutcomeUnknown, Refused, is_missing
 from raftq.client.models import BatchState, Cancelled, Job, MessageStory, with_checkpoints
 from raftq.client.operations.base import BaseOperations, Consistency, message_path, queue_path
 from raftq.client.producing.batches import wait_for_completion, wait_for_jobs
@@ -99,7 +99,7 @@ class JobOperations(BaseOperations):
         try:
             return (await self._exchange(ApiRequest("POST", path, idempotent=True), Cancelled, {})).state == "dead"
         except OutcomeUnknown as error:
-            if not isinstance(error.__cause__, NotFound):
+            if not is_missing(error.__cause__):
                 raise
             return True
 

@@ -19,7 +19,7 @@ from raftq.client.client import AsyncClient
 from raftq.client.connection.request_retries import Patience
 from raftq.client.connection.transport import AiohttpTransport
 from raftq.client.connection.worker_identity import worker_headers
-from raftq.client.errors import OutcomeUnknown, RaftqError, Refused, Unavailable
+from raftq.client.errors import OutcomeUnknown, RaftqError, Refused, Unavailable, never_not_found
 from raftq.client.models import NewMessage
 from raftq.client.transactions import Enqueue
 
@@ -65,7 +65,7 @@ class Broker:
             transport=AiohttpTransport(ca_file=settings.ca_file, defers_import=True),
             patience=patience,
         )
-        self.client._caller.trusts_only_nodes = True
+        self.client._caller.convert_foreign = never_not_found
         self.client._caller.identify(worker_headers())
         self.broadcasts = broadcasts.Broadcasts(self.client)
         self.priorities = Priorities(is_reversed=settings.reverse_priorities)
