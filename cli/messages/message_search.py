@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from time import monotonic
 from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import urlencode
@@ -11,13 +12,17 @@ from urllib.parse import urlencode
 import click
 import msgspec
 
+from raftq.cli.apply.reads import partition_names
 from raftq.cli.archive import output as archive_output
 from raftq.cli.common import message_output
 from raftq.cli.common.connection import call_cluster, queue_options
 from raftq.cli.common.output import echo
 from raftq.cli.common.paged_lists import Columns, print_pages
+from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.common.table_output import format_utc
+from raftq.client.errors import Forbidden, NotFound, Unavailable
 from raftq.client.models import Message
+from raftq.client.operations.archive import ArchiveOverview
 from raftq.common.terminals import escape_unprintable
 
 if TYPE_CHECKING:
@@ -26,6 +31,8 @@ if TYPE_CHECKING:
 _PAGE_MESSAGES = 100
 #: Hits are collected for this long before they are printed, so that the hits of different queues share column widths.
 _COLLECT_SECONDS = 3.0
+#: How many queues a node lists in the overview of its archive, and how often each node's overview is requested.
+_OVERVIEW_QUEUES_MAX, _ATTEMPTS_PER_NODE = 10_000, 8
 
 
 class SearchHit(NamedTuple):
@@ -62,6 +69,8 @@ def find(text: str | None, group: str | None) -> None:
     async def run(client: AsyncClient) -> None:
         if not await print_pages(search(client), "messages", lambda _: _COLUMNS, _as_json):
             echo(f"no message has {' and '.join(wanted)}", err=True)
+        if group is not None:
+            await _warn_of_pauses(client, group)
 
     call_cluster(run)
 
@@ -89,9 +98,60 @@ async def _search(client: AsyncClient, text: str | None, group: str | None) -> A
             before, after = after, page["cursor"]
     is_id = text is not None and re.fullmatch(r"\d{1,10}-\d-\d{1,18}", text, re.ASCII)
     query = {"message_id": text} if is_id else {"text": text or group}
-    for name in await archive_output.archived_queues(client):
+    for name in await _archived_queues(client):
         async for archived in archive_output.pages(client, name, None, **query):
             yield [SearchHit(name, archive_output.to_json(message)) for message in archived.messages]
+
+
+async def _archived_queues(client: AsyncClient) -> list[str]:
+    """Return the queues that any node has in its archive. Warn if the search cannot be complete.
+
+    Each node lists only its own archive, which may have gaps. The search of one queue asks the other nodes by itself.
+    """
+    try:
+        first = await client.archive_overview()
+    except NotFound:  # the nodes are older than the archive
+        return []
+    except Forbidden:
+        echo("warning: the search is incomplete, since the token may not read the archive", err=True)
+        return []
+    nodes, overviews = {node.id for node in (await client.cluster()).nodes}, {first.node: first}
+    # Such reads go to the nodes in turn. A load balancer may choose the same node again.
+    for _ in range(_ATTEMPTS_PER_NODE * len(nodes)):
+        if overviews.keys() >= nodes:
+            break
+        with suppress(Unavailable, NotFound):
+            overview = await client._get("/v1/archive", ArchiveOverview, "stale")
+            overviews[overview.node] = overview
+    if missing := ", ".join(sorted(nodes - overviews.keys())):
+        echo(f"warning: the search may be incomplete, since the archive of {missing} could not be listed", err=True)
+    if any(len(each.queues) >= _OVERVIEW_QUEUES_MAX for each in overviews.values()):
+        listed = f"its {_OVERVIEW_QUEUES_MAX:,} largest queues"
+        echo(f"warning: the search may be incomplete, since the archive lists only {listed}", err=True)
+    return sorted({queue.name for each in overviews.values() for queue in each.queues})
+
+
+async def _warn_of_pauses(client: AsyncClient, group: str) -> None:
+    """A pause stores the key of its group, even if the group has no messages."""
+    with suppress(Forbidden):
+        queues = [each for each in await client.queues() if each.get("max_leased_per_group") or each.get("fair")]
+        for queue in queues:
+            for name in partition_names(queue["name"], queue):
+                with suppress(Forbidden, NotFound):
+                    if await _is_paused(client, name, group):
+                        command = suggest("queues resume", name, group=group)
+                        echo(f"warning: the group is paused in {name}, which stores its key: {command}", err=True)
+
+
+async def _is_paused(client: AsyncClient, queue: str, group: str) -> bool:
+    cursor = None
+    while True:
+        page = await client._get(f"/v1/queues/{queue}/groups", dict[str, Any], limit=500, cursor=cursor)
+        paused = [each["group"] for each in page["groups"] if each.get("pause")]
+        # Paused groups come before those that can be leased.
+        is_past = any(each["ready"] and not each.get("pause") and not each.get("blocked") for each in page["groups"])
+        if group in paused or is_past or (cursor := page.get("cursor")) is None:
+            return group in paused
 
 
 def _search_path(path: str, text: str | None, cursor: str | None, **extra: str | None) -> str:

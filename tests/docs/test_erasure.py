@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -26,12 +27,14 @@ def test_the_procedure_erases_one_persons_messages_and_keeps_other_waiting_messa
         )
 
     with Server("--archive-seconds=1d", f"--data={tmp_path}") as server, Client(server.url) as client:
-        client.define_queue(QUEUE, {"result_seconds": 3600, "dedup_window_seconds": 3600})
+        settings = {"max_leased_per_group": 3, "fair": True, "group_rate_limit": 9, "rate_seconds": 0.1}
+        client.define_queue(QUEUE, {"result_seconds": 3600, "dedup_window_seconds": 3600} | settings)
         queue = client.queue(QUEUE)
         for number, delay in enumerate([0, 0, 0, 0, 3600]):
             queue.enqueue(ADDRESS, group=PERSON, delay_seconds=delay, dedup_id=str(number))
-        queue.enqueue("bob@example.org", group=f"{PERSON}0")
         done, failed, dead = client.lease(QUEUE, max=3, lease_seconds=3600)
+        queue.enqueue("bob@example.org", group=f"{PERSON}0")
+        client.pause(QUEUE, group=PERSON)
         client.ack(QUEUE, [done.receipt], results=[ADDRESS])
         client.reject(QUEUE, [failed.receipt], reason=f"{ADDRESS} has bounced")
         client.change_queue(QUEUE, {"dead_letter_queue": DEAD})
@@ -42,17 +45,26 @@ def test_the_procedure_erases_one_persons_messages_and_keeps_other_waiting_messa
         [block] = of(ROOT / "docs/erasure.md")
         variables = {"RAFTQ_URL": server.url, "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"}
         first_search, *_, last_search = [
-            subprocess.check_output(["/bin/sh", "-c", line], env=os.environ | variables, text=True)
+            subprocess.check_output(
+                ["/bin/sh", "-c", line], env=os.environ | variables, text=True, stderr=subprocess.STDOUT
+            )
             for line in block.text.splitlines()
         ]
 
         assert DEAD in first_search
+        assert f"raftq queues resume {QUEUE} --group {PERSON}" in first_search
         assert "bob" not in first_search
         assert done.id in first_search
         assert QUEUE not in last_search
         assert [message.body for message in client.peek(QUEUE).messages] == ["bob@example.org"]
         assert (client.stats(QUEUE)["delayed"], client.stats(DEAD)["ready"]) == (0, 0)
         wait_until(lambda: not is_in_archive_files(), 60, "the archive to be overwritten")
+
+        def is_gone_from_backups():  # the window of the rate limit has to pass
+            client.backup(file := tmp_path.with_name(f"{tmp_path.name}.backup"))
+            return not re.search(f"{PERSON}(?!0)".encode(), file.read_bytes())
+
+        wait_until(is_gone_from_backups, 60, "a backup without the group key")
         assert client.job(QUEUE, done.id).result == ADDRESS
         assert ADDRESS in client.job(QUEUE, failed.id).reason
         assert queue.enqueue("again", dedup_id="0").duplicate
