@@ -33,6 +33,7 @@ from raftq.node.exit_codes import Exit, Fatal
 T = TypeVar("T")
 
 _RESUME_HINT = "run the same command again, it resumes where it stopped"
+_AGAIN_HINT = "run the command without --again, it resumes where it stopped"
 
 #: Upper limit of --timeout, the time for one request with its retries. It is far below the time for which the cluster
 #: remembers a request id, so that retries stay idempotent.
@@ -79,7 +80,7 @@ def write(queue: str, file: Path, again: bool, json_lines: bool, as_is: bool, ba
 
     Each line is enqueued exactly once, in the order of the file. If the command is killed, run it again: it resumes
     where it stopped, using the progress file FILE.raftq-write-QUEUE. A file that has been sent completely is not sent
-    again, unless you pass --again.
+    again, unless you pass --again or it has a new modification time. Resume an interrupted --again without that option.
     """
 
     _check_source(queue, file)
@@ -94,10 +95,24 @@ def write(queue: str, file: Path, again: bool, json_lines: bool, as_is: bool, ba
         with progress_bar(f"{file} -> {queue}", _size(file)) as show:
             limits = Limits(batch_lines=batch)
             writer = FileWriter(client, queue, file, limits=limits, form=form, progress=show, **options)
+            writers.append(writer)
             return await _stop_on_signal(writer.run(again=again), writer.stop)
 
-    written = _run_transfer(move, timeout, file)
-    if written.queue_replaced:
+    def resume_hint() -> str:
+        return _AGAIN_HINT if again and writers and writers[0].has_begun else _RESUME_HINT
+
+    writers: list[FileWriter] = []
+    try:
+        written = _run_transfer(move, timeout, file)
+    except Fatal as error:
+        text = str(error).replace(_RESUME_HINT, resume_hint())
+        if resume_hint() == _AGAIN_HINT and "--again" not in text:
+            text = f"{text.rstrip('.')}. Then {_AGAIN_HINT}"
+        raise Fatal(error.code, text) from error
+    if written.queue_replaced and not written.already:
+        event = f"{queue} was purged, deleted or restored while {file} was written"
+        echo(f"warning: {event}, so it lacks some lines: check whether they were processed", err=True)
+    elif written.queue_replaced:
         event = f"{queue} was purged, deleted or restored after {file} was written"
         echo(f"warning: {event}, and nothing was sent now: check whether its lines were processed", err=True)
     if wants_json():
@@ -108,7 +123,7 @@ def write(queue: str, file: Path, again: bool, json_lines: bool, as_is: bool, ba
     elif written.finished:
         echo(f"wrote {written.lines:,} lines of {file} into {queue}")
     if not written.finished:
-        raise Fatal(Exit.UNFINISHED, f"stopped after {written.lines:,} lines of {file}: {_RESUME_HINT}")
+        raise Fatal(Exit.UNFINISHED, f"stopped after {written.lines:,} lines of {file}: {resume_hint()}")
 
 
 @click.command()
@@ -125,7 +140,8 @@ def read(queue: str, file: Path, until_empty: float | None, json_lines: bool, ba
 
     Each message is written exactly once, in the order of the queue, even if several commands read the same queue into
     different files. If the command is killed, run it again: it resumes where it stopped, using the progress file
-    FILE.raftq-read. If bodies contain line breaks, pass --json-lines.
+    FILE.raftq-read. If bodies contain line breaks, pass --json-lines. To move messages to another queue with their next
+    steps, use `raftq move`.
     """
 
     async def move(client: AsyncClient) -> ReadState:

@@ -11,7 +11,7 @@ What happens if the process is killed at each step of `FileWriter.run`:
 - Before the first save: nothing was sent. The next process checks the file again, and starts with a new run id.
 - Before a send: the next process sends the chunk.
 - During or after a send: the next process sends the chunk again with the same id, so it is enqueued once.
-- After the response: the same, until the next save, which follows within a second.
+- After the response: the same, until the next save, which follows within a second, or at an error.
 - During a save: the sidecar has the old state or the new one, and both are correct.
 - Between the parts of a long line: the parts are sent again with the same ids.
 - After all parts: `parts_sent` is set, and only their pointer is sent again. A reader may already have deleted the side
@@ -37,7 +37,7 @@ import msgspec
 
 from raftq.client.client import AsyncClient
 from raftq.client.connection.request_ids import unique_id
-from raftq.client.errors import FileRefused, NotApplied, NotFound, Refused
+from raftq.client.errors import FileRefused, NotApplied, NotFound, RaftqError, Refused
 from raftq.client.files.line_format import (
     LineFormat,
     Pointer,
@@ -98,7 +98,7 @@ class WriteResult(msgspec.Struct, frozen=True):
     already: bool = False
     #: False if `stop` was called before the end of the file.
     finished: bool = True
-    #: With `already`: the queue was purged, deleted or restored since, perhaps before the lines were processed.
+    #: The queue was purged, deleted or restored since the first line, perhaps before the lines were processed.
     queue_replaced: bool = False
 
 
@@ -131,6 +131,8 @@ class FileWriter:
         self._save_seconds = save_seconds
         self._progress, self._on_step = progress, reached
         self._stopping = False
+        #: Whether this process has replaced the checkpoint file by that of a new run.
+        self.has_begun = False
 
     @property
     def sidecar_path(self) -> Path:
@@ -163,8 +165,7 @@ class FileWriter:
             # No error: scripts repeat the command for old files, whose lines were processed long before a purge.
             return WriteResult(state.lines, state.offset, already=True, queue_replaced=is_replaced)
         if state is not None and is_replaced:
-            reason = f"was partly written into {self._queue} before that queue was purged, deleted or restored"
-            raise self._refusal(state, f"{reason}: check whether its lines were processed")
+            raise self._lost_lines_error(state)
         self._queue_numbers = frozenset[str]() if state is None else state.queue_numbers
         self._is_new = state is None
         if state is None:
@@ -173,8 +174,18 @@ class FileWriter:
             state = self._begin(cluster_id)
         resumed_at = state.offset
         self._progress(resumed_at)
-        state = await self._send_all(state)
-        return WriteResult(state.lines, resumed_at, finished=state.finished)
+        state, is_finished = await self._send_all(state)
+        # A resumed run gets cached replies for chunks that a purge has removed since.
+        is_replaced = is_finished and state.lines > 0 and await self._has_lost_lines(state)
+        if is_replaced and not self._is_new:
+            raise self._lost_lines_error(state)
+        if is_finished:
+            self._save(msgspec.structs.replace(state, finished=True))
+        return WriteResult(state.lines, resumed_at, finished=is_finished, queue_replaced=is_replaced)
+
+    def _lost_lines_error(self, state: WriteState) -> FileRefused:
+        reason = f"was partly written into {self._queue} before that queue was purged, deleted or restored"
+        return self._refusal(state, f"{reason}: check whether its lines were processed")
 
     def _read_digest(self) -> str:
         """Return "" if `stop` was called."""
@@ -221,7 +232,7 @@ class FileWriter:
         return state
 
     def _refusal(self, state: WriteState, reason: str) -> FileRefused:
-        written = f"{state.lines:,} lines are written"
+        written = f"at least {state.lines:,} lines were sent"
         return FileRefused(f"{self._path} {reason}, or start from the beginning with --again ({written})")
 
     async def _run_check(self) -> bool:
@@ -250,33 +261,41 @@ class FileWriter:
             saved_at=time.time(),
         )
         self._save(state)
+        self.has_begun = True
         return state
 
-    async def _send_all(self, state: WriteState) -> WriteState:
-        saved = time.monotonic()
+    async def _send_all(self, state: WriteState) -> tuple[WriteState, bool]:
+        """Return the saved state, and whether all lines are sent."""
+        saved, self._saved_batch = time.monotonic(), state.batch
         chunk = await asyncio.to_thread(self._source.read_chunk, state.offset, state.limits)
         while chunk is not None and not self._stopping:
             self._source.check_unchanged()
             read_next = asyncio.to_thread(self._source.read_chunk, chunk.end, state.limits)
             try:
                 lines, after = await asyncio.gather(self._send(state, chunk), read_next)
-            except NotApplied:
-                if self._is_new and not state.batch and isinstance(chunk, Chunk):
+            except Exception as error:
+                if isinstance(error, NotApplied) and self._is_new and not state.batch and isinstance(chunk, Chunk):
                     # Nothing was enqueued, so delete the checkpoint file. The next run is then free to use other chunk
                     # size limits.
                     self.sidecar_path.unlink()
+                elif isinstance(error, RaftqError) and self._saved_batch < state.batch:
+                    self._save(state)
                 raise
             self._on_step("answered")
-            state = state.after(chunk.end, lines)
+            is_first = not state.queue_numbers and bool(self._queue_numbers)
+            state = msgspec.structs.replace(state.after(chunk.end, lines), queue_numbers=self._queue_numbers)
             self._progress(state.offset)
-            if time.monotonic() - saved >= self._save_seconds:
+            # The first queue number is saved at once, so that the next run notices a purge.
+            if is_first or time.monotonic() - saved >= self._save_seconds:
                 self._save(state)
                 saved = time.monotonic()
+            if is_first and not self._is_new and await self._has_lost_lines(state):
+                raise self._lost_lines_error(state)
             chunk = after
         self._source.check_unchanged()
-        state = msgspec.structs.replace(state, finished=chunk is None)
-        self._save(state)
-        return state
+        if self._saved_batch < state.batch:
+            self._save(state)
+        return state, chunk is None
 
     async def _send(self, state: WriteState, chunk: Chunk | LongLine) -> int:
         """Enqueue one chunk of lines, or one line that exceeds the body size limit. Return the number of messages."""
@@ -341,4 +360,5 @@ class FileWriter:
 
     def _save(self, state: WriteState) -> None:
         self._sidecar.save(msgspec.structs.replace(state, queue_numbers=self._queue_numbers))
+        self._saved_batch = state.batch
         self._on_step("saved")

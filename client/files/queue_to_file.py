@@ -46,11 +46,12 @@ import msgspec
 
 from raftq.client.client import AsyncClient
 from raftq.client.connection.request_ids import unique_id
-from raftq.client.errors import FileRefused, NotFound, OutcomeUnknown
+from raftq.client.errors import FileRefused, NotFound, OutcomeUnknown, is_missing
 from raftq.client.files.line_format import NotALine
 from raftq.client.files.output_file import OutputFile, SpooledLines, Spooler, check_output_is_new, check_spool, segments
 from raftq.client.files.queue_identity import has_another_number
 from raftq.client.files.sidecar import REPLY_CACHE_SECONDS, RESUME_SECONDS_MAX, Sidecar
+from raftq.client.log import Log
 from raftq.client.models import LeasedMessage
 from raftq.client.validation import qualified_name, queue_name
 
@@ -61,6 +62,8 @@ LEASE_SECONDS = 60.0
 POLL_SECONDS = 5.0
 #: Poll interval while the queue does not exist, or while none of its messages can be leased.
 CHECK_SECONDS = 1.0
+
+_log = Log("raftq.client")
 
 
 class ReadState(msgspec.Struct, kw_only=True, rename={"spooled": "held", "side_queues": "forget"}):
@@ -114,7 +117,7 @@ class FileReader:
         self._lease_seconds, self._lines_max = lease_seconds, lines_max
         self._progress, self._on_step = progress, reached
         self._spool = path.with_name(path.name + ".raftq-read.lines")
-        self._json_lines = json_lines
+        self._json_lines, self._has_warned = json_lines, False
         self._spooler = Spooler(client, queue, self._spool, lease_seconds, json_lines=json_lines)
         self._stop = asyncio.Event()
 
@@ -201,6 +204,7 @@ class FileReader:
             # The long poll that `stop` cancelled may still lease lines. Leave `turn` unchanged, so that the next run
             # repeats the request with the same id and gets those lines.
             return False
+        self._warn_of_workflows(leased)
         try:
             spooled = await self._spooler.write(leased) if leased else None
         except NotALine as error:
@@ -220,6 +224,19 @@ class FileReader:
         await self._delete_side_queues()
         return True
 
+    def _warn_of_workflows(self, leased: list[LeasedMessage]) -> None:
+        """Lines of JSON are usually meant as a copy, but the cluster takes each ack for finished work."""
+        if self._json_lines and not self._has_warned:
+            # Until all nodes run 0.10.0, they only say whether a next step needs the result.
+            found = (each.id for each in leased if each.has_next_steps or each.needs_result or each.batch)
+            if (first := next(found, None)) is not None:
+                self._has_warned = True
+                _log.warning(
+                    "warning: message %s has next steps, or is part of a batch. Its line lacks these, and its ack "
+                    "starts or drops them as if its job had run. To keep workflows whole, use `raftq move`",
+                    first,
+                )
+
     async def _lease(self, wait_seconds: float) -> list[LeasedMessage]:
         """Lease messages. Waits up to `wait_seconds` for the first one, or until `stop` is called."""
         lease = partial(
@@ -238,7 +255,7 @@ class FileReader:
         except (NotFound, OutcomeUnknown) as error:
             # The queue does not exist, which counts as empty. That is safe even if the response to an earlier attempt
             # was lost: any messages that the attempt leased were deleted with the queue.
-            if not isinstance(error, NotFound) and not isinstance(error.__cause__, NotFound):
+            if not is_missing(error) and not is_missing(error.__cause__):
                 raise
             await self._pause(min(wait_seconds, CHECK_SECONDS))
             return []

@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from raftq import AsyncClient, NewMessage, NextMessage
+from raftq.client.files.file_to_queue import FileWriter
 from raftq.node.exit_codes import Exit
 from tests.cli.conftest import Raftq
 from tests.client.fake_nodes import without_delays
@@ -228,3 +230,45 @@ async def test_lines_that_replace_or_repeat_each_other_still_count_as_written(ra
     await raftq("write", "jobs", "in", "--json-lines")
     again = await raftq("write", "jobs", "in", "--json-lines")
     assert again == (0, "in is already in jobs, 6 lines: to write it once more, add --again\n", "")
+
+
+@pytest.mark.long
+async def test_a_write_that_a_full_queue_has_stopped_notices_a_purge(raftq: Raftq) -> None:
+    (raftq.folder / "in").write_text("line\n" * 10)
+    async with AsyncClient(raftq.node.url) as client:
+        await client.define_queue("jobs", {"max_messages": 6})
+        assert (await raftq("write", "jobs", "in", "--batch", "2", "--timeout", "3")).code == Exit.UNAVAILABLE
+        await client.purge_queue("jobs")
+    refused = await raftq("write", "jobs", "in", "--batch", "2")
+    assert (refused.code, "at least 6 lines were sent" in refused.error) == (Exit.FILE_REFUSED, True)
+
+
+@pytest.mark.parametrize(("step", "advice"), [("_read_digest", "the same command"), ("_begin", "without --again")])
+async def test_the_advice_of_an_interrupted_again_writes_each_line_once_more(raftq: Raftq, monkeypatch, step, advice):
+    def stop_at_step(writer, *arguments):
+        writer.stop()
+        return original(writer, *arguments)
+
+    (raftq.folder / "in").write_text("line\n" * 10)
+    await raftq("write", "jobs", "in")
+    original = getattr(FileWriter, step)
+    with monkeypatch.context() as patch:
+        patch.setattr(FileWriter, step, stop_at_step)
+        stopped = await raftq("write", "jobs", "in", "--again")
+    assert (stopped.code, advice in stopped.error) == (Exit.UNFINISHED, True)
+    await raftq("write", "jobs", "in", *["--again"] * ("--again" not in advice))
+    assert (await raftq("stats", "jobs", "--json")).json["ready"] == 20
+
+
+@pytest.mark.parametrize("kind", ["plain", "chain", "dead chain", "part"])
+async def test_json_lines_of_messages_in_a_workflow_are_warned_of_once(raftq: Raftq, kind: str) -> None:
+    async with AsyncClient(raftq.node.url) as client:
+        await client.define_queue("jobs", {"dead_letter_queue": "dead"})
+        await client.batch("import").create()
+        then = [NextMessage(queue="next", body=1)] if "chain" in kind else []
+        await client.enqueue("jobs", [NewMessage(body=1, then=then, batch="import" if kind == "part" else None)] * 2)
+        if kind == "dead chain":
+            await client.reject("jobs", [message.receipt for message in await client.lease("jobs", max=2)])
+    queue = "dead" if kind == "dead chain" else "jobs"
+    ended = await raftq("read", queue, "out", "--until-empty", "0", "--json-lines", "--batch", "1")
+    assert (ended.out, ended.error.count("raftq move")) == (f"out has 2 lines of {queue}\n", int(kind != "plain"))

@@ -123,6 +123,8 @@ def _content_fields(message: Delivery, response_type: str, body: dict[str, Any] 
         fields["needs_result"] = True
     if message.batch:
         fields["batch"] = identifiers.queue_name(message.batch)
+    elif message.batch is not None:
+        fields["has_next_steps"] = True
     return fields
 
 

@@ -62,12 +62,13 @@ class BatchPart:
     def delivery_fields(self) -> tuple[str | None, bool]:
         """Return the fields `batch` and `drops_result` of the message's `Delivery`.
 
-        `batch` is the key of the message's named batch. Without a named batch, it is "" if the next step of the chain
-        needs the job's result, and otherwise None.
+        `batch` is the key of the message's named batch. Without a named batch, it is "". Before DELIVERED_CHAINS, it
+        is None instead, unless the next step of the chain needs the job's result.
         """
         definition = self.named_part.batch.definition
         is_needed = bool(definition.keep_ms) or any(pending.follow_up.takes_result for pending in self.batch.then)
-        return (definition.batch, not is_needed) if definition.batch or is_needed else (None, False)
+        is_shown = definition.batch or is_needed or self.batch.owner._version() >= versions.DELIVERED_CHAINS
+        return (definition.batch, not is_needed) if is_shown else (None, False)
 
     def on_move(self, version: int, *, is_redrive: bool) -> BatchPart | None:
         """Called when this job's message is dead-lettered or redriven.

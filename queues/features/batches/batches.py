@@ -549,7 +549,7 @@ class Batches(Feature):
                 is_needed = keeps_results[batch] or self._passes_result(
                     queue_number, delivery.priority, delivery.number
                 )
-                if batch or is_needed:
+                if batch or is_needed or self._state.cluster.version >= versions.DELIVERED_CHAINS:
                     deliveries[slot + offset] = msgspec.structs.replace(
                         delivery, batch=batch, drops_result=not is_needed
                     )
