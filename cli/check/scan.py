@@ -38,9 +38,9 @@ async def check_workers(
         bound = {
             name: await stack.enter_async_context(each._connected_bindings(queues)) for name, each in workers.items()
         }
-        for client in {binding.client for bindings in bound.values() for binding in bindings if binding.client}:
-            stack.callback(setattr, client._caller, "convert_foreign", client._caller.convert_foreign)
-            client._caller.convert_foreign = for_commands
+        for caller in {it.client._caller for bindings in bound.values() for it in bindings if it.client}:
+            stack.callback(setattr, caller, "convert_foreign", caller.convert_foreign)
+            caller.convert_foreign = for_commands
         handled = dict.fromkeys(binding.queue for bindings in bound.values() for binding in bindings)
         if unknown := [queue for queue in queues if queue not in handled]:
             raise ValueError(f"no handler for {', '.join(unknown)}: there are handlers for {', '.join(handled)}")
