@@ -33,7 +33,8 @@ TRACE_ATTRIBUTE: Final = "AWSTraceHeader"
 _ALLOWED: Final = re.compile("[\t\n\r\x20-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]*+")
 _NAME: Final = re.compile(r"(?!(?i:AWS|Amazon)\.)(?!\.)(?!.*\.\.)[\w.-]{1,256}(?<!\.)")
 _TYPE: Final = re.compile(r"(String|Number|Binary)(\..+)?", re.DOTALL)
-_NUMBER: Final = re.compile(r"[+-]?([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]+)?")
+#: The quantifiers are possessive, because backtracking takes quadratic time for many digits that are not a number.
+_NUMBER: Final = re.compile(r"[+-]?([0-9]++\.?[0-9]*+|\.[0-9]++)([eE][+-]?[0-9]++)?")
 #: Numbers that survive a JSON round trip unchanged in every language.
 _PLAIN_NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]{0,14})(\.[0-9]{1,14})?")
 
@@ -82,8 +83,10 @@ class SqsMessage(msgspec.Struct, gc=False):
 
 def _check_text(text: str, what: str, error: str) -> None:
     """Raises SqsError for characters that SQS does not allow."""
-    if not _ALLOWED.fullmatch(text):
-        invalid = next(character for character in text if not _ALLOWED.fullmatch(character))
+    allowed = _ALLOWED.match(text)
+    assert allowed is not None  # the pattern matches an empty text
+    if allowed.end() < len(text):
+        invalid = text[allowed.end()]
         detail = f"Invalid binary character '#x{ord(invalid):X}' was found in the {what}, the set of allowed "
         detail += "characters is #x9 | #xA | #xD | #x20 to #xD7FF | #xE000 to #xFFFD | #x10000 to #x10FFFF"
         raise SqsError(error, detail)

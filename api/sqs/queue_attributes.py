@@ -14,6 +14,7 @@ from raftq.api.http import identifiers
 from raftq.api.sqs import aws_identifiers
 from raftq.api.sqs.errors import SqsError
 from raftq.queues.commands import QueueSettings
+from raftq.queues.features.metadata import METADATA_BYTES_MAX
 from raftq.queues.views.view import QueueInfo
 
 MAX_BYTES: Final = 1024 * 1024
@@ -140,6 +141,9 @@ def _validate(name: str, attribute: str, text: str) -> None:
             only if attribute in ("DeduplicationScope", "FifoThroughputLimit") else f"Unknown Attribute {attribute}."
         )
         raise SqsError("InvalidAttributeName", detail)
+    if len(text) > METADATA_BYTES_MAX and attribute.endswith("Policy"):  # parsing it would block the event loop
+        detail = f"The {attribute} is too long: the notes of a queue have at most {METADATA_BYTES_MAX:,} bytes."
+        raise SqsError("InvalidParameterValueException", detail)
     if not valid(text) or (attribute == "FifoQueue" and text.lower() == "false"):
         reason = "Reason: Modifying queue type is not supported." if attribute == "FifoQueue" else ""
         raise invalid_value(attribute, reason)

@@ -658,6 +658,7 @@ AWS_INPUTS: dict[str, tuple[Callable[[], bytes], dict[str, str], int]] = {
         _SEND_JSON | {"X-Amz-Target": "AmazonSQS.UntagQueue"},
         200,
     ),
+    "late control character": (lambda: _PUBLISH + b"a" * 8_000_000 + b"%1B", _FORM, 400),
     "JSON escapes": (lambda: b'{"QueueUrl":"jobs","MessageBody":"%b"}' % (b"\\u3042" * 1_300_000), _SEND_JSON, 400),
 }
 

@@ -39,6 +39,7 @@ from raftq.queues.commands import (
     SubscribeDurable,
     TopicKey,
 )
+from raftq.queues.features.metadata import METADATA_BYTES_MAX
 from raftq.queues.views.view import View
 
 _PAGE_SIZE: Final = 100
@@ -199,6 +200,8 @@ def _validate_and_build_filter(
             raise invalid_parameter(f"{error_prefix}{_SCOPE}: Invalid value [{text:.100}]. {rule}")
         if attribute not in _ATTRIBUTE_NAMES:
             raise invalid_parameter(f"{error_prefix}AttributeName")
+        if len(text) > METADATA_BYTES_MAX:  # it cannot be stored, and parsing it would block the event loop
+            raise invalid_parameter(f"{error_prefix}{attribute}: it is longer than {METADATA_BYTES_MAX:,} bytes")
     if _FILTER not in wanted and _SCOPE not in wanted:
         return None
     merged = {_SCOPE: filter_policies.ATTRIBUTES_SCOPE} | dict(current) | dict(wanted)
