@@ -15,7 +15,7 @@ from typing import Any, Literal
 import msgspec
 
 from raftq.client.connection.request_coalescing import Coalescer, Coalescers, PendingCall, fail_calls
-from raftq.client.errors import NotApplied, OutcomeUnknown, Refused
+from raftq.client.errors import NotApplied, OutcomeUnknown, Refused, is_foreign
 from raftq.client.models import Settled
 from raftq.requests import REQUEST_PROGRESS_BYTES_MAX
 
@@ -161,6 +161,9 @@ class _ActionCoalescer(Coalescer[_Call]):
                 by_lease.setdefault(call.receipt.rpartition(".")[0], []).append(call)
             if len(by_lease) > 1:
                 await asyncio.gather(*map(self.send, by_lease.values()))
+            elif len(calls) > 1 and isinstance(error, Refused) and error.status == 413 and is_foreign(error):
+                # A proxy may have a lower limit than the nodes, such as nginx's default of 1 MiB.
+                await asyncio.gather(self.send(calls[: len(calls) // 2]), self.send(calls[len(calls) // 2 :]))
             else:
                 if isinstance(error, NotApplied):
                     fail_calls((call for call in calls if call.is_in_doubt), OutcomeUnknown(f"{_IN_DOUBT}: {error}"))

@@ -57,6 +57,21 @@ async def test_a_result_is_stored_after_a_proxy_has_refused_it_for_a_while(clien
 
 
 @with_memory_node
+async def test_results_that_exceed_the_limit_of_a_proxy_only_together_are_stored_at_once(client):
+    worker, result = Worker(client), "x" * 60_000
+
+    @worker.handler(QUEUE, result_seconds=600, concurrency=40)
+    async def render(_delivery: Delivery) -> str:
+        return result
+
+    sent, began = [await client.queue(QUEUE).enqueue(1) for _ in range(40)], now()
+    refuse(client, 413, lambda exchange: len(exchange.body or b"") > 1 << 20, math.inf)
+    await drain(worker)
+    assert all([(await client.job(QUEUE, each.id)).result == result for each in sent])
+    assert now() - began < 10
+
+
+@with_memory_node
 async def test_a_step_is_retried_if_a_proxy_keeps_refusing_its_result(client):
     worker = Worker(client, dead_letter_queue="dead", retries=3)
 
