@@ -152,7 +152,8 @@ class BackendTasks(AllTasks, Table):
             if not numbers:
                 yield []
                 return
-            found = self._locked(self._all.filter(number__in=numbers))
+            # A time such as `infinity` cannot be loaded, and would stop the whole queue.
+            found = self._locked(self._all.filter(number__in=numbers).defer("enqueued_at"))
             locked = {each.number: each for each in found if each.expires_at is None}
             yield [_row(locked[number]) for number in takewhile(locked.__contains__, numbers)] or None
 

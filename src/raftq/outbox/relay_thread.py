@@ -52,7 +52,7 @@ _EVERYTHING = ("", "")
 #: Stands for a table's cleaning in place of a queue name.
 _CLEANING = "(cleaning)"
 #: The (table, queue) pairs that are skipped for the rest of a poll, each with its failure. None instead of a failure
-#: means that another relay is sending those rows.
+#: means that another relay is sending those rows, or that their table is gone.
 _Skipped = dict[_Source, _Failure | None]
 
 
@@ -184,9 +184,10 @@ class Relay(threading.Thread):
             # A silent connection says nothing about the source, so that is tried again soon with a new connection.
             is_first_timeout = isinstance(error, TimeoutError) and source not in self._failures
             failure = self._failure(error, time.monotonic() if is_first_timeout else began)
-            if not self._is_stopping.is_set():
-                self._outbox.tables()
-            skipped[source] = failure
+            name = source[0]
+            is_dropped = not self._is_stopping.is_set() and all(each.name != name for each in self._outbox.tables())
+            text = failure.text if name in failure.text else f"{name}: {failure.text}"
+            skipped[source] = None if is_dropped else failure._replace(text=text)
             return None
 
     def _failure(self, error: Exception, began: float) -> _Failure:

@@ -108,7 +108,7 @@ def number_in(dialect: str, query: str) -> str:
 def age_seconds(dialect: str, time: str = "enqueued_at") -> str:
     """Return an SQL expression for the age of a row."""
     if dialect == "postgresql":
-        return f"extract(epoch FROM clock_timestamp() - {time})"
+        return f"CASE WHEN isfinite({time}) THEN extract(epoch FROM clock_timestamp() - {time}) ELSE 0 END"
     return f"(julianday('now') - julianday({time})) * 86400"
 
 
