@@ -5,11 +5,14 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import subprocess
+import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import psycopg
@@ -21,7 +24,7 @@ from sqlalchemy.sql.dml import UpdateBase
 from raftq import Client, outbox
 from raftq.bench import temporary_postgres
 from raftq.node.local import http_probe
-from raftq.outbox import table_discovery
+from raftq.outbox import presence, table_discovery
 from raftq.outbox.relay_thread import Relay
 from raftq.testing import Server
 from tests.cluster.programs import Start, done
@@ -302,7 +305,7 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 from raftq import Worker
 from raftq.django import relay as django_relay
-from raftq.outbox import table_discovery
+from raftq.outbox import presence, table_discovery
 
 
 @Worker(codec=Mock()).handler("jobs")
@@ -315,8 +318,7 @@ def sent_after(seconds):
     return [message.body for message in client.queue("jobs").peek().messages]
 
 
-django_relay.RELAY_IDLE_SECONDS = 3600
-clock = django_relay.time = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
+clock = django_relay.time = presence.time = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
 call_command("migrate", verbosity=0)
 outbox.enqueue(connection, "jobs", "public")
 outbox.enqueue(connection, keep, "secret")
@@ -330,28 +332,161 @@ with Client() as client, connection.cursor() as cursor:
     with outbox_of_worker.surveys()["default"](False) as tables:
         [warning] = tables["raftq_outbox_messages"]().warnings
     assert "leaves them to a separate relay" in warning and "RECONNECT" in warning
-    if os.environ["END"] == "closed":
-        dedicated.close()
-        name = "datname = current_database() AND application_name = 'raftq outbox'"
-        while cursor.execute(f"SELECT 1 FROM pg_stat_activity WHERE {name}").fetchall():
-            time.sleep(0.01)
-    else:
-        django_relay.RELAY_IDLE_SECONDS = 0
+    dedicated.close()
+    name = "datname = current_database() AND application_name = 'raftq outbox'"
+    while cursor.execute(f"SELECT 1 FROM pg_stat_activity WHERE {name}").fetchall():
+        time.sleep(0.01)
     assert sent_after(59) == []
     assert sent_after(2) == ["public"]
 """
 
 
-@pytest.mark.parametrize("end", ["closed", "kept idle by a pooler"])
-def test_the_worker_of_django_yields_to_a_dedicated_relay_while_its_connection_is_in_use(
-    client: Client, url: str, new_relay: NewRelay, environ: dict[str, str], start: Start, tmp_path: Path, end: str
+def test_the_worker_of_django_yields_to_a_dedicated_relay_while_it_is_connected(
+    client: Client, url: str, new_relay: NewRelay, environ: dict[str, str], start: Start, tmp_path: Path
 ) -> None:
-    environ |= {"SERVER": django_database(url), "DATABASE": url, "END": end}
+    environ |= {"SERVER": django_database(url), "DATABASE": url}
     environ["PYTHONPATH"] += os.pathsep + str(tmp_path)
     (tmp_path / "project.py").write_text(PROJECT + TAKEOVER)
     done(start("project"))
     new_relay(url).send_waiting()
     assert bodies(client) == ["public"], "this relay has no codec either"
+
+
+@pytest.fixture
+def pooled_url(url: str) -> Iterator[str]:
+    """The URL of the same database behind PgBouncer, where all clients share one server connection."""
+    program = shutil.which("pgbouncer", path=f"{os.environ['PATH']}:/usr/sbin")
+    if program is None:
+        is_required = os.environ.get("POSTGRES_TESTS") == "required"
+        (pytest.fail if is_required else pytest.skip)("PgBouncer is not installed: apt-get install pgbouncer")
+    folder = url.partition("host=")[2]
+    settings = Path(folder, "pgbouncer.ini")
+    settings.write_text(
+        f"[databases]\n* = host={folder} user=test\n[pgbouncer]\nunix_socket_dir = {folder}\nlisten_port = 6432\n"
+        "auth_type = any\npool_mode = transaction\ndefault_pool_size = 1\n"
+    )
+    settings.chmod(0o644)
+    with subprocess.Popen([program, "-q", settings], user=settings.parent.owner() if os.geteuid() == 0 else None) as it:
+        try:
+            while True:
+                assert it.poll() is None
+                try:
+                    execute(pooled := f"{url}&port=6432")
+                    break
+                except psycopg.OperationalError:
+                    time.sleep(0.01)
+            yield pooled
+        finally:
+            it.kill()
+
+
+@pytest.fixture
+def clock(monkeypatch: pytest.MonkeyPatch) -> Any:
+    clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
+    monkeypatch.setattr(presence, "time", clock)
+    return clock
+
+
+def yields_after(seconds: int, relays: presence.SeparateRelays, db: Any, clock: Any) -> bool:
+    """Let a worker look for relays once a second."""
+    for _ in range(seconds):
+        clock.now += 1
+        relays.look(lambda sql: db.execute(sql).fetchall())
+    return relays.may_be_running()
+
+
+@pytest.mark.parametrize("name", [None, "shop"])
+def test_behind_pgbouncer_a_worker_yields_to_a_relay_until_a_minute_after_it_stops(
+    url, pooled_url, new_relay, clock, name
+):
+    store(url, "first")
+    relays, relay = presence.SeparateRelays(), new_relay(pooled_url)
+    with psycopg.connect(pooled_url, autocommit=True, prepare_threshold=None, application_name=name) as db:
+        assert not yields_after(1, relays, db, clock)
+        for _ in range(2):
+            db.execute("SELECT pg_sleep(1)")  # a heartbeat has the time in seconds
+            relay.send_waiting()
+            assert yields_after(60, relays, db, clock)
+        locks = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()"
+        assert db.execute(locks).fetchall() == [(1,)]
+        relay._outbox.close()
+        assert db.execute("SHOW application_name").fetchall() == [((name or "raftq outbox").encode(),)], (
+            "0.9.0 looks for this"
+        )
+        assert not yields_after(1, relays, db, clock)
+        clock.now += 600
+        assert yields_after(1, relays, db, clock), "after an outage, the relay gets time to return"
+
+
+def test_behind_pgbouncer_a_worker_yields_to_the_name_of_a_relay_without_a_heartbeat(pooled_url, clock):
+    with psycopg.connect(pooled_url, autocommit=True, application_name="raftq outbox") as old_relay:
+        old_relay.execute("SELECT")
+        with psycopg.connect(pooled_url, autocommit=True, prepare_threshold=None) as db:
+            assert yields_after(100, presence.SeparateRelays(), db, clock)
+
+
+def test_behind_pgbouncer_a_worker_yields_to_a_relay_in_a_long_transaction(url, pooled_url, clock):
+    relay = table_discovery.open_outbox(pooled_url)._connection
+    with closing(relay), psycopg.connect(url, autocommit=True) as db, relay.transaction():
+        relay.execute("SET LOCAL idle_in_transaction_session_timeout = 0")
+        assert yields_after(100, presence.SeparateRelays(), db, clock)
+
+
+def test_behind_pgbouncer_a_relay_sends_without_the_privilege_for_its_heartbeat(client, url, pooled_url, new_relay):
+    store(url, "sent")
+    execute(
+        url,
+        "CREATE ROLE lockless",
+        "GRANT ALL ON raftq_outbox_messages TO lockless",
+        "REVOKE ALL ON FUNCTION pg_try_advisory_lock_shared(bigint) FROM public",
+    )
+    execute(pooled_url, "SET ROLE lockless")
+    new_relay(pooled_url).send_waiting()
+    assert bodies(client) == ["sent"]
+
+
+def test_a_row_with_an_infinite_time_stops_no_other(client, url, new_relay):
+    store(url, "infinite")
+    execute(url, "UPDATE raftq_outbox_messages SET enqueued_at = 'infinity'")
+    store(url, "next")
+    new_relay(url).send_waiting()
+    assert bodies(client) == ["infinite", "next"]
+
+
+INFINITE_TASK = """
+from shop import note
+
+call_command("migrate", verbosity=0)
+with transaction.atomic():
+    note.enqueue("infinite")
+    connection.cursor().execute("UPDATE raftq_outboxtask SET enqueued_at = 'infinity'")
+    note.enqueue("next")
+with Client() as client:
+    Relay(ProjectOutbox("default", 0), client).send_waiting()
+"""
+
+
+def test_a_task_with_an_infinite_time_stops_no_other(client, url, environ, start, tmp_path):
+    environ |= {"SERVER": django_database(url)}
+    environ["PYTHONPATH"] += os.pathsep + str(tmp_path)
+    (tmp_path / "project.py").write_text(PROJECT + INFINITE_TASK)
+    (tmp_path / "shop.py").write_text("from raftq.django.tasks_api import task\n@task\ndef note(value): ...")
+    done(start("project"))
+    assert [message.body["args"] for message in client.queue("default").peek().messages] == [["infinite"], ["next"]]
+
+
+def test_a_failure_names_its_schema_and_a_dropped_schema_is_no_failure(url, new_relay, caplog, monkeypatch):
+    monkeypatch.setattr(table_discovery, "LIST_SECONDS", 3600)
+    for schema in ("kept", "dropped"):
+        store(url, schema, schema)
+    relay = new_relay(f"{url}&schema=*")
+    relay.send_waiting()
+    execute(url, "DROP SCHEMA dropped CASCADE")
+    relay.send_waiting()
+    assert "cannot send" not in caplog.text
+    execute(url, "ALTER TABLE kept.raftq_outbox_messages DROP refusal")
+    relay.send_waiting()
+    assert "kept.raftq_outbox_messages: " in caplog.text
 
 
 @pytest.mark.parametrize(

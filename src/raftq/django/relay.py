@@ -17,9 +17,9 @@ from raftq.django.backend import RaftqBackend
 from raftq.django.models import OutboxTask
 from raftq.django.relay_connection import RelayConnection
 from raftq.django.task_table import AllTasks, BackendTasks
-from raftq.outbox.connections import POSTGRES_DEFAULTS
 from raftq.outbox.interfaces import LIST_SECONDS, DatabaseSurvey, Outbox, Table, TableReport
 from raftq.outbox.message_table import MessageTable
+from raftq.outbox.presence import SeparateRelays
 from raftq.outbox.schema import DIALECTS, TABLE
 from raftq.outbox.table_discovery import (
     CatalogEntry,
@@ -32,20 +32,9 @@ from raftq.outbox.table_discovery import (
 from raftq.outbox.task_rows import TASK_TABLE, Destination
 from raftq.outbox.task_table import TaskTable
 
-#: This worker leaves the outbox messages to a dedicated relay process (`raftq outbox relay`) while one is connected to
-#: the database, and for this long afterwards, so that the process can restart. That process may have a codec or a
-#: namespace that this worker does not know.
-TAKEOVER_SECONDS = 60.0
-#: A connection that is idle for this long belongs to no relay. A pooler keeps the name of its last client.
-RELAY_IDLE_SECONDS = 20.0
 #: How long outbox messages for a missing queue wait before sending them creates the queue. The queue's worker may still
 #: be starting, and some settings, such as `max_leased_per_group`, can only be set while the queue is empty.
 DEFINITION_SECONDS = 30.0
-
-#: The times of another role's connection are NULL, unless this role may read all statistics.
-_DEDICATED_RELAYS = """
-SELECT 1 FROM pg_stat_activity WHERE datname = current_database() AND application_name = %s
-AND coalesce(state <> 'idle' OR extract(epoch FROM clock_timestamp() - state_change) < %s, true)"""
 
 
 class WorkerScope(NamedTuple):
@@ -90,8 +79,7 @@ class ProjectOutbox(Outbox):
         self._sends_messages, self._scope, self._surveys_others = sends_messages, scope, surveys_others
         self._messages: MessageTable | None = None
         self._has_messages, self._next_listing = False, 0.0
-        #: Monotonic time until which this worker leaves the outbox messages to a dedicated relay process.
-        self._takeover_time = 0.0
+        self._separate_relays = SeparateRelays()
         self._has_checked_settings = scope is None
 
     def tables(self) -> list[Table]:
@@ -121,11 +109,9 @@ class ProjectOutbox(Outbox):
         connection = self._connection
         if connection.dialect not in DIALECTS:
             return False
-        if connection.dialect == "postgresql" and connection.execute(
-            _DEDICATED_RELAYS, POSTGRES_DEFAULTS["application_name"], RELAY_IDLE_SECONDS
-        ):
-            self._takeover_time = time.monotonic() + TAKEOVER_SECONDS
-        if time.monotonic() < self._takeover_time:
+        if connection.dialect == "postgresql":
+            self._separate_relays.look(connection.execute)
+        if self._separate_relays.may_be_running():
             return False
         return any(entry.name == TABLE and entry.is_visible for entry in read_catalog(connection))
 
@@ -192,11 +178,11 @@ class ProjectOutbox(Outbox):
                 f"messages wait in {messages.name}, and the relay of this worker does not send them: "
                 "run `raftq outbox relay` for that database"
             )
-        elif time.monotonic() < self._takeover_time:
+        elif self._separate_relays.may_be_running():
             warning = (
                 f"messages wait in {messages.name}, and this worker leaves them to a separate relay: "
-                "see the log of that relay, which sends only the messages of its own namespace. If it has stopped "
-                "behind PgBouncer, start it again, or run RECONNECT in PgBouncer"
+                "see the log of that relay, which sends only the messages of its own namespace. If a relay of "
+                "raftq 0.9.0 or older has stopped behind PgBouncer, run RECONNECT in PgBouncer"
             )
         else:
             return examine_served(connection, entry, messages)

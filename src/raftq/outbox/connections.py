@@ -1,7 +1,7 @@
 """The outbox relay's connection to PostgreSQL or SQLite. It connects on first use, and again after `close`.
 
-No state outlives a transaction in PostgreSQL (no LISTEN, session lock or prepared statement), so a pooler such as
-PgBouncer may give each transaction another server connection. Every wait has a timeout.
+The relay needs no state that outlives a transaction in PostgreSQL (no LISTEN, session lock or prepared statement), so a
+pooler such as PgBouncer may give each transaction another server connection. Every wait has a timeout.
 """
 
 from __future__ import annotations
@@ -15,12 +15,13 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext, supp
 from pathlib import Path
 from typing import Any
 
+from raftq.outbox.presence import RELAY_NAME, Heartbeat
 from raftq.outbox.watchdog import Watchdog
 
 #: Default connection parameters for PostgreSQL. The keepalives close the connection soon after the server becomes
 #: unreachable.
 POSTGRES_DEFAULTS = {
-    "application_name": "raftq outbox",
+    "application_name": RELAY_NAME,
     "client_encoding": "utf8",  # otherwise, psycopg returns the text of an SQL_ASCII database as bytes
     "connect_timeout": 10,
     "keepalives_idle": 10,
@@ -92,6 +93,7 @@ class PostgresConnection(Connection):
         self._parameters: dict[str, Any] = POSTGRES_DEFAULTS | parameters
         self._connection: Any = None
         self._watchdog = Watchdog(self.name, lambda: self._connection.fileno())
+        self._heartbeat: Heartbeat | None = None
         self._depth = 0
 
     def _connect(self) -> Any:
@@ -101,10 +103,15 @@ class PostgresConnection(Connection):
 
             self._connection = psycopg.connect(**self._parameters, autocommit=True, prepare_threshold=None)
             self._connection.isolation_level = psycopg.IsolationLevel.READ_COMMITTED
+            if self._parameters["application_name"] == RELAY_NAME:  # workers do not yield to any other name
+                self._heartbeat = Heartbeat(self._connection)
         return self._connection
 
     def execute(self, sql: str, *parameters: Any) -> list[Any]:
         connection = self._connect()
+        if not self._depth and self._heartbeat and self._heartbeat.is_needed:
+            with self.transaction():  # otherwise a server connection could get the relay's name without a heartbeat
+                return self.execute(sql, *parameters)
         with self._watchdog.watching():
             cursor = connection.execute(sql, parameters)
             return list(cursor.fetchall()) if cursor.description else []
@@ -117,6 +124,9 @@ class PostgresConnection(Connection):
             try:
                 if self._depth == 1:
                     self.limit_postgres_transaction(self._watchdog)
+                    if self._heartbeat and self._heartbeat.is_needed:
+                        with self._watchdog.watching():
+                            self._heartbeat.renew()
                 yield
                 # Otherwise the commit would seem to succeed.
                 if connection.closed:
