@@ -176,23 +176,6 @@ def is_missing(error: BaseException | None) -> bool:
     return isinstance(error, NotFound) and not is_foreign(error)
 
 
-class ForeignRefusal(RaftqError):
-    """A proxy's refusal, as the `raftq` command sees it. It is no `Refused`, so no code takes it for a node's verdict.
-
-    Programs never get this error.
-    """
-
-
-def for_commands(refusal: Refused) -> RaftqError:
-    """Convert a proxy's refusal for the `raftq` command. A request that is too large can still be split."""
-    return refusal if refusal.status in (401, 413) else ForeignRefusal(refusal.detail or refusal.title)
-
-
-def never_not_found(refusal: Refused) -> RaftqError:
-    """Convert a proxy's refusal for a library that handles refusals, but acts on what is missing."""
-    return Refused(refusal.status, refusal.fields) if isinstance(refusal, NotFound) else refusal
-
-
 def is_content_error(error: BaseException) -> bool:
     """Return whether a node or a proxy refused the request as malformed, too large or invalid. A part may succeed."""
     return isinstance(error, Refused) and error.status in (400, 413, 422)

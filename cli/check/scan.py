@@ -12,7 +12,8 @@ from raftq.cli.check.inspection import Inspector
 from raftq.cli.check.report import HandlerReport, Origin, Problem, QueueReport, Source, Verdict
 from raftq.cli.check.sample import Sample
 from raftq.cli.check.sources import Incomplete, Sources
-from raftq.client.errors import Forbidden, NotFound, for_commands
+from raftq.cli.common.foreign_refusals import for_commands
+from raftq.client.errors import Forbidden, NotFound
 from raftq.client.models import Message
 from raftq.client.worker.bindings import QueueBinding
 from raftq.client.worker.worker import Worker

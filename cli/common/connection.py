@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 import click
 
+from raftq.cli.common.foreign_refusals import ForeignRefusal, for_commands
 from raftq.cli.common.local_node_check import require_local_node
 from raftq.cli.common.option_types import FILE
 from raftq.cli.common.output import echo, echo_exact
@@ -23,12 +24,10 @@ from raftq.client.encoding.body_encoding import encode_json
 from raftq.client.errors import (
     Busy,
     FileRefused,
-    ForeignRefusal,
     OutcomeUnknown,
     Refused,
     Unauthorized,
     Unavailable,
-    for_commands,
     reword,
 )
 from raftq.client.older_errors import OLDER_NODE_HINT

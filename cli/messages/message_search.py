@@ -12,7 +12,6 @@ from urllib.parse import urlencode
 import click
 import msgspec
 
-from raftq.cli.apply.reads import partition_names
 from raftq.cli.archive import output as archive_output
 from raftq.cli.common import message_output
 from raftq.cli.common.connection import call_cluster, queue_options
@@ -22,7 +21,6 @@ from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.common.table_output import format_utc
 from raftq.client.errors import Forbidden, NotFound, Unavailable
 from raftq.client.models import Message
-from raftq.client.operations.archive import ArchiveOverview
 from raftq.common.terminals import escape_unprintable
 
 if TYPE_CHECKING:
@@ -121,7 +119,7 @@ async def _archived_queues(client: AsyncClient) -> list[str]:
         if overviews.keys() >= nodes:
             break
         with suppress(Unavailable, NotFound):
-            overview = await client._get("/v1/archive", ArchiveOverview, "stale")
+            overview = await client._get("/v1/archive", type(first), "stale")
             overviews[overview.node] = overview
     if missing := ", ".join(sorted(nodes - overviews.keys())):
         echo(f"warning: the search may be incomplete, since the archive of {missing} could not be listed", err=True)
@@ -136,7 +134,8 @@ async def _warn_of_pauses(client: AsyncClient, group: str) -> None:
     with suppress(Forbidden):
         queues = [each for each in await client.queues() if each.get("max_leased_per_group") or each.get("fair")]
         for queue in queues:
-            for name in partition_names(queue["name"], queue):
+            partitions = [f"{queue['name']}.{number}" for number in range(queue.get("partitions") or 0)]
+            for name in partitions or [queue["name"]]:
                 with suppress(Forbidden, NotFound):
                     if await _is_paused(client, name, group):
                         command = suggest("queues resume", name, group=group)

@@ -13,6 +13,7 @@ import msgspec
 from raftq.client.client import AsyncClient
 from raftq.client.connection.request_retries import Patience
 from raftq.client.connection.transport import AiohttpTransport, Exchange, Lost, NotSent, Response, Socket
+from raftq.client.errors import NODE_TYPES
 from raftq.replication.replica import Status
 from tests.api.fake_node import LocalNode
 
@@ -132,7 +133,7 @@ def answer(value: object, status: int = 200) -> Response:
 
 
 def problem(status: int, applied: str, **headers: str) -> Response:
-    document = {"type": "about:test", "title": "Not now", "detail": "Wait.", "applied": applied}
+    document = {"type": f"{NODE_TYPES}test", "title": "Not now", "detail": "Wait.", "applied": applied}
     return Response(status, {"Content-Type": "application/problem+json", **headers}, msgspec.json.encode(document))
 
 

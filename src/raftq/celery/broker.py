@@ -19,7 +19,7 @@ from raftq.client.client import AsyncClient
 from raftq.client.connection.request_retries import Patience
 from raftq.client.connection.transport import AiohttpTransport
 from raftq.client.connection.worker_identity import worker_headers
-from raftq.client.errors import OutcomeUnknown, RaftqError, Refused, Unavailable, never_not_found
+from raftq.client.errors import NotFound, OutcomeUnknown, RaftqError, Refused, Unavailable
 from raftq.client.models import NewMessage
 from raftq.client.transactions import Enqueue
 
@@ -54,6 +54,11 @@ def _flush_events(**_: object) -> None:
 worker_process_shutdown.connect(_flush_events)
 
 
+def _never_not_found(refusal: Refused) -> Refused:
+    """Convert a proxy's refusal, since the transport acts on what is missing."""
+    return Refused(refusal.status, refusal.fields) if isinstance(refusal, NotFound) else refusal
+
+
 class Broker:
     def __init__(self, settings: Settings) -> None:
         patience = Patience(timeout_seconds=settings.timeout_seconds, look_seconds=_LOOK_SECONDS)
@@ -65,7 +70,7 @@ class Broker:
             transport=AiohttpTransport(ca_file=settings.ca_file, defers_import=True),
             patience=patience,
         )
-        self.client._caller.convert_foreign = never_not_found
+        self.client._caller.convert_foreign = _never_not_found
         self.client._caller.identify(worker_headers())
         self.broadcasts = broadcasts.Broadcasts(self.client)
         self.priorities = Priorities(is_reversed=settings.reverse_priorities)

@@ -18,7 +18,7 @@ from raftq.client.client import AsyncClient
 from raftq.client.connection import request_retries
 from raftq.client.connection.request_retries import Patience
 from raftq.client.connection.transport import Exchange, Lost, NotSent, Response
-from raftq.client.errors import Busy, NotFound, OutcomeUnknown, Refused, Unavailable
+from raftq.client.errors import NODE_TYPES, Busy, NotFound, OutcomeUnknown, Refused, Unavailable
 from raftq.client.models import NewMessage
 from tests.client.connection.helpers import Clock
 from tests.client.fake_nodes import IMPATIENT, Node, ScriptedTransport, answer, client_of, problem
@@ -215,7 +215,7 @@ async def test_a_refusal_is_raised_with_its_fields_and_not_repeated(status: int)
     with pytest.raises(Refused) as caught:
         await client.enqueue("jobs", HELLO)
     refused = caught.value
-    assert (refused.status, refused.type, str(refused)) == (status, "about:test", "Wait.")
+    assert (refused.status, refused.type, str(refused)) == (status, f"{NODE_TYPES}test", "Wait.")
     assert refused.fields["applied"] == "no"
     assert len(bodies(transport)) == 1
 
@@ -358,6 +358,12 @@ async def test_a_repeated_delete_succeeds_if_the_first_attempt_may_have_worked()
     await client.delete_queue("jobs")
     with pytest.raises(NotFound):
         await scripted(problem(404, "no"))[0].delete_queue("jobs")
+
+
+@pytest.mark.parametrize("status", [200, 404])
+async def test_the_page_of_a_proxy_confirms_no_deletion(status: int) -> None:
+    with pytest.raises(OutcomeUnknown):
+        await scripted(Lost("reset"), Response(status, {}, b"<html>"))[0].delete_queue("jobs")
 
 
 async def test_a_redirect_is_followed_and_the_leader_remembered() -> None:

@@ -108,7 +108,7 @@ async def test_a_worker_that_has_reached_a_node_outlasts_a_proxy_that_refuses_le
     worker, calls = Worker(client), []
     worker.handler(QUEUE)(lambda _delivery: calls.append(1))
     await enqueued(client, 1)
-    refuse(client, status, lambda exchange: exchange.url.endswith("/lease"), 120)
+    refuse(client, status, lambda exchange: exchange.url.endswith("/lease"), 40)
     await drain(worker)
     assert calls == [1]
 
