@@ -89,8 +89,9 @@ async def begin(ctx: RequestContext) -> Response:
     # Each recovery has its own stranded messages, and changes the cluster's id.
     sources = RunStore(ctx, view, Sources, [ctx.queue, ctx.node.replica.status().cluster_id])
     earlier_ids = [] if sources.latest is None else sources.latest.ids
+    other_warnings = []
     if request.id not in earlier_ids:
-        response.warnings += _check_other_backups(view, ctx.queue, target.name, request, earlier_ids)
+        other_warnings = _check_other_backups(view, ctx.queue, target.name, request, earlier_ids)
     mark = None if store.latest is None else store.latest.target
     if mark is not None and not filled and target.info is not None and target.info.created_index <= mark.index:
         mark = None  # the earlier run has enqueued nothing
@@ -111,14 +112,18 @@ async def begin(ctx: RequestContext) -> Response:
             if mark is not None and set(mark.numbers) & set(target.mark.numbers):
                 target.mark.gone = None  # the partitions that were not purged have had their messages for longer
     if target.info is not None and can_save:
-        await target.note_refill()
+        while request.id not in earlier_ids:
+            ids = [*earlier_ids, request.id][-_SOURCES_MAX:]
+            await sources.save(Sources(number=1, start_index=0, cursor=(0, 0), ids=ids), is_change=True)
+            assert sources.latest is not None
+            if request.id not in (earlier_ids := sources.latest.ids):  # another restore was first
+                other_warnings = _check_other_backups(view, ctx.queue, target.name, request, earlier_ids)
+        await target.note_refill(is_change=True)
         if mark is None or change != "kept":
             mark = target.mark
         mark.numbers = target.mark.numbers
-        await store.save(RestoreRun(number=1, start_index=0, cursor=(0, 0), target=mark))
-        if request.id not in earlier_ids:
-            ids = [*earlier_ids, request.id][-_SOURCES_MAX:]
-            await sources.save(Sources(number=1, start_index=0, cursor=(0, 0), ids=ids))
+        await store.save(RestoreRun(number=1, start_index=0, cursor=(0, 0), target=mark), is_change=True)
+    response.warnings += other_warnings
     return ctx.respond(response)
 
 

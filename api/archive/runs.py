@@ -90,15 +90,18 @@ class RunStore(Generic[R]):
         self._number, value = view.replay_state(self._name)
         self.latest: R | None = None if value is None else msgspec.msgpack.decode(value, type=kind)
 
-    async def save(self, run: R) -> bool:
-        """Save the next state. Return False if another request was first: `latest` is then that request's state."""
+    async def save(self, run: R, *, is_change: bool = False) -> bool:
+        """Save the next state. Return False if another request was first: `latest` is then that request's state.
+
+        `is_change`: saving is the purpose of the request, so a later error must not say that nothing was applied.
+        """
         for details in run.report.details.values():
             details[:] = [detail[:_DETAIL_CHARACTERS_MAX] for detail in details[:_DETAILS_MAX]]
         self._number += 1
         command = commands.SaveReplayState.numbered(self._name, self._number, msgspec.msgpack.encode(run))
         changed = self._ctx.changed
         reply, _ = await propose(self._ctx, command, replies.ReplayStateSaved, self._ctx.queue)
-        self._ctx.changed = changed  # a saved state alone changes no queue
+        self._ctx.changed = changed or (is_change and not reply.repeated)  # a saved state alone changes no queue
         self.latest = msgspec.msgpack.decode(reply.value, type=self._kind)
         return not reply.repeated
 

@@ -121,11 +121,11 @@ class Target:
             "again. If you also undo that purge or deletion, they run twice."
         )
 
-    async def note_refill(self) -> None:
-        """Let a later undo of these purges warn that it would double messages."""
+    async def note_refill(self, *, is_change: bool = False) -> None:
+        """Let a later undo of these purges warn that it would double messages. See `RunStore.save`."""
         for purge in self._purges:
             if (store := store_of_purge(self._ctx, Refill, self._key, purge)).latest is None:
-                await store.save(Refill(number=1, start_index=0, cursor=(0, 0)))
+                await store.save(Refill(number=1, start_index=0, cursor=(0, 0)), is_change=is_change)
 
     def finished_run_warnings(self, run: Run) -> list[str]:
         if run.target is None or not run.report.messages or set(run.target.numbers) <= set(self.mark.numbers):

@@ -4,10 +4,13 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 from raftq import AsyncClient, NewMessage
 from raftq.api import queue_copy
+from raftq.api.archive.runs import RunStore
 from raftq.client.errors import Forbidden, NotFound
 from raftq.node.exit_codes import Exit
 from tests.api.archive.conftest import cluster  # noqa: F401 - a fixture
@@ -146,3 +149,20 @@ async def test_a_refill_of_one_partition_loses_nothing_after_a_message_of_its_pa
     assert "--again" in (await scene.run("--add")).error
     await scene.restore("--add", "--again")
     assert set(scene.bodies()) >= {b"%d" % at for at in range(1, 9)}
+
+
+async def test_of_two_simultaneous_stranded_restores_from_different_backups_only_one_begins(serve, monkeypatch):
+    client = await serve()
+    await client.enqueue(1)
+    both_have_read, save = asyncio.Barrier(2), RunStore.save
+
+    async def save_together(store, *arguments, **options):
+        await both_have_read.wait()
+        monkeypatch.setattr(RunStore, "save", save)
+        return await save(store, *arguments, **options)
+
+    monkeypatch.setattr(RunStore, "save", save_together)
+    replies = await asyncio.gather(
+        *(client("POST", "/v1/queues/jobs/restores", {"id": f"restore-s{digest}-1"}) for digest in "ab")
+    )
+    assert {(reply.status, reply.json.get("reason")) for reply in replies} == {(200, None), (409, "other-backup")}
