@@ -84,7 +84,7 @@ def backup(file: Path, folders: tuple[Path, ...], stop_at_memory_error: bool) ->
     output, and status messages go to standard error.
 
     FILE is replaced only after the new backup is complete and verified. If the new backup is older, or may be of
-    another cluster, the old file is kept as FILE.kept-1, and so on.
+    another cluster, or if FILE is no plain backup, the old file is kept as FILE.kept-1, and so on.
 
     With --data, the backup is made from the data folders of stopped nodes, without changing the folders. It includes
     their log up to the first command that cannot be applied. The output says what was left out.
@@ -177,6 +177,7 @@ def _replacing(file: Path) -> Iterator[Path]:
         raise Fatal(Exit.FILE_REFUSED, line)
     try:
         with _staging_file(target) as staging:
+            staging.unlink(missing_ok=True)  # what a killed backup has left must not be kept
             staging.touch()
             copy_mode(target, staging)
             yield staging

@@ -69,8 +69,10 @@ def copy_mode(replaced: Path, new: Path) -> None:
 
 def _why_keep(old_file: Path, new_file: Path) -> str | None:
     try:
-        if not old_file.is_file() or (old := _read_head(old_file)) is None:
+        if not old_file.is_file() or not old_file.stat().st_size:
             return None
+        if (old := _read_head(old_file)) is None:
+            return "that file is compressed, encrypted or no backup"
         if (new := _read_head(new_file)) is None:
             return "it has another format"
         if new.cluster_id != old.cluster_id:

@@ -253,6 +253,13 @@ def valid_backups(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("valid_backups")
+async def test_the_leftover_of_a_killed_backup_is_not_kept(raftq: Raftq) -> None:
+    (raftq.folder / "b.unread").write_bytes(b"RAFTQ")
+    assert (await raftq("backup", "b")).code == 0
+    assert [path.name for path in raftq.folder.iterdir()] == ["b"]
+
+
+@pytest.mark.usefixtures("valid_backups")
 async def test_a_backup_replaces_no_device_or_pipe(raftq: Raftq) -> None:
     """A backup that replaced /dev/null would break other programs."""
     os.mkfifo(raftq.folder / "pipe")

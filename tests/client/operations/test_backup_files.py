@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 from contextlib import closing
 from pathlib import Path
 
@@ -54,6 +55,19 @@ def test_a_backup_that_may_not_continue_the_old_one_keeps_that_file(folder, othe
     assert "1.kept-2" in replace_backup(folder / "new", folder / "1")
     found = {file.name: file.read_bytes() for file in folder.iterdir()}
     assert found == {"1": new, "1.kept-1": b"from an earlier night", "1.kept-2": old}
+
+
+def test_a_file_that_is_no_plain_backup_is_kept_once(folder):
+    (folder / "1").write_bytes(packed := gzip.compress(backup(folder / "1").read_bytes()))
+    assert "1.kept-1" in replace_backup(backup(folder / "new"), folder / "1")
+    assert replace_backup(backup(folder / "next", index=90), folder / "1") is None
+    assert [file.read_bytes() for file in folder.glob("*.kept-*")] == [packed]
+
+
+def test_an_empty_file_is_not_kept(folder):
+    (folder / "1").touch()
+    assert replace_backup(backup(folder / "new"), folder / "1") is None
+    assert [file.name for file in folder.iterdir()] == ["1"]
 
 
 def test_a_backup_with_a_damaged_head_is_kept_even_without_hard_links(folder, monkeypatch):

@@ -130,7 +130,7 @@ async def test_a_backup_through_a_symbolic_link_replaces_the_file_behind_it(
     (tmp_path / "link").symlink_to("b")
     await client.backup(tmp_path / "link")
     assert (tmp_path / "link").is_symlink()
-    assert contents(tmp_path) == {"b": b"new", "link": b"new"}
+    assert contents(tmp_path) == {"b": b"new", "b.kept-1": b"old", "link": b"new"}
 
 
 async def test_a_backup_keeps_the_mode_of_the_file_that_it_replaces(
