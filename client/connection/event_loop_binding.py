@@ -84,22 +84,26 @@ def can_await() -> bool:
     Logging handlers, signal handlers, destructors and imported modules are plain code wherever they run, since nothing
     awaits their results. uvicorn, for example, imports the application in a task. If in doubt, the result is False: a
     blocking call is slower, whereas a coroutine that is never awaited does nothing.
+
+    The same holds for a notebook's statement without `await`, and for a method that is itself the loop's callback.
     """
     if asyncio._get_running_loop() is None:
         return False
     frame: FrameType | None = sys._getframe(1)
     signal_handlers = None
+    has_caller = is_top_level = False
     while frame is not None:
         code = frame.f_code
         if code.co_flags & _ASYNC_FLAGS:
-            return True
+            return not is_top_level
         module = str(frame.f_globals.get("__name__"))
         function = module, code.co_qualname
-        if function in _LOOP_FRAMES:
-            return True
+        if function in _LOOP_FRAMES:  # a compiled coroutine has a task, but no frame
+            return not is_top_level and (has_caller or asyncio.current_task() is not None)
         if function in _PLAIN_FRAMES or code.co_name == "__del__":
             return False
         if not module.startswith("raftq."):  # a call directly from a coroutine skips the slow search
+            has_caller, is_top_level = True, is_top_level or not code.co_flags & inspect.CO_OPTIMIZED
             signal_handlers = _signal_handlers() if signal_handlers is None else signal_handlers
             if code in signal_handlers or _is_called_by_a_signal(frame) or _flushes_a_log_handler(frame):
                 return False

@@ -7,8 +7,11 @@ lock for which the worker's event loop waits, such as the lock of a logging hand
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import os
+import sys
+import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Sequence, Sized
 from contextlib import asynccontextmanager, suppress
 from functools import partial
@@ -22,6 +25,7 @@ from raftq.client.connection.event_loop_binding import can_await
 from raftq.client.connection.request_retries import Patience
 from raftq.client.encoding.codec import Codec, require_decoded
 from raftq.client.errors import JobFailed, NotFound
+from raftq.client.log import Log
 from raftq.client.models import EnqueuedMessage, Job
 from raftq.client.operations.jobs import job_poller
 from raftq.client.producing.watch import JobWatch
@@ -40,6 +44,10 @@ FOREIGN_NAMES = ("delay", "apply_async", "send")
 RESULT_NAMES = ("result", "results", "aresult", "aresults")
 #: The methods of a handler that follow, cancel or wake a job. They never replace a program's own attribute.
 JOB_NAMES = ("watch", "cancel", "acancel", "signal", "asignal")
+#: How long a notebook may keep a coroutine of `enqueue` or `cancel` without awaiting it, before a warning is logged.
+UNAWAITED_SECONDS = 1.0
+
+_log = Log("raftq.worker")
 
 
 class WorkerClient:
@@ -166,6 +174,12 @@ class WorkerClient:
         return opened[1] if opened is not None and opened[0] == os.getpid() else None
 
     @property
+    def _is_in_workers_loop(self) -> bool:
+        """Whether a blocking call would stop the running worker, so that it could not finish an awaited job."""
+        running = self._running
+        return running is not None and running[1].is_current_thread
+
+    @property
     def running(self) -> AsyncClient:
         if self._running is None:
             raise RuntimeError("worker.client exists only while the worker runs: use it in handlers and hooks")
@@ -219,7 +233,7 @@ class WorkerClient:
         self, queue: str, read: Callable[[Any], Any], message: str, *, wait_seconds: float = 0.0, **unknown: Any
     ) -> Any:
         _refuse_options("result", unknown)
-        _refuse_in_a_loop("result", "handler.aresult(id)")
+        _refuse_in_a_loop("result", "handler.aresult(id)", blocks_worker=self._is_in_workers_loop)
         job = self._with_client_blocking(lambda client: client.job(queue, message, wait_seconds=wait_seconds))
         return _job_result(queue, read, job)
 
@@ -246,7 +260,7 @@ class WorkerClient:
         **unknown: Any,
     ) -> list[Any]:
         _refuse_options("results", unknown)
-        _refuse_in_a_loop("results", "handler.aresults(ids)")
+        _refuse_in_a_loop("results", "handler.aresults(ids)", blocks_worker=self._is_in_workers_loop)
         jobs = self._with_client_blocking(lambda client: client.jobs(queue, messages, wait_seconds=wait_seconds))
         return [_job_result(queue, read, job) for job in jobs]
 
@@ -257,7 +271,7 @@ class WorkerClient:
             return lambda client: poller.poll(client._exchange, wait_seconds)
 
         def read_blocking(wait_seconds: float) -> Any:
-            if can_await():
+            if can_await() or self._is_in_workers_loop:
                 raise RuntimeError("`for` would block this event loop: write `async for job in handler.watch(id)`")
             if (running := self._running) is not None and running[0].arguments is None:
                 return running[1].run(poll(wait_seconds)(running[0]))
@@ -340,7 +354,7 @@ class _AsyncEnqueue(HandlerMethod):
     def __call__(self, /, *bodies: Any, **options: Any) -> Any:
         client: WorkerClient = self.func.__self__  # type: ignore[attr-defined]
         if can_await() or client.needs_loop:
-            return super().__call__(*bodies, **options)
+            return _warn_if_kept(super().__call__(*bodies, **options))
         return self._send_now(client, *self.args, *bodies, **options)
 
     def _send_now(self, client: WorkerClient, /, *arguments: Any, **options: Any) -> Any:
@@ -358,7 +372,7 @@ class _AsyncCancel(partial[Any]):
     def __call__(self, /, *arguments: Any, **options: Any) -> Any:
         client: WorkerClient = self.func.__self__  # type: ignore[attr-defined]
         if can_await() or client.needs_loop:
-            return super().__call__(*arguments, **options)
+            return _warn_if_kept(super().__call__(*arguments, **options))
         return _CancelledNow(client._cancel_in_a_thread(*self.args, *arguments, **options))
 
 
@@ -429,9 +443,22 @@ def _job_result(queue: str, read: Callable[[Any], Any], job: Job) -> Any:
         ) from None
 
 
-def _refuse_in_a_loop(method: str, instead: str) -> None:
-    """Raises RuntimeError if a blocking method is called in async code."""
-    if can_await():
+def _warn_if_kept(coroutine: Coroutine[Any, Any, Any]) -> Coroutine[Any, Any, Any]:
+    """Python warns of an unawaited coroutine only when it is freed, but a notebook keeps its variables and outputs."""
+    caller = sys._getframe(1).f_back
+    if caller is not None and caller.f_code.co_name == "<module>" and (loop := asyncio._get_running_loop()) is not None:
+        loop.call_later(UNAWAITED_SECONDS, _warn_if_unstarted, weakref.ref(coroutine))
+    return coroutine
+
+
+def _warn_if_unstarted(reference: Callable[[], Any]) -> None:
+    if (coroutine := reference()) is not None and inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED:
+        _log.warning("a handler's enqueue or cancel was not awaited, and has done nothing yet: write `await` before it")
+
+
+def _refuse_in_a_loop(method: str, instead: str, *, blocks_worker: bool = False) -> None:
+    """Raises RuntimeError if a blocking method is called in async code, or would block the worker that it waits for."""
+    if blocks_worker or can_await():
         raise RuntimeError(
             f"{method}() of a handler that is not async would block this event loop: write `await {instead}`"
         )

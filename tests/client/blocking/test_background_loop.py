@@ -153,7 +153,10 @@ def test_a_log_handler_can_call_the_client_although_that_logs(loop: BackgroundLo
         loop.stop(nothing)
     finally:
         log.removeHandler(handler)
-    refused = "the client cannot wait for its own thread: a log handler or destructor has called it from there"
+    refused = (
+        "the client cannot wait for its own thread: a log handler or destructor has called it from there. The garbage "
+        "collector runs destructors in any thread: make the call in a `close` method or a `with` block instead"
+    )
     assert handler.lines == [
         ("from the program", 42),
         ("from the client", refused),

@@ -1,6 +1,8 @@
 """A handler's methods in code that cannot await, although an event loop runs: they act at once, and never hang."""
 
+import ast
 import asyncio
+import gc
 import importlib
 import inspect
 import logging.handlers
@@ -19,7 +21,7 @@ from greenlet import greenlet
 
 from raftq import Client, OutcomeUnknown, Worker
 from raftq.client.connection import transport
-from raftq.client.worker import delivery
+from raftq.client.worker import delivery, worker_client
 from raftq.client.worker.delivery import WorkerLoop
 from tests.client.fake_nodes import running
 from tests.client.worker.helpers import QUEUE, enqueued
@@ -114,6 +116,85 @@ def test_a_callback_of_the_loop_can_pass_an_enqueue_to_create_task(jobs, new_loo
     with asyncio.Runner(loop_factory=new_loop) as runner:
         assert (runner.run if with_runner else runner.get_loop().run_until_complete)(main()).id
     assert jobs.ready() == 1
+
+
+@pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
+def test_a_method_that_is_itself_the_callback_of_the_loop_acts(jobs, new_loop):
+    cancelled = jobs.async_.enqueue(0).id
+
+    async def main():
+        loop = asyncio.get_running_loop()
+        loop.call_soon(jobs.async_.enqueue, 1)
+        loop.call_soon(jobs.async_.enqueue_many, [2, 3])
+        loop.call_soon(jobs.plain.enqueue, 4)
+        loop.call_soon(jobs.async_.cancel, cancelled)
+        await asyncio.sleep(0)
+
+    with asyncio.Runner(loop_factory=new_loop) as runner:
+        runner.run(main())
+    assert jobs.ready() == 4
+
+
+async def run_statement(source, variables):
+    """Run one statement of a notebook's cell, as IPython does."""
+    code = compile(source, "<cell>", "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
+    if (coroutine := eval(code, variables)) is not None:  # noqa: S307
+        await coroutine
+
+
+async def test_a_notebook_enqueues_with_and_without_await(jobs):
+    variables = {"jobs": jobs, "asyncio": asyncio}
+    await run_statement("sent = jobs.async_.enqueue(1)", variables)
+    await run_statement("jobs.send()", variables)
+    assert jobs.ready() == 4
+    await run_statement("task = asyncio.create_task(jobs.async_.enqueue(1))", variables)
+    await run_statement("await asyncio.gather(sent, task, jobs.async_.enqueue(1))", variables)
+    assert jobs.ready() == 6
+
+
+async def test_a_notebook_is_warned_of_a_coroutine_that_it_keeps_without_awaiting_it(jobs, monkeypatch, caplog):
+    monkeypatch.setattr(worker_client, "UNAWAITED_SECONDS", 0)
+    variables = {"jobs": jobs, "asyncio": asyncio}
+    await run_statement("await jobs.async_.enqueue(1)", variables)
+    assert "not awaited" not in caplog.text
+    await run_statement("kept = jobs.async_.enqueue(await asyncio.sleep(0, 1))", variables)
+    await asyncio.sleep(0.001)
+    assert "not awaited" in caplog.text
+    await variables["kept"]
+    assert jobs.ready() == 2
+
+
+@pytest.mark.parametrize("source", ["job.result('1')", "job.results(['1'])", "next(iter(job.watch('1')))"])
+async def test_a_notebook_cannot_block_the_worker_whose_job_it_waits_for(url, source):
+    worker = Worker(url)
+
+    @worker.handler("plain", result_seconds=60)
+    def job(body: int) -> None: ...
+
+    async with worker._client.opened():
+        with pytest.raises(RuntimeError, match="would block this event loop"):
+            await run_statement(source, {"job": job})
+
+
+def test_a_destructor_in_the_thread_of_the_client_is_told_the_cure(url):
+    refusal = Future()
+
+    class Report:
+        def __del__(self):
+            try:
+                client.queue("plain").enqueue(1)
+            except RuntimeError as error:
+                refusal.set_result(str(error))
+
+    async def collect(_client):
+        report = Report()
+        report.cycle = report
+        del report
+        gc.collect()
+
+    with Client(url) as client:
+        client._call(collect)
+    assert "make the call in a `close` method" in refusal.result(0)
 
 
 async def test_a_logging_handler_enqueues_from_async_code(jobs):
