@@ -158,7 +158,7 @@ class DiskSpace:
             self.almost_full.pop(node, None)
 
     def forget(self, node: str) -> None:
-        """Stop counting the disk of `node`, because it is disconnected or is a standby."""
+        """Stop counting the disk of `node`, because it is disconnected or does not vote."""
         self.almost_full.pop(node, None)
         self.near_reserve.pop(node, None)
         self._without_rewrites.discard(node)

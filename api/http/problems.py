@@ -342,9 +342,10 @@ def from_replica_error(error: replica.ReplicaError) -> Problem:
             return Problem("internal", f"This is a defect of raftq ({error}); the node logged it.", applied="no")
         case replica.NotLeader(leader=str(leader)):
             detail = (
-                f"{leader} leads, and this node cannot send it commands now: it is not connected, or {leader} runs an "
+                f"{leader} leads, and this node cannot serve the request now: it is not connected, it has not caught "
+                f"up, or {leader} runs an older version. Retry, or ask {leader}."
             )
-            return Problem("no-leader", f"{detail}older version. Retry, or ask {leader}.", retry_after=1)
+            return Problem("no-leader", detail, retry_after=1)
         case replica.NotLeader():
             return no_leader()
         case replica.Overloaded():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from structlog.testing import capture_logs
 
 from raftq.replication.forwarding import follower_side
 from raftq.replication.raft.progress import Flow
@@ -28,6 +29,17 @@ async def test_a_learner_with_a_full_disk_stops_no_enqueue_and_replaces_no_node_
         assert leader._raft.voters == ("n1", "n2", "n3")
         learner._disks._reserve_bytes = 0
         await until(lambda: leader._raft.voters == ("n1", "n2", "n4"))
+
+
+async def test_a_learner_with_a_full_disk_does_not_log_that_the_cluster_refuses_enqueues(tmp_path):
+    async with replicas(tmp_path) as cluster:
+        cluster.voters["n4"] = free_addresses(1)[0]
+        learner = await cluster.start("n4", join=True)
+        learner._disks._reserve_bytes = learner.environment.free_bytes() * 2
+        learner._poll_disk()
+        with capture_logs() as logs:
+            learner._health.check(0, learner._raft, 0)
+        assert [line["event"].partition(":")[0] for line in logs] == ["this node cannot become a voter"]
 
 
 async def test_a_follower_without_room_for_its_snapshot_is_not_ready_and_refuses_reads(tmp_path):
