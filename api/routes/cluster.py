@@ -6,7 +6,7 @@ import asyncio
 import re
 import secrets
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TypeVar
 
@@ -34,6 +34,8 @@ _ADDRESS = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[^\s:\[\]/,=]+):(\d{1,5})")
 _WILDCARDS = frozenset(("0.0.0.0", "[::]"))  # noqa: S104 - refused
 #: Maximum attempts at the linearizable read before a backup. It is retried only while the node keeps applying entries.
 _CATCH_UP_ATTEMPTS = 8
+#: How long that read waits while the node applies nothing.
+_STALLED_SECONDS = 15.0
 _LEADER_POLL_SECONDS = 0.05
 _NO_QUORUM = (
     "A promotion needs a majority of the voters, and {node} reaches no leader. Start the voters, or repair the link. "
@@ -302,7 +304,7 @@ async def _catch_up(ctx: RequestContext) -> None:
     for _ in range(_CATCH_UP_ATTEMPTS):
         applied_index = replica.status().applied_index
         try:
-            await reads.linearizable_view(ctx)
+            await _read_unless_stalled(ctx)
             return
         except NotLeader:  # A node that is busy catching up may briefly lose contact with its leader.
             if replica.status().applied_index == applied_index:
@@ -311,6 +313,23 @@ async def _catch_up(ctx: RequestContext) -> None:
         raise Problem("conflict", f"This node has halted, and lacks later changes: ask {halt.passed[0]}.")
     if replica.accepts_commands():
         raise Problem("conflict", "This node is still catching up: wait, or ask another node.")
+
+
+async def _read_unless_stalled(ctx: RequestContext) -> None:
+    """A leader stays in office, and commits nothing, if its majority needs a voter that responds but stores nothing."""
+    replica = ctx.node.replica
+    while True:
+        applied_index = replica.status().applied_index
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_STALLED_SECONDS):
+                await reads.linearizable_view(ctx)
+                return
+        if replica.status().applied_index == applied_index:
+            detail = (
+                "The cluster commits nothing, so this node may lack acknowledged changes: see raftq why. To save "
+                "all that the node has, stop it and run raftq backup with --data."
+            )
+            raise Problem("conflict", detail)
 
 
 async def digest(ctx: RequestContext) -> Response:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 import pytest
@@ -210,6 +211,26 @@ async def test_a_follower_whose_read_is_interrupted_sends_no_old_backup(
     reply = await follower("GET", "/v1/cluster/snapshot")
     assert reply.status == status
     assert not applies or int(reply.headers["Raftq-Index"]) == leader.replica.index
+
+
+@pytest.mark.parametrize(("applies", "status"), [(True, 200), (False, 409)])
+async def test_a_backup_waits_for_its_read_only_while_the_node_applies_entries(
+    leader: Client, monkeypatch: pytest.MonkeyPatch, applies: bool, status: int
+) -> None:
+    monkeypatch.setattr("raftq.api.routes.cluster._STALLED_SECONDS", 0.01)
+    read, unanswered = leader.replica.read, [asyncio.Future[Any]() for _ in range(10)]
+
+    def stalled() -> Any:
+        if not unanswered:
+            monkeypatch.setattr(leader.replica, "read", read)
+            return read()
+        if applies:
+            leader.replica.apply(commands.Expire())
+        monkeypatch.setattr("raftq.api.routes.cluster._STALLED_SECONDS", 0.01 if len(unanswered) > 1 else 60)
+        return unanswered.pop()
+
+    monkeypatch.setattr(leader.replica, "read", stalled)
+    assert (await leader("GET", "/v1/cluster/snapshot")).status == status
 
 
 @pytest.mark.parametrize("way", ["transaction", "stream"])
