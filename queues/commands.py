@@ -60,6 +60,7 @@ from raftq.queues.features.retried_deletions import (
     UnsubscribeOnce,
     once,
 )
+from raftq.queues.features.schedules.manual_runs import RunSchedule
 from raftq.queues.features.schedules.pauses import PauseSchedule, ResumeSchedule
 from raftq.queues.features.schedules.schedules import (
     TICK_ATTRIBUTES,
@@ -156,7 +157,8 @@ def check_declarations(kinds: tuple[type[Any], ...] = COMMANDS) -> None:
         if issubclass(kind, Settle) and not issubclass(kind, Extend | AckSingles) and kind not in get_args(Operation):
             raise TypeError(f"{kind.__name__} must be an Operation: import its module in features/transactions.py")
         is_versioned = issubclass(kind, QueueCommand) and kind.since > 1
-        if is_versioned and not kind.feature_name and kind.__base__ is QueueCommand:
+        has_fallback = kind.__base__ is not QueueCommand or "fallback" in vars(kind)
+        if is_versioned and not kind.feature_name and not has_fallback:
             raise TypeError(f"{kind.__name__} must say what it is needed for, or extend an older command")
         if is_versioned and kind.since > VERSION_MAX:
             raise TypeError(f"{kind.__name__} needs machine version {kind.since}: raise versions.VERSION_MAX")

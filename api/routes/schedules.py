@@ -289,16 +289,17 @@ async def run(ctx: RequestContext) -> Response:
             schedule.part, blob=message_format.with_more_attributes(schedule.part.blob, extra_attributes)
         )
     ]
-    if schedule.topic is None:
-        enqueued, committed = await propose(ctx, commands.Enqueue(target, parts, request), replies.Enqueued, target)
-        [(number, priority, position, duplicate)] = enqueued.messages()
-        repeated, message_id = enqueued.repeated, identifiers.message_id(number, priority, position)
-        queues = 0 if duplicate else 1
+    send = (commands.Enqueue if schedule.topic is None else commands.Publish)(target, parts, request)
+    command = send if request is None else commands.RunSchedule(key, send)
+    reply, committed = await propose(ctx, command, replies.Reply, target)
+    if isinstance(reply, replies.Enqueued):  # a retry gets the reply of the target that the schedule had at first
+        [(number, priority, position, duplicate)] = reply.messages()
+        message_id, queues = identifiers.message_id(number, priority, position), 0 if duplicate else 1
     else:
-        published, committed = await propose(ctx, commands.Publish(target, parts, request), replies.Published, target)
-        repeated, message_id, queues = published.repeated, None, published.queues[0]
-        duplicate = not queues and any(published.duplicates or ())
-    if repeated or duplicate:
+        assert isinstance(reply, replies.Published), reply
+        message_id, queues = None, reply.queues[0]
+        duplicate = not queues and any(reply.duplicates or ())
+    if reply.repeated or duplicate:
         ctx.activity = RequestActivity("")
     return ctx.respond(response_schemas.ScheduleRun(message_id, queues, committed.index, duplicate), 201)
 

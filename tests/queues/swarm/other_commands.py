@@ -81,6 +81,12 @@ def with_request_id(load: Workload, kind: Any) -> Any:
     return c.once(GENERATORS[kind.__base__].generate(load, kind.__base__), load.request() or c.RequestKey("r1", 100))
 
 
+@generates(c.RunSchedule, weight=0.3)
+def run_schedule(load: Workload, kind: Any) -> Any:
+    send, target = load.pick((c.Enqueue, load.queue()), (c.Publish, _topic(load)))
+    return kind(schedule_key(load), send(target, [messages.part(load)], load.request()))
+
+
 @generates(c.DeleteSchedule, c.PauseSchedule, weight=0.2)
 def delete_or_pause_schedule(load: Workload, kind: Any) -> Any:
     return kind(schedule_key(load))

@@ -261,6 +261,7 @@ class Story:
         await self._do(Subscribe(name, name))
         await self._do(DefineSchedule(name, schedule, None))
         await self._do(commands.Redrive(name, "default/forked"))
+        await self._do(commands.RunSchedule(name, Enqueue(name, [_part("run")], request)))
         await self._do(PurgeQueue(name, request))
         for command in (
             CancelRedrive(name),
