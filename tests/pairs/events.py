@@ -130,6 +130,19 @@ def delete(scenario: Scenario, queue: str) -> None:
     scenario.admin.delete_queue(queue)
 
 
+def delete_with_id(scenario: Scenario, queue: str) -> None:
+    """Each call is an attempt of the same request."""
+    with mock.patch("raftq.client.connection.api_request.unique_id", return_value=scenario.name):
+        delete(scenario, queue)
+
+
+def undo_and_retry_deletion(scenario: Scenario, queue: str) -> None:
+    undo(scenario, queue)
+    before = _stable_contents(scenario)
+    delete_with_id(scenario, queue)
+    assert _stable_contents(scenario) == before, "the retry of the deletion has changed the queues"
+
+
 def _stable_contents(scenario: Scenario) -> dict[str, int]:
     """Leave out the queue of error callbacks: after a purge or a deletion, the node fills it in the background."""
     if scenario.rows["option"] != "error callback" or not scenario.rows["event"].startswith(("purge", "delete")):
@@ -286,7 +299,7 @@ FAILURE = {
 EVENT = {
     "none": Steps(),
     "purge + undo": Steps(purge, undo),
-    "delete + undo": Steps(delete, undo),
+    "delete + undo": Steps(delete_with_id, undo_and_retry_deletion),
     "ack + replay": Steps(ack, replay),
     "move and back": Steps(
         lambda scenario, queue: move(scenario, queue, scenario.spare_queue),
