@@ -26,6 +26,7 @@ from raftq.api.request.reads import up_to_date_view
 from raftq.api.request.routing import FETCH_SITE
 from raftq.api.sqs import (
     aws_identifiers,
+    json_parser,
     move_tasks,
     query_protocol,
     queue_operations,
@@ -104,9 +105,6 @@ OPERATIONS: Final = {
 _ACCOUNT_OPERATIONS: Final = ("CreateQueue", "ListQueues")
 #: The operations on messages whose late attempt could undo a later call. A late deletion of a message changes nothing.
 _REVOCABLE_PREFIXES: Final = ("Send", "Publish", "Receive", "ChangeMessageVisibility")
-_DECODERS: Final = {
-    name: msgspec.json.Decoder(operation.input_type, strict=False) for name, operation in OPERATIONS.items()
-}
 
 
 @cache
@@ -142,9 +140,6 @@ class _Protocol:
 
 
 class _JsonProtocol(_Protocol):
-    def decode(self, body: bytes) -> msgspec.Struct:
-        return _DECODERS[self.operation].decode(body or b"{}")
-
     def respond(self, result: msgspec.Struct | None) -> Response:
         body = b"" if result is None else msgspec.json.encode(result)
         return Response(body, 200, _JSON, [("x-amzn-RequestId", self.request_id)])
@@ -251,7 +246,7 @@ async def handle(ctx: RequestContext) -> Response:
             raise SqsError("InvalidAction", f"The action {protocol.operation:.100} is not valid for this endpoint.")
         ctx.pattern = f"{_TARGET_PREFIX}{protocol.operation}"
         if isinstance(protocol, _JsonProtocol):
-            decoded = protocol.decode(body)
+            decoded = await run_in_steps(json_parser.decode(body, operation.input_type))
         else:
             decoded = await run_in_steps(protocol.decode(path))
         if ctx.node.replica.is_standby:

@@ -19,9 +19,11 @@ import msgspec
 
 from raftq.api.sqs.errors import SqsError
 from raftq.api.sqs.shapes import MessageAttributeValue
+from raftq.api.state.loop_throttle import Steps, run_at_once
 from raftq.queues import message_format
 
 ATTRIBUTES_MAX: Final = 10
+_STEP_ATTRIBUTES: Final = 2_000
 #: Maximum size of the encoded attributes, because their length is stored in two bytes.
 _ATTRIBUTES_BYTES_MAX: Final = (1 << 16) - 1
 _EXTRAS_ATTRIBUTE: Final = "AWS.sqs"
@@ -236,8 +238,15 @@ def group_dedup_id(group: str | None, dedup_id: str) -> str:
 
 def attributes_md5(attributes: _Attributes) -> str:
     """Return the MD5 of the attributes, which SDKs verify. Responses omit it for a message without attributes."""
+    return run_at_once(attributes_md5_in_steps(attributes))
+
+
+def attributes_md5_in_steps(attributes: _Attributes) -> Steps[str]:
+    """Like `attributes_md5`, for system attributes, whose number is not limited."""
     digest = md5(usedforsecurity=False)
-    for name in sorted(attributes):
+    for count, name in enumerate(sorted(attributes), 1):
+        if not count % _STEP_ATTRIBUTES:
+            yield
         value = attributes[name]
         digest.update(_length_prefixed(name.encode()) + _length_prefixed(value.DataType.encode()))
         if value.BinaryValue is None:

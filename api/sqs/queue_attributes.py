@@ -230,7 +230,7 @@ def describe(name: str, info: QueueInfo, metadata: Mapping[str, str], region: st
 
 def select(attributes: dict[str, str], wanted: Iterable[str] | None) -> dict[str, str]:
     """Return only the attributes that the client requested. Raises SqsError for an unknown name."""
-    requested = list(wanted or ())
+    requested = dict.fromkeys(wanted or ())
     if "KmsMasterKeyId" not in attributes:
         attributes.pop("KmsDataKeyReusePeriodSeconds", None)
     for attribute in requested:

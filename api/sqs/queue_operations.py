@@ -23,6 +23,7 @@ from raftq.api.sqs.queue_attributes import CREATED, FIFO_SUFFIX, MODIFIED, TAG_P
 from raftq.api.sqs.request import SqsRequest
 from raftq.queues import commands, replies
 from raftq.queues.commands import DefineQueueWithInitialOptions, DefineQueueWithMetadata, QueueSettings
+from raftq.queues.features.metadata import METADATA_BYTES_MAX
 from raftq.queues.views.view import QueueInfo, View
 
 _NAME_CHARACTERS_MAX: Final = 80
@@ -278,6 +279,9 @@ async def add_permission(request: SqsRequest, params: shapes.AddPermissionReques
     policy, statements = _read_policy(request, *await request.read_queue(name))
     if any(existing.get("Sid") == params.Label for existing in statements):
         raise invalid("Label", params.Label, "Already exists.")
+    if len(params.AWSAccountIds) > METADATA_BYTES_MAX:  # building such a policy would block the event loop
+        detail = f"The notes of a queue have at most {METADATA_BYTES_MAX:,} bytes."
+        raise SqsError("InvalidParameterValueException", detail)
     actions = [f"SQS:{action}" for action in params.Actions]
     statement = {
         "Sid": params.Label,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
@@ -23,6 +22,8 @@ from raftq.api.sqs.queue_attributes import FIFO_SUFFIX
 from raftq.api.sqs.request import SqsRequest
 from raftq.api.sqs.sns.envelope import build_envelope
 from raftq.api.sqs.sns.subscriptions import raw_delivery_key
+from raftq.api.sqs.wanted_attributes import WantedAttributes
+from raftq.api.state.loop_throttle import run_in_steps
 from raftq.queues import commands, replies, versions
 from raftq.queues.message_format import DeadLetter
 from raftq.queues.repeated_requests import sdk_request_id
@@ -43,6 +44,8 @@ _ATTEMPT_ID_TTL_MS: Final = 300_000
 async def receive_message(request: SqsRequest, params: shapes.ReceiveMessageRequest) -> shapes.ReceiveMessageResult:
     name = request.resolve_queue(params.QueueUrl, "consume")
     key = identifiers.queue_key(name)
+    wanted = WantedAttributes()
+    await run_in_steps(wanted.read(params))
     view = request.ctx.node.replica.stale()
     if not request.ctx.node.leads() and _needs_current_attributes(view, key, params):
         view = await request.linearizable_view()
@@ -69,9 +72,8 @@ async def receive_message(request: SqsRequest, params: shapes.ReceiveMessageRequ
     leased = await _lease(request, command, float(wait))
     if leased is None or not leased.details:
         return shapes.ReceiveMessageResult()
-    system = {name.lower() for name in (*(params.AttributeNames or ()), *(params.MessageSystemAttributeNames or ()))}
     messages = [
-        _to_message(request, leased, slot, delivery, system, params.MessageAttributeNames or ())
+        _to_message(request, leased, slot, delivery, wanted)
         for slot, delivery in enumerate(leased.details)
         if delivery is not None
     ]
@@ -148,13 +150,9 @@ def _to_message(
     leased: Committed,
     slot: int,
     delivery: Delivery,
-    system_names: set[str],
-    attribute_names: Sequence[str],
+    wanted: WantedAttributes,
 ) -> shapes.Message:
-    """Convert a delivery to an SQS message.
-
-    Include only the system attributes in `system_names` (lower case), and the message attributes in `attribute_names`.
-    """
+    """Convert a delivery to an SQS message, with only the wanted attributes."""
     reply = leased.reply
     message = message_codec.decode(delivery.data)
     message_id = aws_identifiers.message_id(*_id_parts(reply.queue_number, delivery, message))
@@ -164,13 +162,10 @@ def _to_message(
         notification.published_ms = notification.published_ms or delivery.enqueued_at_ms
         message.body = build_envelope(request, notification, message, (reply.queue_number, delivery.number))
         message.attributes = {}
-    system = _system_attributes(request, leased, delivery, message) if system_names else {}
-    if system and "all" not in system_names:
-        system = {name: text for name, text in system.items() if name.lower() in system_names}
-    body, attributes = (
-        message.body,
-        _select_attributes(message.attributes, attribute_names) if message.attributes else {},
-    )
+    system = _system_attributes(request, leased, delivery, message) if wanted.system else {}
+    if system and "all" not in wanted.system:
+        system = {name: text for name, text in system.items() if name.lower() in wanted.system}
+    body, attributes = message.body, wanted.select(message.attributes) if message.attributes else {}
     # Replace the characters that XML cannot represent before computing checksums, because the checksums must match the
     # text that the client parses.
     if request.reads_xml:
@@ -246,20 +241,6 @@ def _system_attributes(
         system["MessageDeduplicationId"] = dedup_id or message_codec.body_sha256(message.body)
         system["SequenceNumber"] = aws_identifiers.sequence_number(leased.reply.queue_number, delivery.number)
     return system
-
-
-def _select_attributes(
-    attributes: dict[str, shapes.MessageAttributeValue], wanted: Iterable[str]
-) -> dict[str, shapes.MessageAttributeValue]:
-    """Return the attributes with these names.
-
-    `a.*` selects all names that begin with `a`; `All`, `*` and `.*` select all.
-    """
-    requested = set(wanted)
-    if requested & {"All", "*", ".*"}:
-        return attributes
-    prefixes = tuple(name.removesuffix(".*") for name in requested if name.endswith(".*"))
-    return {name: value for name, value in attributes.items() if name in requested or name.startswith(prefixes)}
 
 
 # DeleteMessage and ChangeMessageVisibility

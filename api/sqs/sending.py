@@ -16,6 +16,7 @@ from raftq.api.sqs.errors import SqsError, invalid, missing
 from raftq.api.sqs.message_codec import TRACE_ATTRIBUTE
 from raftq.api.sqs.queue_attributes import FIFO_SUFFIX, MAX_BYTES
 from raftq.api.sqs.request import SqsRequest
+from raftq.api.state.loop_throttle import run_in_steps
 from raftq.queues import commands, replies
 from raftq.queues.features.metadata import Metadata
 
@@ -27,7 +28,7 @@ SendInput = shapes.SendMessageRequest | shapes.SendMessageBatchRequestEntry
 class _PreparedMessage:
     """A validated and encoded message with its checksums, ready to be enqueued."""
 
-    __slots__ = ("md5", "md5_of_attributes", "md5_of_system", "options", "packed", "params")
+    __slots__ = ("md5", "md5_of_attributes", "options", "packed", "params")
 
     def __init__(self, request: SqsRequest, params: SendInput, size: int, name: str, metadata: Metadata) -> None:
         """Validate and encode the message. Raises SqsError."""
@@ -49,7 +50,10 @@ class _PreparedMessage:
             self.options = MessageRequest(delay_seconds=params.DelaySeconds)
         self.md5 = message_codec.body_md5(params.MessageBody)
         self.md5_of_attributes = message_codec.attributes_md5(attributes) if attributes else None
-        self.md5_of_system = message_codec.attributes_md5(system) if system else None
+
+    async def md5_of_system(self) -> str | None:
+        system = self.params.MessageSystemAttributes
+        return await run_in_steps(message_codec.attributes_md5_in_steps(system)) if system else None
 
 
 def _check_send(params: SendInput, size: int, is_fifo: bool, metadata: Metadata) -> None:
@@ -137,7 +141,7 @@ async def send_message(request: SqsRequest, params: shapes.SendMessageRequest) -
         MessageId=message_id,
         MD5OfMessageBody=prepared.md5,
         MD5OfMessageAttributes=prepared.md5_of_attributes,
-        MD5OfMessageSystemAttributes=prepared.md5_of_system,
+        MD5OfMessageSystemAttributes=await prepared.md5_of_system(),
         SequenceNumber=sequence,
     )
 
@@ -171,7 +175,7 @@ async def send_message_batch(
             MessageId=message_id,
             MD5OfMessageBody=entry.md5,
             MD5OfMessageAttributes=entry.md5_of_attributes,
-            MD5OfMessageSystemAttributes=entry.md5_of_system,
+            MD5OfMessageSystemAttributes=await entry.md5_of_system(),
             SequenceNumber=sequence,
         )
         for (entry_id, entry), (message_id, sequence) in zip(prepared, sent, strict=True)

@@ -658,6 +658,27 @@ AWS_INPUTS: dict[str, tuple[Callable[[], bytes], dict[str, str], int]] = {
         _SEND_JSON | {"X-Amz-Target": "AmazonSQS.UntagQueue"},
         200,
     ),
+    "tags": (
+        lambda: msgspec.json.encode({"QueueUrl": "jobs", "Tags": dict.fromkeys(map(str, range(650_000)), "")}),
+        _SEND_JSON | {"X-Amz-Target": "AmazonSQS.TagQueue"},
+        400,
+    ),
+    "system attributes": (
+        lambda: (
+            b'{"QueueUrl":"jobs","Entries":[{"Id":"a","MessageBody":"a","MessageSystemAttributes":{%b}}]}'
+            % b",".join(b'"%d":{"DataType":"String","StringValue":"a"}' % n for n in range(150_000))
+        ),
+        _SEND_JSON | {"X-Amz-Target": "AmazonSQS.SendMessageBatch"},
+        200,
+    ),
+    "accounts": (
+        lambda: (
+            b'{"QueueUrl":"jobs","Label":"a","Actions":["SendMessage"],"AWSAccountIds":[%b"1"]}'
+            % (b'"000000000000",' * 500_000)
+        ),
+        _SEND_JSON | {"X-Amz-Target": "AmazonSQS.AddPermission"},
+        400,
+    ),
     "late control character": (lambda: _PUBLISH + b"a" * 8_000_000 + b"%1B", _FORM, 400),
     "JSON escapes": (lambda: b'{"QueueUrl":"jobs","MessageBody":"%b"}' % (b"\\u3042" * 1_300_000), _SEND_JSON, 400),
 }

@@ -159,7 +159,7 @@ def _convert(text: bytes, offset: int, output: list[bytes]) -> Steps[int]:
     output.append(b"")
     delimiter = b","
     while delimiter not in b"]}":
-        end = yield from _next_split(text, offset)
+        end = yield from next_split(text, offset)
         chunk, delimiter, offset = text[offset:end], text[end : end + 1], end + 1
         index, value = len(output), None
         if delimiter in b"[{":
@@ -211,7 +211,7 @@ def _match_end(pattern: re.Pattern[bytes], text: bytes, offset: int) -> int:
     return match.end()
 
 
-def _next_split(text: bytes, offset: int) -> Steps[int]:
+def next_split(text: bytes, offset: int) -> Steps[int]:
     """Return the offset at which the next chunk to convert ends: the last comma between elements within STEP_BYTES.
 
     If there is no such comma, return the offset of the bracket that closes the array or object, or that opens an
