@@ -14,8 +14,10 @@ from raftq.client.consuming.leases import Leases, WorkSpec
 from raftq.client.consuming.progress_record import ProgressRecord
 from raftq.client.consuming.settlements import Action, Verb
 from raftq.client.encoding import tracebacks
+from raftq.client.encoding.codec import CodecFailure
 from raftq.client.errors import LeaseLost, OutcomeUnknown, RaftqError, Refused, Unavailable, one_line
 from raftq.client.lease_guard.guard import GuardSlot
+from raftq.client.log import Log
 from raftq.client.models import Attribute, DeadLetter, FailedJob, LeasedMessage, Parts, Transacted, split_progress
 from raftq.client.pauses import (
     PauseLength,
@@ -27,6 +29,8 @@ from raftq.client.pauses import (
 from raftq.client.transactions import Operation
 from raftq.client.validation import check_list, check_seconds
 from raftq.requests import FAILURE_ATTRIBUTE, REASON_BYTES_MAX
+
+_log = Log("raftq.client")
 
 #: How long a worker's ack waits for further acks, so that they share a request.
 LINGER_SECONDS = 0.01
@@ -395,7 +399,15 @@ class Delivery:
         try:
             if self._record is not None and verb != "ack" and self._lost is None:
                 await self._record.flush(self)
-            status = await self._leases.settle(self, verb, options, linger_seconds)
+            try:
+                status = await self._leases.settle(self, verb, options, linger_seconds)
+            except CodecFailure as error:
+                if verb == "ack":
+                    raise
+                # Nothing was sent. An expired lease would count as a crash, and would run a rejected job again.
+                _log.warning("message %s of %s gets its %s without its reason: %s", self.id, self.queue, verb, error)
+                options = {name: value for name, value in options.items() if name not in ("reason", "traceback")}
+                status = await self._leases.settle(self, verb, options, linger_seconds)
         except Refused:  # the request was refused, so the message is still unsettled
             self._settling = False
             raise

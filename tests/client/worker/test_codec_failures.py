@@ -1,4 +1,4 @@
-"""A codec that fails on a job's result gets time to recover, and the handler does not run again."""
+"""A codec that fails on a job's result or failure reason does not make the handler run again."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import math
 
 import pytest
 
-from raftq import AsyncClient, Delivery, NextMessage, Worker
+from raftq import AsyncClient, Delivery, NextMessage, Rejected, Worker
 from raftq.client.worker.settler import RESULT_RETRY_SECONDS
 from tests.client.memory_node import URL, MemoryNode
 from tests.client.worker import virtual_time
@@ -48,3 +48,34 @@ def test_a_step_is_rejected_only_if_its_codec_keeps_failing(down_seconds):
 
     virtual_time.run(run())
     assert calls == [1]
+
+
+class FailsOnReasons(Store):
+    def encode(self, data):
+        if b"secret" in data:
+            raise ConnectionError("the store is down")
+        return data
+
+
+@pytest.mark.parametrize(("error", "runs"), [(RuntimeError, 2), (Rejected, 1)])
+def test_a_failed_job_is_settled_without_its_reason_if_the_codec_fails(error, runs, caplog):
+    calls = []
+
+    async def run():
+        async with AsyncClient(URL, transport=MemoryNode(), codec=FailsOnReasons(0)) as client:
+            worker = Worker(client, dead_letter_queue="dead", retries=1)
+
+            @worker.handler(QUEUE, lease_seconds=600)
+            async def fail(_body: int) -> None:
+                calls.append(1)
+                raise error("secret")
+
+            await client.queue(QUEUE).enqueue(1)
+            await drain(worker)
+            assert virtual_time.now() < 600, "the message waited for the end of its lease"
+            [dead] = (await client.peek("dead")).messages
+            assert "secret" not in repr(dead)
+
+    virtual_time.run(run())
+    assert len(calls) == runs
+    assert "without its reason" in caplog.text
