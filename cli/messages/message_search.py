@@ -110,9 +110,7 @@ async def _archived_queues(client: AsyncClient) -> list[str]:
         first = await client.archive_overview()
     except NotFound:  # the nodes are older than the archive
         return []
-    except Forbidden:
-        echo("warning: the search is incomplete, since the token may not read the archive", err=True)
-        return []
+    await _warn_of_narrow_token(client)
     nodes, overviews = {node.id for node in (await client.cluster()).nodes}, {first.node: first}
     # Such reads go to the nodes in turn. A load balancer may choose the same node again.
     for _ in range(_ATTEMPTS_PER_NODE * len(nodes)):
@@ -127,6 +125,16 @@ async def _archived_queues(client: AsyncClient) -> list[str]:
         listed = f"its {_OVERVIEW_QUEUES_MAX:,} largest queues"
         echo(f"warning: the search may be incomplete, since the archive lists only {listed}", err=True)
     return sorted({queue.name for each in overviews.values() for queue in each.queues})
+
+
+async def _warn_of_narrow_token(client: AsyncClient) -> None:
+    """Nodes silently omit the queues and archives that the token may not read."""
+    if (token := (await client.read("/v1/token", dict[str, Any]))["token"]) is None:
+        return
+    scopes = {grant["scope"] for grant in token["grants"] if grant["names"] == "*"}
+    if "admin" not in scopes or not scopes & {"read", "consume"}:
+        reach = "queues on which the token has the scope read, and their archives only if it also has admin"
+        echo(f"warning: the search may be incomplete, since it covers only {reach}", err=True)
 
 
 async def _warn_of_pauses(client: AsyncClient, group: str) -> None:

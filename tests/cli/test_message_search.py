@@ -31,3 +31,19 @@ async def test_a_queue_that_only_another_node_has_archived_is_searched_or_the_ga
     monkeypatch.setattr(AsyncClient, "cluster", lambda client: with_other_node(client, "/v1/cluster", None))
     ended = await site.raftq("messages", "find", "--group", "ada")
     assert ("acked" in ended.out, "the archive of other could not be listed" in ended.error) == (responds, not responds)
+
+
+@pytest.mark.parametrize(
+    ("grants", "warns"), [("consume:*", True), ("admin:* read:jobs", True), ("admin:* consume:*", False)]
+)
+async def test_a_search_warns_if_its_token_hides_queues_or_archives(site, monkeypatch, grants, warns):
+    read = AsyncClient.read
+    token = {"grants": [dict(zip(("scope", "names"), grant.split(":"), strict=True)) for grant in grants.split()]}
+
+    async def with_token(client, path, *arguments, **options):
+        return {"token": token} if path == "/v1/token" else await read(client, path, *arguments, **options)
+
+    monkeypatch.setattr(AsyncClient, "read", with_token)
+    ended = await site.raftq("messages", "find", "ada")
+    assert "no message has the text ada" in ended.error
+    assert ("the search may be incomplete" in ended.error) == warns
