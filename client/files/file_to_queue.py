@@ -158,7 +158,9 @@ class FileWriter:
         if not self._digest:
             if (saved := self._sidecar.state) is None:
                 self.sidecar_path.unlink()
-            return WriteResult(saved.lines if saved else 0, 0, finished=False)
+            elif not again and (saved.file, saved.cluster_id) == (self._source.identity, cluster_id):
+                return WriteResult(saved.lines, 0, finished=False)
+            return WriteResult(0, 0, finished=False)
         state = None if again else self._resume_state(cluster_id)
         is_replaced = state is not None and state.lines > 0 and await self._has_lost_lines(state)
         if state is not None and state.finished:

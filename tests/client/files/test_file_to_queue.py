@@ -218,6 +218,19 @@ async def test_a_stopped_write_ends_after_a_batch_and_resumes(mover: Mover) -> N
     assert await mover.content("jobs") == CONTENT
 
 
+@pytest.mark.parametrize("change", ["none", "again", "file"])
+async def test_a_write_that_is_stopped_at_its_start_counts_no_lines_of_another_run(mover: Mover, change: str) -> None:
+    path = mover.file("file", b"a\nb\n")
+    await mover.write("jobs", path)
+    if change == "file":
+        path.write_bytes(b"the next export\n")
+    async with Crasher().client(mover.node.url) as client:
+        writer = FileWriter(client, "jobs", path, limits=LIMITS)
+        writer.stop()
+        written = await writer.run(again=change == "again")
+    assert (written.finished, written.lines) == (False, 2 if change == "none" else 0)
+
+
 async def test_progress_is_reported_in_bytes(mover: Mover) -> None:
     told: list[int] = []
     await mover.write("jobs", mover.file("file"), progress=told.append)
