@@ -284,14 +284,15 @@ class FileWriter:
                     self._save(state)
                 raise
             self._on_step("answered")
-            is_first = not state.queue_numbers and bool(self._queue_numbers)
+            # The first queue number lets the next run notice a purge. A second one reveals a purge of a queue without
+            # partitions, even if the token may not read messages. So both are saved at once.
+            has_new_number = len(state.queue_numbers) < min(len(self._queue_numbers), 2)
             state = msgspec.structs.replace(state.after(chunk.end, lines), queue_numbers=self._queue_numbers)
             self._progress(state.offset)
-            # The first queue number is saved at once, so that the next run notices a purge.
-            if is_first or time.monotonic() - saved >= self._save_seconds:
+            if has_new_number or time.monotonic() - saved >= self._save_seconds:
                 self._save(state)
                 saved = time.monotonic()
-            if is_first and not self._is_new and await self._has_lost_lines(state):
+            if has_new_number and not self._is_new and await self._has_lost_lines(state):
                 raise self._lost_lines_error(state)
             chunk = after
         self._source.check_unchanged()

@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from raftq.client.errors import FileInUse, FileRefused, Refused
+from raftq.client.client import AsyncClient
+from raftq.client.errors import FileInUse, FileRefused, Forbidden, Refused
 from raftq.client.files.file_to_queue import FileWriter, WriteState
 from raftq.client.files.sidecar import Sidecar
 from raftq.client.files.source_file import Limits, SourceFile
@@ -229,6 +230,22 @@ async def test_a_write_that_is_stopped_at_its_start_counts_no_lines_of_another_r
         writer.stop()
         written = await writer.run(again=change == "again")
     assert (written.finished, written.lines) == (False, 2 if change == "none" else 0)
+
+
+async def test_a_token_that_may_not_read_sends_at_most_one_batch_after_a_purge(mover: Mover, monkeypatch) -> None:
+    async def forbid(*_arguments, **_options):
+        raise Forbidden(403, {})
+
+    monkeypatch.setattr(AsyncClient, "peek", forbid)
+    path, limits = mover.file("file", b"line\n" * 10), Limits(batch_lines=2)
+    async with Crasher().client(mover.node.url) as client:
+        writer = FileWriter(client, "jobs", path, limits=limits, progress=lambda offset: offset and writer.stop())
+        assert (await writer.run()).lines == 2
+        await client.purge_queue("jobs")
+        for _ in range(2):
+            with pytest.raises(FileRefused, match="before that queue was purged"):
+                await FileWriter(client, "jobs", path).run()
+            assert (await client.stats("jobs"))["ready"] == 2
 
 
 async def test_progress_is_reported_in_bytes(mover: Mover) -> None:
