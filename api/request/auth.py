@@ -102,7 +102,12 @@ async def authorize(ctx: RequestContext, route: Route, *, needs_leader: bool) ->
     if route.needs in _EXEMPT and _is_exempt(ctx, route):
         return
     if ctx.token is None:
-        await ctx.shared.token_lookups.catch_up()  # also on a leader, which may be deposed without knowing it
+        try:
+            await ctx.shared.token_lookups.catch_up()  # also on a leader, which may be deposed without knowing it
+        except Problem:
+            if _awaits_first_token(ctx, route):  # by this response, commands recognize a node that waits to be added
+                raise problems.not_formed() from None
+            raise
         authenticate(ctx, route)
     record = ctx.token
     if record is None:
@@ -172,10 +177,12 @@ def check_token_still_valid(ctx: RequestContext) -> None:
 
 def _missing_token_problem(ctx: RequestContext, route: Route) -> Problem:
     """Return 401, or 503 if the client should retry. A restored cluster has other tokens before its first token."""
+    return problems.not_formed() if _awaits_first_token(ctx, route) else problems.unknown_credentials()
+
+
+def _awaits_first_token(ctx: RequestContext, route: Route) -> bool:
     is_pending = ctx.shared.is_first_token_pending(*_token_from_headers(ctx, route))
-    if is_pending or not ctx.node.replica.stale().had_tokens():
-        return problems.not_formed()
-    return problems.unknown_credentials()
+    return is_pending or not ctx.node.replica.stale().had_tokens()
 
 
 def _is_exempt(ctx: RequestContext, route: Route) -> bool:

@@ -170,7 +170,8 @@ class LiveCluster:
             for token in [only_token] if only_token else self._tokens or [None]:
                 credentials = Credentials(token, self._folder.path / CA)
                 response = http_probe.request(method, url, text, seconds=seconds, credentials=credentials)
-                if response.status not in (401, 403):
+                # A node without a leader cannot say that a token is invalid, but it may know the next one.
+                if response.status not in (401, 403) and "does not know the token" not in response.text:
                     break
             if result_type is Cluster and response.status == 503 and "not-formed" in response.text:
                 response = ProbeResponse(200, None, '{"cluster_id": ""}')  # without data, a node cannot check tokens

@@ -14,6 +14,7 @@ from raftq.api.request import open_websockets
 from raftq.api.request.routing import Permission, Route
 from raftq.api.route_table import ROUTES
 from raftq.queues import commands
+from raftq.replication.replica import NotLeader
 from tests.api.conftest import Client, Reply, Serve
 from tests.api.fake_node import LocalBackup
 from tests.api.request.auth_helpers import ask, name_of, open_stream
@@ -181,6 +182,14 @@ async def test_before_the_first_token_clients_are_told_to_retry(client: Client) 
         assert (await client("GET", path)).status == 401, "without a token"
     client.replica.apply(commands.RevokeToken(made(client, *ALL).id))
     assert (await client("GET", "/v1/queues", headers=first)).status == 401
+
+
+async def test_a_node_that_waits_to_be_added_says_that_it_has_not_formed(client: Client, monkeypatch) -> None:
+    def without_leader():
+        raise NotLeader(None)
+
+    monkeypatch.setattr(client.replica, "read", without_leader)
+    assert kind(await client("GET", "/v1/cluster", headers=header(token_format.new()))) == "not-formed"
 
 
 async def test_after_a_restore_the_holder_of_the_new_first_token_is_told_to_retry(client: Client) -> None:
