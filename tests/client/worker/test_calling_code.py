@@ -138,7 +138,7 @@ def test_a_method_that_is_itself_the_callback_of_the_loop_acts(jobs, new_loop):
 async def run_statement(source, variables):
     """Run one statement of a notebook's cell, as IPython does."""
     code = compile(source, "<cell>", "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
-    if (coroutine := eval(code, variables)) is not None:  # noqa: S307
+    if (coroutine := eval(code, variables)) is not None:  # noqa: S307 - the test's own cell
         await coroutine
 
 
