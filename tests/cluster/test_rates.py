@@ -24,6 +24,7 @@ from tests.storage.replay import replay
 pytestmark = pytest.mark.cluster
 
 RATE, GROUP_RATE, WINDOW_MS, MESSAGES = 20, 6, 500, 300
+WAYS = ("lease", "consume", "stream", "take")
 
 
 async def test_no_window_has_more_leases_than_the_rate_while_the_leader_is_killed(cluster: LocalCluster) -> None:
@@ -34,8 +35,12 @@ async def test_no_window_has_more_leases_than_the_rate_while_the_leader_is_kille
     )
     done: Counter[str] = Counter()
 
+    def running(way: str) -> bool:
+        """The clients compete for the rate, so one way may get its first message only after the others have stopped."""
+        return done.total() < MESSAGES or not done[way]
+
     async def lease(client: AsyncClient) -> None:
-        while done.total() < MESSAGES:
+        while running("lease"):
             messages = await client.lease("jobs", max=9, wait_seconds=1)
             await client.ack("jobs", [message.receipt for message in messages])
             done["lease"] += len(messages)
@@ -46,16 +51,16 @@ async def test_no_window_has_more_leases_than_the_rate_while_the_leader_is_kille
                 done["consume"] += 1
 
     async def stream(client: AsyncClient) -> None:
-        while done.total() < MESSAGES:
+        while running("stream"):
             with suppress(Unavailable, OutcomeUnknown):
                 async with client.stream() as opened:
-                    while messages := await opened.lease("jobs", max=3, wait_seconds=1):
+                    while running("stream") and (messages := await opened.lease("jobs", max=3, wait_seconds=1)):
                         await opened.ack("jobs", [message.receipt for message in messages])
                         done["stream"] += len(messages)
 
     async def take(url: str) -> None:
         """These messages are acked at once."""
-        while done.total() < MESSAGES:
+        while running("take"):
             with suppress(OSError):
                 done["take"] += (
                     await asyncio.to_thread(http_probe.request, "POST", f"{url}/q/jobs/take?wait=1")
@@ -71,12 +76,12 @@ async def test_no_window_has_more_leases_than_the_rate_while_the_leader_is_kille
         while done.total() < MESSAGES // 2:
             await asyncio.sleep(0.01)
         cluster.kill(leader)
-        while done.total() < MESSAGES:
+        while any(running(way) for way in WAYS):
             await asyncio.sleep(0.01)
     for client in clients:
         await client.close()
     await asyncio.gather(*tasks, return_exceptions=True)
-    assert all(done[way] for way in ("lease", "consume", "stream", "take")), done
+    assert all(done[way] for way in WAYS), done
     [node, _] = cluster.running
     folder = next(Path(one.data) for one in cluster.nodes if one.id == node)
     cluster.stop()
