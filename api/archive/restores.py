@@ -54,7 +54,7 @@ class RestorePartition(ResponseStruct):
 
 
 class RestoreTarget(ResponseStruct):
-    """What a restore must know to enqueue no message twice."""
+    """The state of a target queue, which a restore checks to avoid duplicates."""
 
     #: The partitions, or the queue itself. Empty if the queue does not exist.
     partitions: list[RestorePartition]

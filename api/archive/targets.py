@@ -23,7 +23,7 @@ from raftq.queues.views.view import QueueInfo
 #: The reason of the refusal of a second run.
 EMPTIED: Final = "target-emptied"
 
-#: What has happened to a target since its mark:
+#: The history of a target queue since its mark was taken:
 #: - kept: it was neither purged nor deleted.
 #: - undone: it was, and an undo has brought its messages back.
 #: - emptied: it was, and no message has left it in another way.

@@ -143,7 +143,7 @@ class _Step:
         self._to = request.to or self._name
         #: A queue that was only purged has kept its definition, which may have changed since.
         self._restores_definition = self._event.kind == "queue-deleted" or request.to is not None
-        #: What the rule for a second run has to say.
+        #: Warnings about target queues that were purged or deleted after an earlier run.
         self._target_warnings: list[str] = []
 
     def _target(self) -> QueueInfo | None:

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 else:
 
     class cached_property(functools.cached_property):  # noqa: N801 - it replaces the standard decorator
-        """Concurrent first reads may each compute a value, and all get the one that was stored first."""
+        """Concurrent first reads may each compute a value. All of them return the first stored value."""
 
         def __get__(self, instance: object, owner: type | None = None) -> object:
             if instance is None:

@@ -131,7 +131,7 @@ class FileWriter:
         self._save_seconds = save_seconds
         self._progress, self._on_step = progress, reached
         self._stopping = False
-        #: Whether this process has replaced the checkpoint file by that of a new run.
+        #: Whether this process has started a new run, which overwrites the checkpoint file.
         self.has_begun = False
 
     @property

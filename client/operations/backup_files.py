@@ -18,7 +18,7 @@ import msgspec
 from raftq.common import fsync
 
 _MAGIC: Final = b"RAFTQSNP"
-#: What follows the magic bytes: the format version, and the size of the head. The rest is skipped.
+#: The fields after the magic bytes. Only the format version and the size of the head are read.
 _START: Final = struct.Struct(">I8x5xI16x")
 _HEAD_BYTES_MAX: Final = 1 << 20
 

@@ -26,7 +26,7 @@ from raftq.replication.state_machine import Meta
 
 
 class RunSchedule(QueueCommand, tag=215):
-    """Apply `send` once. A retry gets the first reply, which may be that of the other type of command."""
+    """Apply `send` once. A retry gets the first reply, even if `send` has changed between Enqueue and Publish."""
 
     since = versions.RETRIED_RUNS
 
