@@ -119,7 +119,7 @@ class ActiveLeases:
         """Yield the queue's active leases with ids above `after`, the oldest first, each with the number of bytes read
         to describe it.
         """
-        for lease_id in self._ids(queue, after):
+        for lease_id in self.ids(queue, after):
             yield self._describe(queue, lease_id)
 
     def messages(self, queue: QueueRecord, lease_id: int, slot: int) -> Iterator[tuple[LeasedMessageInfo, int]]:
@@ -128,7 +128,7 @@ class ActiveLeases:
 
         The iteration starts in the lease `lease_id`, at the message whose index in that lease is `slot`.
         """
-        for found in self._ids(queue, lease_id - 1):
+        for found in self.ids(queue, lease_id - 1):
             lease = self._lease(queue, found)
             for offset, message_range, number in records.unsettled_slots(lease):
                 if found == lease_id and offset < slot:
@@ -148,7 +148,7 @@ class ActiveLeases:
                 )
                 yield message, block.bytes
 
-    def _ids(self, queue: QueueRecord, after: int) -> Iterator[int]:
+    def ids(self, queue: QueueRecord, after: int) -> Iterator[int]:
         """Yield the ids of the queue's active leases above `after`, the oldest first."""
         low, high = (
             keys.active_lease(queue.number, (after + 1) >> 8),

@@ -1,0 +1,19 @@
+"""Estimates by handler what a queue's ready messages are, within one step of a scan."""
+
+from __future__ import annotations
+
+from time import thread_time
+
+from raftq.queues.views.handler_samples import PROBES, BacklogSample, HandlerReads
+from raftq.queues.views.view import View
+
+#: A sample usually takes 5 ms. Only a fair queue with hundreds of interleaved groups reaches this limit.
+_CPU_SECONDS_MAX = 0.03
+
+
+def sample_backlog(view: View, key: str, *, priority_min: int = 0, probes: int = PROBES) -> BacklogSample:
+    """Sample the ready messages of a queue or of one partition, among the priorities from `priority_min` up."""
+    is_fair, deadline = bool(view.options(view.names(key)[-1]).get("fair")), thread_time() + _CPU_SECONDS_MAX
+    return HandlerReads(view).backlog(
+        key, priority_min=priority_min, probes=probes, is_overdue=lambda: is_fair and thread_time() >= deadline
+    )
