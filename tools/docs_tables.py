@@ -167,6 +167,35 @@ _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
         "reasons": ': 463 "no such mailbox", 216 "template missing"',
     },
     "slow-consumers": {"come": "46", "acked": "17", "growth": "1,740", "advice": _MORE_WORKERS},
+    "failing-group": {"failures": "12 times", "last": ', last with "500 from partner"'},
+    "long-wait": {
+        "age": "4 min",
+        "acked": "2",
+        "length": "16 min",
+        "end": "The backlog will be gone in about 33 min",
+        "ahead": " 36 of 40 sampled messages are for `Import`.",
+        "advice": _MORE_WORKERS,
+    },
+    "starved-priority": {
+        "priority": "0",
+        "higher": "5",
+        "end": "The backlog is not shrinking",
+        "advice": _MORE_WORKERS,
+    },
+    "stopped-producer": {
+        "producer": "The producer `cron-1:812`",
+        "rhythm": "every 30 s",
+        "advice": "If this is a scheduler such as Celery's beat, read its log, and start it again.",
+    },
+    "discarded-jobs": {
+        "messages": "52 messages",
+        "kinds": "50 were rejected and 2 expired",
+        "of_handler": ", for `resize`,",
+        "latest": "00:31 UTC",
+        "last": ' after "unknown format"',
+        "advice": "Set a dead-letter queue. [List and replay](archive.md) the messages with `--outcome dropped` and "
+        "`--outcome expired`.",
+    },
     "quarantined": {
         "owner": "queue `thumbnails`",
         "entry": "48211",

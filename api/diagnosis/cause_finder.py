@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from time import monotonic
 
@@ -20,8 +20,6 @@ from raftq.api.diagnosis import (
     bootstrap_rules,
     certificate_rules,
     discard_rules,
-    failure_rules,
-    incident_rules,
     node_rules,
     quarantine_rules,
     queue_rules,
@@ -29,15 +27,15 @@ from raftq.api.diagnosis import (
     signal_store_rules,
     token_rules,
 )
-from raftq.api.diagnosis.applications import Application, query_applications
 from raftq.api.diagnosis.cause_types import Finding
 from raftq.api.diagnosis.consumer_activity import UNKNOWN_ACTIVITY, query_consumer_activity
 from raftq.api.diagnosis.dead_letter_reasons import DeadLetterReasons
-from raftq.api.diagnosis.failure_rules import FailureFacts
-from raftq.api.diagnosis.incident_rules import IncidentFacts
 from raftq.api.diagnosis.job_progress import Progress, ProgressTracker
+from raftq.api.diagnosis.outcome_finder import OutcomeFinder
+from raftq.api.diagnosis.producer_rules import ProducerWatch
 from raftq.api.diagnosis.queue_rules import FAILURES_MIN, GROWING_MINUTES, MinuteStats, QueueFacts
 from raftq.api.diagnosis.sweep_rules import SweepWatch
+from raftq.api.diagnosis.wait_rules import WaitWatch, has_backlog
 from raftq.api.diagnosis.worker_rules import SLOW_MS_MIN, LeaseFacts
 from raftq.api.history.activity_log import ActivityLog, query_last_pauses
 from raftq.api.history.stats_history import MINUTE_MS, StatsHistory
@@ -47,13 +45,12 @@ from raftq.api.interfaces import Node
 from raftq.api.state.consumer_records import ConsumerTracker
 from raftq.api.state.incremental_scans import RECORDS_PER_STEP, Scanner
 from raftq.api.state.member_reports import MemberReports
+from raftq.api.state.producer_records import ProducerTracker
 from raftq.queues.active_leases import ActiveLease
 from raftq.queues.features.batches.part_reads import PendingPart
 from raftq.queues.features.quarantine.quarantines import HOLDING_SUFFIX
 from raftq.queues.replies import BatchState
 from raftq.queues.views.diagnostics import QueueDiagnostics
-from raftq.queues.views.failure_streaks import FailureReads
-from raftq.queues.views.incidents import IncidentReads
 from raftq.replication.replica import NotLeader
 
 #: How long the result of a search over all queues is reused.
@@ -62,9 +59,6 @@ _CACHE_SECONDS = 1.0
 _QUEUES_PER_REQUEST = 250
 #: Maximum number of leases that are examined per queue.
 _LEASES_MAX = 50
-#: Number of queues whose runs of consecutive failed jobs are examined before yielding to the event loop. The number is
-#: small because each queue may have such a run for each of 200 workers.
-_STREAKS_PER_STEP = 10
 #: Pause before the batches of jobs are scanned again, as a multiple of the last scan's duration. A scan can be
 #: expensive, because 10,000 batches may be running, each with a problem to report.
 _BATCH_SCAN_PAUSE_FACTOR = 10
@@ -90,12 +84,16 @@ class CauseFinder:
         history: StatsHistory,
         activity: ActivityLog,
         members: MemberReports,
+        producers: ProducerTracker,
     ) -> None:
         self._node, self._scanner, self._history = node, scanner, history
         self._consumers, self._activity, self._members = consumers, activity, members
         self._dead_letter_reasons = DeadLetterReasons(scanner, lambda: node.replica.stale())
         self._progress = ProgressTracker()
         self._sweeps = SweepWatch()
+        self._outcomes = OutcomeFinder(node, scanner, consumers)
+        self._waits = WaitWatch(history)
+        self._producers = ProducerWatch(node, scanner, producers)
         #: Queue key -> cached state, for each queue that has messages.
         self._queues: dict[str, QueueDiagnostics] = {}
         #: Queue key -> (inputs of the diagnostic rules, their findings) for each idle queue, that is, a queue without
@@ -133,6 +131,7 @@ class CauseFinder:
             if monotonic() - self._findings_at >= _CACHE_SECONDS:
                 await self._refresh_queues()
                 self._dead_letter_reasons.retain(self._queues)
+                self._waits.retain(self._queues)
                 has_leases = self._node.replica.stale().sums()["leased"] > 0
                 if has_leases or monotonic() - self._queue_findings_at >= _IDLE_CACHE_SECONDS:
                     self._queue_findings = await self._evaluate(list(self._queues.values()), detailed=False)
@@ -140,7 +139,8 @@ class CauseFinder:
                 await self._refresh_batches()
                 self._findings = [
                     *self._queue_findings,
-                    *await self._find_failures(self._suspect_queues()),
+                    *await self._outcomes.find_all(),
+                    *await self._producers.find(),
                     *await self._scan_pages(self._schedule_page),
                     *self._batch_findings,
                 ]
@@ -148,7 +148,7 @@ class CauseFinder:
                 self._findings += [*self._find_for_nodes(), *self._find_missed_backups()]
                 self._findings += [
                     *token_rules.find(view, self._members.all(), now_ms),
-                    *discard_rules.find(view, now_ms),
+                    *discard_rules.find_late(view, now_ms),
                     *signal_store_rules.find(view),
                     *self._sweeps.find(now_ms, is_sweeping=view.is_sweeping()),
                 ]
@@ -169,8 +169,9 @@ class CauseFinder:
         return [
             *(finding for finding in self._find_for_nodes() if finding.cause.headline),
             *(finding for name in names for finding in quarantine_rules.find_for_queue(view, name)),
-            *discard_rules.find(view, self._node.replica.wall_ms(), keys),
-            *await self._find_failures(names),
+            *discard_rules.find_late(view, self._node.replica.wall_ms(), keys),
+            *(finding for finding in await self._producers.find() if finding.key in names),
+            *await self._outcomes.find_for_queues(names),
             *await self._evaluate(states, detailed=True),
         ]
 
@@ -187,38 +188,6 @@ class CauseFinder:
         replica = self._node.replica
         voters = [peer.id for peer in replica.status().peers if peer.voter]
         return list(backup_rules.find(replica.stale().backups(), voters, replica.wall_ms()))
-
-    async def _find_failures(self, keys: Sequence[str]) -> list[Finding]:
-        """Return the causes about how jobs end. These also apply to queues that are empty, because every message has
-        become a dead letter. A partitioned queue is judged as a whole.
-        """
-        findings = await self._scanner.map_in_steps(keys, partial(self._judge_jobs, {}), _STREAKS_PER_STEP)
-        if not findings:
-            return []
-        # Only now query the other nodes for handlers and versions, and describe the affected queues again.
-        keys = list(dict.fromkeys(finding.key for finding in findings if finding.key))
-        applications = await query_applications(self._node, self._consumers, keys)
-        return await self._scanner.map_in_steps(keys, partial(self._judge_jobs, applications), _STREAKS_PER_STEP)
-
-    def _judge_jobs(self, applications: Mapping[str, Application], keys: Sequence[str]) -> list[Finding]:
-        view, now_ms = FailureReads(self._node.replica.stale()), self._node.replica.wall_ms()
-        incidents = IncidentReads(view)
-        findings: list[Finding] = []
-        for key in keys:
-            application = applications.get(key, Application())
-            outages: list[Finding] = []
-            if (streaks := view.failure_streaks().get(key)) is not None:
-                reason = partial(view.failure_reason, key)
-                handlers = incidents.failed_handlers(key)
-                facts = FailureFacts(streaks, now_ms, view.waiting_count(key), reason, application, handlers)
-                outages = failure_rules.find(facts)
-            findings += outages
-            findings += incident_rules.find(incidents, IncidentFacts(key, now_ms, application, outages))
-        return findings
-
-    def _suspect_queues(self) -> list[str]:
-        view = self._node.replica.stale()
-        return list(dict.fromkeys([*FailureReads(view).failure_streaks(), *IncidentReads(view).suspect_queues()]))
 
     async def _refresh_queues(self) -> None:
         """Reload the cached state of the queues that have changed.
@@ -319,7 +288,16 @@ class CauseFinder:
                 findings += self._apply_rules(facts)
             return findings
 
-        return await self._scanner.map_in_steps(queues, evaluate, RECORDS_PER_STEP)
+        findings = await self._scanner.map_in_steps(queues, evaluate, RECORDS_PER_STEP)
+        return findings + await self._find_waits(queues, detailed=detailed)
+
+    async def _find_waits(self, queues: Sequence[QueueDiagnostics], *, detailed: bool) -> list[Finding]:
+        def find(chunk: Sequence[QueueDiagnostics]) -> list[Finding]:
+            view, now_ms = self._node.replica.stale(), self._node.replica.wall_ms()
+            return [found for queue in chunk if (found := self._waits.find(view, queue, now_ms, detailed=detailed))]
+
+        active = [queue for queue in queues if detailed or queue.leased or self._history.changed_recently(queue)]
+        return await self._scanner.map_in_steps(list(filter(has_backlog, active)), find, 1)
 
     def _old_leases_by_queue(
         self, started_before_ms: int, queues: Sequence[QueueDiagnostics]

@@ -1,25 +1,78 @@
-"""The diagnostic rule for messages that were discarded long after their retention had ended."""
+"""Diagnostic rules for messages that were discarded, or that were removed long after their retention had ended."""
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator
+from collections.abc import Container, Iterator, Sequence
 from datetime import UTC, datetime
 from typing import Final
 
-from raftq.api.diagnosis.cause_types import Finding, format_count, format_time, make_finding
+from raftq.api.diagnosis.cause_types import Finding, format_count, format_list, format_time, make_finding, shorten
 from raftq.api.http import identifiers
+from raftq.queues.views.discards import EPISODE_GAP_MS, QueueDiscards
+from raftq.queues.views.incidents import IncidentReads
 from raftq.queues.views.view import View
 
 SHOWN_MS: Final = 86_400_000
 
 
-def find(view: View, now_ms: int, keys: Container[str] | None = None) -> Iterator[Finding]:
+def find(view: View, now_ms: int, keys: Sequence[str], *, detailed: bool) -> Iterator[Finding]:
+    for key in keys:
+        record = IncidentReads(view).discards().get(key)
+        if not record or not record.count or now_ms - record.last_ms >= (SHOWN_MS if detailed else EPISODE_GAP_MS):
+            continue
+        late = view.late_discards().get(key)
+        if late is not None and late.at_ms == record.since_ms and late.messages == record.count:
+            continue  # `find_late` reports the same messages
+        kinds = {
+            format_count(record.rejected, "was rejected", "were rejected"): record.rejected,
+            f"{record.failed:,} failed too often": record.failed,
+            f"{record.expired:,} expired": record.expired,
+        }
+        yield make_finding(
+            "discarded-jobs",
+            key,
+            record.since_ms,
+            queue=identifiers.queue_name(key),
+            messages=format_count(record.count, "message", "messages"),
+            since=format_time(record.since_ms, now_ms),
+            kinds=format_list([text for text, count in kinds.items() if count]),
+            of_handler=f", for `{shorten(record.handler)}`," if record.handler else "",
+            latest=format_time(record.last_ms, now_ms),
+            reason=record.reason or None,
+            last=f' after "{shorten(record.reason)}"' if record.reason else "",
+            advice=_advice(view, key, record),
+        )
+
+
+def _advice(view: View, key: str, record: QueueDiscards) -> str:
+    name, settings, mode = identifiers.queue_name(key), view.settings(key), view.archive_mode(key).mode
+    advice = "The queue now has a dead-letter queue."
+    if settings is None or settings.dead_letter_queue is None:
+        advice = f"`raftq queues set {name} --dead-letter-queue {name}.dead` keeps such messages from now on."
+    if mode == "off":
+        return f"{advice} The queue's archive is off, so the producer must send them again."
+    outcomes = {"dropped": record.rejected + record.failed, "expired": record.expired}
+    options = "".join(f" --outcome {outcome}" for outcome, count in outcomes.items() if count)
+    selection = f"{name}{options} --since {_timestamp(record.since_ms)}"
+    advice += f" While the archive has them, `raftq archive list {selection}` shows them."
+    if mode == "no-bodies":
+        return f"{advice} It has no bodies, so the producer must send them again."
+    return f"{advice} After you have fixed the reason, `raftq archive replay {selection}` enqueues them again."
+
+
+def _timestamp(ms: int) -> str:
+    return f"{datetime.fromtimestamp(ms // 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"
+
+
+def find_late(view: View, now_ms: int, keys: Container[str] | None = None) -> Iterator[Finding]:
     for key, discard in view.late_discards().items():
         if now_ms - discard.at_ms >= SHOWN_MS or (keys is not None and key not in keys) or not view.settings(key):
             continue
+        if (record := IncidentReads(view).discards().get(key)) is not None and record.is_celery_queue:
+            continue
         name, messages = identifiers.queue_name(key), format_count(discard.messages, "message", "messages")
         if discard.dead_letter_queue is None:
-            since = f"{datetime.fromtimestamp(discard.at_ms // 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"
+            since = _timestamp(discard.at_ms)
             did = f"discarded {messages}"
             advice = f"While the archive has them, `raftq archive replay {name} --outcome expired --since {since}` "
             advice += "enqueues them again."

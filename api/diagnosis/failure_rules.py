@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 from raftq.api.diagnosis.applications import Application
 from raftq.api.diagnosis.cause_types import (
     INVALID_BODY_HELP,
+    SHORT_LEASE_HELP,
     CauseType,
     Finding,
     Level,
@@ -62,6 +63,8 @@ class FailureFacts(NamedTuple):
     application: Application
     #: The handlers that have failed lately, with the time of their last failure.
     handlers: Mapping[str, int]
+    #: A sentence on the acks that came too late, if they explain the failures.
+    late_acks: str
 
 
 def find(facts: FailureFacts) -> list[Finding]:
@@ -143,6 +146,8 @@ def _make_finding(
         how += ", which uses no retry."
     if streak.expired:
         how += f" {format_count(streak.expired, 'attempt was', 'attempts were')} not acked before the lease expired."
+        how += facts.late_acks
+    advice = SHORT_LEASE_HELP if streak.expired and facts.late_acks else None
     failed = "failed or been released" if streak.released else "failed"
     if streak.released == streak.jobs and not reason:
         failed = "been released"
@@ -151,7 +156,7 @@ def _make_finding(
         facts.streaks.key,
         streak.since_ms,
         level=level,
-        help_template=INVALID_BODY_HELP[kind] if INVALID_BODY in reason else None,
+        help_template=INVALID_BODY_HELP[kind] if INVALID_BODY in reason else advice,
         queue=identifiers.queue_name(facts.streaks.key),
         attempts=f"{streak.jobs:,}",
         failed=failed,

@@ -9,7 +9,9 @@ from typing import Final, NamedTuple
 
 from raftq.api.diagnosis.applications import Application
 from raftq.api.diagnosis.cause_types import (
+    DISCARDED_HELP,
     INVALID_BODY_HELP,
+    SHORT_LEASE_HELP,
     CauseType,
     Finding,
     format_count,
@@ -20,6 +22,7 @@ from raftq.api.diagnosis.cause_types import (
     shorten,
 )
 from raftq.api.http import identifiers
+from raftq.queues.views.discards import QueueDiscards
 from raftq.queues.views.failure_shares import QueueShares
 from raftq.queues.views.incidents import CrashLoop, IncidentReads
 from raftq.queues.views.run_time_trends import Slowdown
@@ -39,16 +42,27 @@ class IncidentFacts(NamedTuple):
 
 def find(view: IncidentReads, facts: IncidentFacts) -> Iterator[Finding]:
     if (shares := view.shares(facts.key)) is not None:
-        yield from _failing_jobs(facts, shares)
+        yield from _failing_jobs(facts, shares, view.discards().get(facts.key))
         if loops := view.crash_loops(shares):
-            yield _crash_loop(facts, loops)
+            yield _crash_loop(facts, loops, describe_late_acks(shares))
     if (slowdown := view.slowdown(facts.key)) is not None and facts.now_ms < slowdown.until_ms:
         yield _slower_jobs(facts, slowdown)
     if (waits := view.waits(facts.key)) is not None:
         yield from _timed_out_waits(facts, waits)
 
 
-def _failing_jobs(facts: IncidentFacts, shares: QueueShares) -> Iterator[Finding]:
+def describe_late_acks(shares: QueueShares | None) -> str:
+    """Return a sentence if the queue's attempts mostly fail because the lease is too short, else "".
+
+    The late acks lag behind the expired leases, because some of these jobs are still running.
+    """
+    tally = None if shares is None else shares.total
+    if tally is None or 2 * tally.expired <= tally.failed or tally.late_acks < max(2, tally.expired / 4):
+        return ""
+    return f" {tally.late_acks:,} acks came after their lease had expired."
+
+
+def _failing_jobs(facts: IncidentFacts, shares: QueueShares, discards: QueueDiscards | None) -> Iterator[Finding]:
     """Yield at most one cause: for the handler with the most failures, or else for the whole queue."""
     names = [name for name, tally in shares.handlers.items() if tally.is_incident(facts.now_ms)]
     names.sort(key=lambda name: -shares.handlers[name].failed)
@@ -73,36 +87,45 @@ def _failing_jobs(facts: IncidentFacts, shares: QueueShares) -> Iterator[Finding
             others.append("other handlers")
         details += f" Jobs of {format_list(others)} fail too."
     expired = format_count(tally.expired, "attempt was", "attempts were")
+    late, advice = describe_late_acks(shares) if tally.expired else "", None
+    if INVALID_BODY in tally.reason:
+        advice = INVALID_BODY_HELP["failing-queue"]
+    elif late:
+        advice = SHORT_LEASE_HELP
+    elif discards and discards.last_ms >= tally.since_ms and 2 * (discards.rejected + discards.failed) > tally.failed:
+        advice = DISCARDED_HELP
     yield _make_finding(
         "failing-jobs",
         facts,
         tally.since_ms,
         tally.onset_ms,
-        INVALID_BODY_HELP["failing-queue"] if INVALID_BODY in tally.reason else None,
+        advice,
         attempts=f"{attempts} sampled" if tally.is_sample else attempts,
         of_handler=_of_handler(handler),
         reason=tally.reason or None,
         latest=format_time(tally.last_ms, facts.now_ms),
         last=f' with "{shorten(tally.reason)}"' if tally.reason else "",
-        how=f" {expired} not acked before the lease expired." if tally.expired else "",
+        how=f" {expired} not acked before the lease expired.{late}" if tally.expired else "",
         details=details,
     )
 
 
-def _crash_loop(facts: IncidentFacts, loops: Sequence[CrashLoop]) -> Finding:
+def _crash_loop(facts: IncidentFacts, loops: Sequence[CrashLoop], late: str) -> Finding:
     loop = min(loops, key=lambda item: (-len(item.attempts), item.position))
     workers = {attempt.worker for attempt in loop.attempts if attempt.worker}
     since_ms = loop.attempts[-1].began_ms or loop.attempts[-1].ended_ms
+    others = " Other messages keep losing their leases too, so the culprit may be among them." if loops[1:] else ""
     return _make_finding(
         "crash-loop",
         facts,
         since_ms,
         since_ms,
+        SHORT_LEASE_HELP if late else None,
         message=identifiers.message_id(*loop.position),
         of_handler=_of_handler(loop.handler or facts.application.only_handler),
         attempts=len(loop.attempts),
         workers=f", on {format_count(len(workers), 'worker', 'workers')}" if workers else "",
-        others=" Other messages keep losing their leases too, so the culprit may be among them." if loops[1:] else "",
+        others=late or others,
     )
 
 

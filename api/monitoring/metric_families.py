@@ -19,6 +19,8 @@ from raftq.api.diagnosis.cause_types import TEMPLATES, CauseType, Level
 from raftq.api.request.shared_state import SharedState
 from raftq.api.routes.stats import age_seconds
 from raftq.queues.commands import Ack, Enqueue, LeaseBy
+from raftq.queues.views.discards import RECENT_MINUTES
+from raftq.queues.views.incidents import IncidentReads
 from raftq.queues.views.job_timings import Timings
 from raftq.replication.replica import NotLeader, Status
 from raftq.replication.stage_metrics import BOUNDS, Histogram
@@ -359,6 +361,17 @@ def _queue_families() -> Iterator[Family]:
         yield _gauge(name, f"{text}{suffix}.", _timing(index))
     for total, text in QUEUE_TOTALS.items():
         yield Family(total_name(total), "counter", f"{text}{suffix}, including deleted ones.", _cluster_sum(total))
+    yield _gauge(
+        "raftq_recently_discarded_messages",
+        f"Messages discarded in the last {RECENT_MINUTES} minutes, without Celery's expired events and commands. A "
+        "node forgets them when it restarts.",
+        _recently_discarded,
+    )
+
+
+def _recently_discarded(scrape: Scrape) -> int | None:
+    replica = scrape.shared.node.replica
+    return None if scrape.sums is None else IncidentReads(replica.stale()).recently_discarded(replica.wall_ms())
 
 
 def _causes(scrape: Scrape) -> Iterator[Sample]:

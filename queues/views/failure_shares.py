@@ -72,6 +72,8 @@ class Tally(msgspec.Struct, gc=False):
     expiry_waves: int = 0
     wave_ms: int = 0
     acked: int = 0
+    #: Acks that came after their lease had expired. Their attempts are already counted in `expired`.
+    late_acks: int = 0
     window_failed: int = 0
     window_acked: int = 0
     longest_gap_ms: int = 0
@@ -238,13 +240,19 @@ class FailureShares(QueueObserver[QueueShares]):
 
     @guarded
     def before_ack(self, now_ms: int, ack: Ack) -> None:
-        """Call this for the queues in `watched`. A late ack counts for its queue, since its job has succeeded."""
+        """Call this for the queues in `watched`."""
         record = self.watched[ack.queue]
         queue = self._state.queues.peek_number(ack.queue_number) if 0 < ack.queue_number < keys.QUEUE_MAX else None
         if queue is None or self.watched.get(queue.key) is not record:
             return  # the receipts belong to another queue than the command names
-        if record.total and not record.total.add_acks(now_ms, sum([len(item.slots) for item in ack.leases])):
-            record.total = None
+        if total := record.total:
+            count = sum([len(item.slots) for item in ack.leases])
+            if total.late_acks < total.expired:
+                late = sum([self._count_late(queue, receipts) for receipts in ack.leases])
+                total.late_acks = min(total.late_acks + late, total.expired)
+                count -= late
+            if not total.add_acks(now_ms, count):
+                record.total = None
         if now_ms - record.reads_since_ms >= _MINUTE_MS and record.handlers:
             record.handlers = {name: tally for name, tally in record.handlers.items() if not tally.is_over(now_ms)}
         for receipts in ack.leases:
@@ -252,6 +260,17 @@ class FailureShares(QueueObserver[QueueShares]):
                 self._add_handler_acks(now_ms, record, queue, receipts)
         if record.total is None and not record.handlers:
             self._unwatch(record)
+
+    def _count_late(self, queue: QueueRecord, receipts: leases.LeaseSlots) -> int:
+        """Return how many of these messages have lost their lease without an ack."""
+        state = self._state
+        if (lease := leases.find(state, queue, queue.number, receipts)) is not None:
+            lost = decode_bits(lease.settled) & ~decode_bits(lease.acked)
+            return (leases.bits_of(receipts.slots, lease.count) & lost).bit_count()
+        is_known = 0 < receipts.lease_id <= state.cluster.last_lease
+        return (
+            len(receipts.slots) if is_known and not state.acked_leases.contains(queue.number, receipts.lease_id) else 0
+        )
 
     def _add_handler_acks(
         self, now_ms: int, record: QueueShares, queue: QueueRecord, receipts: leases.LeaseSlots

@@ -1,13 +1,15 @@
-"""The queries with which `raftq why` reads the trackers of failures, run times and waits."""
+"""The queries with which `raftq why` reads the trackers of failures, discards, run times and waits."""
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from itertools import takewhile
 from typing import NamedTuple
 
 from raftq.queues.features.message_history import DeliveryAttempt, MessageHistory
 from raftq.queues.reads import Reads
 from raftq.queues.records import MessagePosition
+from raftq.queues.views.discards import Discards, QueueDiscards
 from raftq.queues.views.failure_shares import CRASHES_MIN, FailureShares, QueueShares
 from raftq.queues.views.run_time_trends import RunTimeTrends, Slowdown
 from raftq.queues.views.wait_outcomes import QueueWaits, WaitOutcomes
@@ -46,6 +48,12 @@ class IncidentReads(Reads):
         """Return handler -> time of its last failure."""
         shares = self.shares(key)
         return {} if shares is None else {name: tally.last_ms for name, tally in shares.handlers.items()}
+
+    def discards(self) -> Mapping[str, QueueDiscards]:
+        return self._state.component(Discards).by_key
+
+    def recently_discarded(self, now_ms: int) -> int:
+        return self._state.component(Discards).recent_count(now_ms)
 
     def waits(self, key: str) -> QueueWaits | None:
         return self._state.component(WaitOutcomes).by_key.get(key)

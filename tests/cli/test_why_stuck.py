@@ -30,7 +30,7 @@ async def test_the_headline_admits_failures_that_are_no_cause_yet(raftq: Raftq) 
     async with AsyncClient(raftq.node.url) as client:
         good, bad = await client.lease("jobs", max=2)
         await client.ack("jobs", [good.receipt])
-        await client.reject("jobs", [bad.receipt])
+        await client.nack("jobs", [bad.receipt])
     for arguments in (["why"], ["why", "jobs"]):
         ended = await raftq(*arguments)
         headline, counts, _ = ended.out.splitlines()

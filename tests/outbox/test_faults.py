@@ -49,6 +49,20 @@ def test_rows_stay_pending_while_a_proxy_refuses_them(client, db, proxy, proxied
     assert (bodies(client), rows(db)) == ([0, 1, 2, 3, 4], 0)
 
 
+def test_a_relay_names_itself_and_survives_refused_heartbeats(client, db, proxy, proxied, monkeypatch):
+    monkeypatch.setattr("raftq.outbox.relay_thread.HEARTBEAT_SECONDS", 0)
+    outbox.enqueue(db, "jobs", 1)
+    db.commit()
+    heartbeats = threading.Semaphore(0)
+    proxy.answer = lambda _method, path, _body: (heartbeats.release() or 403) if path == "/v1/token" else None
+    proxied.start()
+    try:
+        assert all(heartbeats.acquire(timeout=60) for _ in range(2))
+    finally:
+        proxied.stop()
+    assert "outbox-relay@" in str(client.producers(queue="jobs"))
+
+
 def test_a_request_that_is_too_large_for_a_proxy_is_split(client, db, proxy, proxied):
     for number in range(8):
         outbox.enqueue(db, "jobs", str(number) * 1000)

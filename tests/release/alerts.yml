@@ -429,6 +429,23 @@ tests:
       - {eval_time: 22m, alertname: RaftqMessagesDiscarded, exp_alerts: []}
       - {eval_time: 35m, alertname: RaftqMessagesDiscarded, exp_alerts: []}
 
+  - name: RaftqMessagesDiscarded ignores Celery's heartbeats, and fires for a job among them
+    interval: 1m
+    input_series:
+      - {series: 'raftq_queue_messages_discarded_total{job="raftq", instance="n1"}', values: "0+30x40"}
+      - {series: 'raftq_recently_discarded_messages{job="raftq", instance="n1"}', values: "0x30 1x9"}
+      - {series: 'raftq_recently_discarded_messages{job="raftq", instance="n2"}', values: "0x40"}
+    alert_rule_test:
+      - {eval_time: 29m, alertname: RaftqMessagesDiscarded, exp_alerts: []}
+      - eval_time: 32m
+        alertname: RaftqMessagesDiscarded
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftq}
+            exp_annotations:
+              runbook_url: docs/runbooks.md#raftqmessagesdiscarded
+              summary: Messages were discarded (1 in 15 minutes).
+              description: "Their queue has no dead-letter queue. The runbook shows how to find it, and how to replay them."
+
   - name: Many jobs fail
     interval: 30s
     input_series:

@@ -40,6 +40,21 @@ def test_each_alert_fires_exactly_when_it_should() -> None:
     promtool("test", "rules", ALERTS_TEST)
 
 
+def test_the_example_for_a_silent_queue_fires_only_during_office_hours(tmp_path: Path) -> None:
+    labels = {"job": "raftq-queues", "queue": "orders", "severity": "warning"}
+    summary = "The queue orders has had no new message for 30 minutes."
+    alert = {"exp_labels": labels, "exp_annotations": {"summary": summary}}
+    series = 'raftq_queue_messages_enqueued_total{job="raftq-queues", queue="orders"}'
+    checks = [
+        {"eval_time": time, "alertname": "OrdersAreSilent", "exp_alerts": alerts}
+        for time, alerts in (("3h", []), ("10h", []), ("12h", [alert]))  # the test's clock starts on a Thursday
+    ]
+    test = {"interval": "1m", "input_series": [{"series": series, "values": "0x480 0+1x150 150x120"}]}
+    content = {"rule_files": [str(SHIPPED / "silent-queue.yml")], "tests": [test | {"alert_rule_test": checks}]}
+    (tmp_path / "test.yml").write_text(yaml.safe_dump(content))
+    promtool("test", "rules", tmp_path / "test.yml")
+
+
 def test_each_alert_has_a_test() -> None:
     [group] = yaml.safe_load((SHIPPED / "alerts.yml").read_text())["groups"]
     tests = ALERTS_TEST.read_text()

@@ -8,6 +8,20 @@ import { percent, recentAttempts } from "./recent_attempts.js";
 
 /** A queue counts as idle only if its oldest ready message has waited this long. A younger message may be leased at any moment. */
 const IDLE_AFTER_MS = 10000;
+/** A queue does not keep up if its workers need this long for the ready messages, once the oldest has waited for `BEHIND_AFTER_MS`. */
+const LONG_WAIT_SECONDS = 600;
+const BEHIND_AFTER_MS = 30000;
+
+const isBehind = (queue) => {
+  const acks = Math.max(rateOf(queue, "acked"), recentAttempts(queue).attempts / 60);
+  return acks > 0 && queue.ready > acks * LONG_WAIT_SECONDS && queue.oldest_ready_ms < Date.now() - BEHIND_AFTER_MS;
+};
+
+/**
+ * Return whether a queue without a cause belongs to Celery's transport, whose events and commands expire without a lease.
+ * A renamed event exchange shows only by its discards, for which the nodes would otherwise report a cause.
+ */
+const isCeleryQueue = ({ name, totals }) => name.startsWith("kombu-consumers.") || (!totals.delivered && (/^celeryev$|\.(pidbox|broadcast)$/.test(name) || totals.discarded > 0));
 
 /** Describe whether the cluster still has a quorum while nodes are down. Return false if all voters are reachable. */
 const quorumText = (causes) => {
@@ -31,18 +45,19 @@ const SUBJECTS = [
   ["topic", "topic is stuck", "topics are stuck"],
 ];
 
-const headline = (stuck, healthy) => {
+const headline = (stuck, healthy, queues) => {
   if (stuck[0]?.headline) return stuck[0].headline;
   for (const [kind, singular, plural] of SUBJECTS) {
     const names = new Set(stuck.map((cause) => cause[kind]).filter(Boolean));
     if (names.size) return pluralize(names.size, singular, plural);
   }
   if (stuck.length) return "The cluster needs attention";
-  const failing = [...live.queues.values()].filter((queue) => recentAttempts(queue).isFailing);
+  const failing = queues.filter((queue) => recentAttempts(queue).isFailing);
   if (failing.length > 1) return `Attempts have failed in ${count(failing.length)} queues in the last minute`;
   if (failing.length) return `${percent(recentAttempts(failing[0]).share)} of the attempts in ${failing[0].name} have failed in the last minute`;
+  if (!queues.length) return "No queue is stuck";
   if (!healthy) return "No queue keeps up";
-  if (healthy < live.queues.size) return `${count(healthy)} of ${pluralize(live.queues.size, "queue keeps up", "queues keep up")}`;
+  if (healthy < queues.length) return `${count(healthy)} of ${pluralize(queues.length, "queue keeps up", "queues keep up")}`;
   return healthy === 1 ? "The only queue keeps up" : `All ${count(healthy)} queues keep up`;
 };
 
@@ -50,8 +65,8 @@ const headline = (stuck, healthy) => {
 export const statusHeadline = (causes) => {
   if (!live.complete || !causes) return h("h1", {}, "Reading the queues …");
   if (!live.queues.size) return h("h1", {}, "There are no queues yet");
-  const queues = [...live.queues.values()];
   const named = new Set(causes.map((item) => item.queue));
+  const queues = [...live.queues.values()].filter((item) => named.has(item.name) || !isCeleryQueue(item));
   const others = queues.filter((item) => !named.has(item.name));
   const idle = others.filter((item) => item.ready && !item.leased && item.oldest_ready_ms < Date.now() - IDLE_AFTER_MS && !rateOf(item, "delivered"));
   const sum = (value) => queues.reduce((total, queue) => total + value(queue), 0);
@@ -59,12 +74,12 @@ export const statusHeadline = (causes) => {
   const stuck = causes.filter((item) => item.level === "stuck");
   const warnings = causes.length - stuck.length;
   // An idle queue still keeps up if it has had deliveries: its workers may run periodically, and the cluster reports a cause if they are late.
-  const healthy = others.length - idle.filter((item) => !item.totals.delivered).length;
+  const healthy = others.length - idle.filter((item) => !item.totals.delivered).length - others.filter(isBehind).length;
   const waiting = idle.reduce((total, item) => total + item.ready, 0);
   const where = idle.length === 1 ? queueLink(idle[0].name) : `${count(idle.length)} queues`;
   const speed = (name) => rate(sum((item) => rateOf(item, name)));
   return [
-    h("h1", {}, headline(stuck, healthy)),
+    h("h1", {}, headline(stuck, healthy, queues)),
     h(
       "p",
       { class: "quiet" },

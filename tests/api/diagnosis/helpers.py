@@ -8,12 +8,31 @@ from raftq.api.diagnosis import node_rules
 from raftq.replication.network.wire import Recovery
 from raftq.replication.replica import PeerStatus, Status
 from tests.api.conftest import Client
+from tests.api.token_helpers import bearer
 
 
 async def causes(client: Client) -> list[Any]:
     client.node.forget_causes()
     found = (await client("GET", "/v1/causes")).json["causes"]
     return [one for one in found if one.get("batch") == "import-7"]
+
+
+async def post(client: Client, path: str, body: Any, **options: Any) -> Any:
+    reply = await client("POST", path, body, **options)
+    assert reply.status < 300, reply
+    return reply.json
+
+
+async def causes_by_type(client: Client, path: str = "/v1", **options: Any) -> dict[str, Any]:
+    client.node.forget_causes()
+    return {cause["type"]: cause for cause in (await client("GET", f"{path}/causes", **options)).json["causes"]}
+
+
+async def redacted(client: Client, kind: str) -> str:
+    client.node.tokens_required = True
+    cause = (await causes_by_type(client, headers=bearer(client, "produce:jobs")))[kind]
+    client.node.tokens_required = False
+    return str(cause)
 
 
 RECOVERY = Recovery(cluster_id="new", old_cluster_id="old", node="dr1", at_ms=9000, point_ms=5000, last_entry_ms=4000)

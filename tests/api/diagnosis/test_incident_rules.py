@@ -17,7 +17,8 @@ from raftq.queues.views import failure_shares, observer
 from raftq.queues.views.failure_shares import FailureShares
 from raftq.replication.replica import NotLeader
 from tests.api.conftest import Client, Serve
-from tests.api.diagnosis.helpers import peer
+from tests.api.diagnosis.helpers import causes_by_type as causes
+from tests.api.diagnosis.helpers import peer, post, redacted
 from tests.api.observed_machine import restart
 from tests.api.token_helpers import bearer
 
@@ -29,12 +30,6 @@ async def client(serve: Serve) -> Client:
     client = await serve()
     restart(client)
     return client
-
-
-async def post(client: Client, path: str, body: Any, **options: Any) -> Any:
-    reply = await client("POST", path, body, **options)
-    assert reply.status < 300, reply
-    return reply.json
 
 
 async def lease(client: Client, worker: str = "w", version: str = "", path: str = JOBS) -> list[Any]:
@@ -54,18 +49,6 @@ async def work(client: Client, good: list[str], bad: list[str], version: str = "
         if receipts := [message["receipt"] for message in leased if message["body"] == how]:
             await post(client, f"{path}/{how}", {"receipts": receipts, **fields})
     client.replica.later(10)
-
-
-async def causes(client: Client, path: str = "/v1", **options: Any) -> dict[str, Any]:
-    client.node.forget_causes()
-    return {cause["type"]: cause for cause in (await client("GET", f"{path}/causes", **options)).json["causes"]}
-
-
-async def redacted(client: Client, kind: str) -> str:
-    client.node.tokens_required = True
-    cause = (await causes(client, headers=bearer(client, "produce:jobs")))[kind]
-    client.node.tokens_required = False
-    return str(cause)
 
 
 def tracker(client: Client) -> FailureShares:

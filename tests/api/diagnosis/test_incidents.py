@@ -7,6 +7,7 @@ from itertools import count
 import pytest
 
 from tests.api.diagnosis.incidents.plan import HEALTHY, INCIDENTS, generate
+from tests.api.diagnosis.incidents.quiet import QUIET_EVENTS, QUIET_INCIDENTS, QuietRun
 from tests.api.diagnosis.incidents.run import Run
 
 
@@ -31,3 +32,22 @@ async def test_95_percent_of_the_incidents_and_2_percent_of_the_healthy_services
     healthy = [cause is not None for plan, cause in results if plan.event in HEALTHY]
     assert sum(incidents) >= 0.95 * len(incidents)
     assert sum(healthy) <= 0.02 * len(healthy)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("event", QUIET_EVENTS)
+async def test_a_quiet_incident_is_reported_and_its_healthy_twin_is_not(event: str) -> None:
+    runs = map(QuietRun, count(QUIET_EVENTS.index(event), len(QUIET_EVENTS)))
+    run = next(run for run in runs if run.rate < 0.5)
+    assert await run.is_reported() == (event in QUIET_INCIDENTS), run.causes
+
+
+@pytest.mark.long
+@pytest.mark.extended
+@pytest.mark.timeout(1800)
+async def test_90_percent_of_the_quiet_incidents_and_2_percent_of_their_twins_are_reported() -> None:
+    incidents, twins = list[bool](), list[bool]()
+    for run in map(QuietRun, range(1000, 1210)):
+        (incidents if run.event in QUIET_INCIDENTS else twins).append(await run.is_reported())
+    assert sum(incidents) >= 0.9 * len(incidents)
+    assert sum(twins) <= 0.02 * len(twins)

@@ -7,12 +7,20 @@ import sys
 from collections import defaultdict
 
 from tests.api.diagnosis.incidents.plan import HEALTHY
+from tests.api.diagnosis.incidents.quiet import QUIET_INCIDENTS, QuietRun
 from tests.api.diagnosis.incidents.run import Run
 
 
 async def main(first: int, end: int) -> None:
     rows: dict[str, list[bool]] = defaultdict(list)
     for seed in range(first, end):
+        quiet = QuietRun(seed)
+        is_reported, is_incident = await quiet.is_reported(), quiet.event in QUIET_INCIDENTS
+        kind = "quiet incidents" if is_incident else "quiet twins"
+        for name in (kind, f"{kind}: {quiet.event}"):
+            rows[name].append(is_reported)
+        if is_reported != is_incident:
+            print(f"seed {seed}: {quiet.event}: {quiet.causes or 'missed'}", flush=True)
         results = await Run(seed).results()
         for plan, cause in results:
             if plan.blind_spot:

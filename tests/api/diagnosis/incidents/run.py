@@ -20,7 +20,7 @@ from tests.api.fake_node import LocalNode
 _TICK_SECONDS = 0.25
 _ASK_SECONDS = 5
 _FAILURES = {"failing-message", "failing-queue", "failing-worker", "failing-jobs", "crash-loop"}
-_FALSE_REPORTS = _FAILURES | {"slower-jobs", "timed-out-waits"}
+_FALSE_REPORTS = _FAILURES | {"slower-jobs", "timed-out-waits", "discarded-jobs", "long-wait", "starved-priority"}
 
 
 class Result(NamedTuple):
@@ -43,8 +43,10 @@ async def _step_at_once(read: Callable[[], Any]) -> Any:
     return read()
 
 
-class Run:
-    def __init__(self, seed: int) -> None:
+class Simulation:
+    """A fake node in virtual time."""
+
+    def __init__(self) -> None:
         self.now = 0.0
         self._node = LocalNode()
         self._node.api.shared.background_scanner.step = _step_at_once  # type: ignore[method-assign]
@@ -53,7 +55,6 @@ class Run:
         self._events: list[tuple[float, int, Callable[[], object]]] = []
         self._order = count()
         self._restart()
-        self._services = [Service(self, plan, Random(f"{seed} {plan.queue}")) for plan in generate(seed)]
 
     def _restart(self) -> None:
         """Lose all counters. That is the worst case: in a cluster, the next leader still has its own."""
@@ -86,8 +87,12 @@ class Run:
             self.apply(Expire())
         while self._events[0][0] <= self.now:
             heapq.heappop(self._events)[2]()
-        for service in self._services:
-            service.flush()
+
+
+class Run(Simulation):
+    def __init__(self, seed: int) -> None:
+        super().__init__()
+        self._services = [Service(self, plan, Random(f"{seed} {plan.queue}")) for plan in generate(seed)]
 
     async def _ask(self, service: Service) -> str | None:
         shared = self._node.api.shared
@@ -95,6 +100,8 @@ class Run:
             shared.consumers.record_request(service.key, worker.name, self._replica.clock_ms)
         self._node.forget_causes()
         types = {finding.cause.type for finding in await shared.causes.find_all() if finding.key == service.key}
+        if service.backlog_seconds() > 300:  # a burst makes the new jobs of a small service wait long indeed
+            types.discard("long-wait")
         return min(types & _fitting_types(service.plan), default=None)
 
     async def results(self) -> list[Result]:
@@ -105,8 +112,10 @@ class Run:
         while pending:
             minute = self.now // 60
             self._tick(min(_period(service)[1] for service in pending))
+            for service in self._services:
+                service.flush()
             # Sampling is expensive, and only the rules on slow work read the history.
-            if self.now // 60 != minute and any(service.plan.event == "slower" for service in pending):
+            if self.now // 60 != minute and any(service.plan.event in ("slower", "burst") for service in pending):
                 await self._node.api.shared.history.sample_queues()
             if self.now - asked_at >= _ASK_SECONDS:
                 asked_at = self.now

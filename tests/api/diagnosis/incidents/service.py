@@ -70,6 +70,12 @@ class Service:
         world.after(0, self._arrive)
         world.after(plan.start, self._begin)
 
+    def backlog_seconds(self) -> float:
+        """Return how long the workers really need for the ready messages."""
+        plan = self.plan
+        duration = sum(weight * seconds for weight, seconds in zip(plan.weights, plan.durations, strict=True))
+        return self._world.ready(self.key) * duration / (self._slots * plan.workers)
+
     def _new_worker(self, version: str) -> Worker:
         self._starts += 1
         return Worker("token" if self.plan.worker == "sqs" else f"worker-{self._starts}", version)

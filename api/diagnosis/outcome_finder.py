@@ -1,0 +1,78 @@
+"""Gathers the facts on how jobs end, and runs the rules for failures and discards on them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from functools import partial
+
+from raftq.api.diagnosis import (
+    discard_rules,
+    failure_rules,
+    incident_rules,
+)
+from raftq.api.diagnosis.applications import Application, query_applications
+from raftq.api.diagnosis.cause_types import Finding
+from raftq.api.diagnosis.failure_rules import FailureFacts
+from raftq.api.diagnosis.incident_rules import IncidentFacts
+from raftq.api.interfaces import Node
+from raftq.api.state.consumer_records import ConsumerTracker
+from raftq.api.state.incremental_scans import Scanner
+from raftq.queues.views.celery_queues import is_consumer_register
+from raftq.queues.views.failure_streaks import FailureReads
+from raftq.queues.views.incidents import IncidentReads
+
+#: Number of queues whose runs of consecutive failed jobs are examined before yielding to the event loop. The number is
+#: small because each queue may have such a run for each of 200 workers.
+_STREAKS_PER_STEP = 10
+
+
+class OutcomeFinder:
+    def __init__(self, node: Node, scanner: Scanner, consumers: ConsumerTracker) -> None:
+        self._node, self._scanner, self._consumers = node, scanner, consumers
+
+    async def find_all(self) -> list[Finding]:
+        discarding = list(IncidentReads(self._node.replica.stale()).discards())
+        return await self._find_discards(discarding, detailed=False) + await self._find_failures(self._suspect_queues())
+
+    async def find_for_queues(self, keys: Sequence[str]) -> list[Finding]:
+        return await self._find_discards(keys, detailed=True) + await self._find_failures(keys)
+
+    async def _find_discards(self, keys: Sequence[str], *, detailed: bool) -> list[Finding]:
+        replica = self._node.replica
+        return await self._scanner.map_in_steps(
+            keys, lambda chunk: list(discard_rules.find(replica.stale(), replica.wall_ms(), chunk, detailed=detailed))
+        )
+
+    async def _find_failures(self, keys: Sequence[str]) -> list[Finding]:
+        """Return the causes about how jobs end. These also apply to queues that are empty, because every message has
+        become a dead letter. A partitioned queue is judged as a whole.
+        """
+        keys = [key for key in keys if not is_consumer_register(key)]
+        findings = await self._scanner.map_in_steps(keys, partial(self._judge_jobs, {}), _STREAKS_PER_STEP)
+        if not findings:
+            return []
+        # Only now query the other nodes for handlers and versions, and describe the affected queues again.
+        keys = list(dict.fromkeys(finding.key for finding in findings if finding.key))
+        applications = await query_applications(self._node, self._consumers, keys)
+        return await self._scanner.map_in_steps(keys, partial(self._judge_jobs, applications), _STREAKS_PER_STEP)
+
+    def _judge_jobs(self, applications: Mapping[str, Application], keys: Sequence[str]) -> list[Finding]:
+        view, now_ms = FailureReads(self._node.replica.stale()), self._node.replica.wall_ms()
+        incidents = IncidentReads(view)
+        findings: list[Finding] = []
+        for key in keys:
+            application = applications.get(key, Application())
+            outages: list[Finding] = []
+            if (streaks := view.failure_streaks().get(key)) is not None:
+                reason = partial(view.failure_reason, key)
+                handlers = incidents.failed_handlers(key)
+                late = incident_rules.describe_late_acks(incidents.shares(key))
+                facts = FailureFacts(streaks, now_ms, view.waiting_count(key), reason, application, handlers, late)
+                outages = failure_rules.find(facts)
+            findings += outages
+            findings += incident_rules.find(incidents, IncidentFacts(key, now_ms, application, outages))
+        return findings
+
+    def _suspect_queues(self) -> list[str]:
+        view = self._node.replica.stale()
+        return list(dict.fromkeys([*FailureReads(view).failure_streaks(), *IncidentReads(view).suspect_queues()]))

@@ -1,0 +1,171 @@
+"""Diagnostic rules for long waits in a queue whose workers succeed: a large backlog, and a priority that starves."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Container, Sequence
+from typing import Final, NamedTuple
+
+from raftq.api.diagnosis.cause_types import Finding, format_duration, format_time, make_finding, shorten
+from raftq.api.diagnosis.queue_rules import format_rate, format_waiting, paused_count, throughput_advice
+from raftq.api.history.stats_history import MINUTE_MS, StatsHistory
+from raftq.api.http import identifiers
+from raftq.queues.records import MessagePosition
+from raftq.queues.views.backlog_order import BacklogOrderReads, LowestPriority, SampledMessage
+from raftq.queues.views.diagnostics import QueueDiagnostics
+from raftq.queues.views.view import View
+
+#: A wait is long from this duration on, as in the alert RaftqMessagesWait.
+_LONG_MS: Final = 600_000
+#: How long a state must last before it is reported for one queue, and in the list of all queues. The longer time lets
+#: an autoscaler react first.
+_DETAILED_MS, _LISTED_MS = 20_000, 120_000
+#: A backlog without a new message for this long is a bulk job that delays nothing else.
+_ARRIVAL_MS: Final = 300_000
+#: With fewer acks in the last minute, the rates are taken from up to `_HISTORY_MINUTES` minutes.
+_ACKS_MIN, _HISTORY_MINUTES = 10, 30
+_SAMPLES_MIN: Final = 10
+
+
+class _Flow(NamedTuple):
+    """What has happened in a queue within `ms`."""
+
+    enqueued: int
+    acked: int
+    failed: int
+    ms: int
+
+
+class _Front(NamedTuple):
+    """The first message of a queue's lowest priority, and the queue's counts when it was first seen there."""
+
+    message: MessagePosition
+    since_ms: int
+    ready: int
+    delivered: int
+
+
+def has_backlog(queue: QueueDiagnostics) -> bool:
+    """Return whether messages wait for the queue's workers."""
+    is_idle = queue.settings.paused or queue.holds_dead_letters or queue.is_celery_queue
+    return queue.ready > paused_count(queue) and not is_idle
+
+
+class WaitWatch:
+    def __init__(self, history: StatsHistory) -> None:
+        self._history = history
+        self._fronts: dict[str, _Front] = {}
+
+    def retain(self, queues: Container[str]) -> None:
+        self._fronts = {key: front for key, front in self._fronts.items() if key in queues}
+
+    def find(self, view: View, queue: QueueDiagnostics, now_ms: int, *, detailed: bool) -> Finding | None:
+        """Call this for queues that have a backlog."""
+        reads = BacklogOrderReads(view)
+        if queue.oldest_ready_ms is None or (lowest := reads.lowest_priority(queue.key)) is None:
+            return None
+        age_ms_min = _DETAILED_MS if detailed else _LISTED_MS
+        if (starved := self._find_starved(view, queue, lowest, now_ms, age_ms_min)) is not None:
+            return starved
+        age_ms = now_ms - queue.oldest_ready_ms
+        if age_ms < age_ms_min:
+            return None
+        flow = self._flow(view, queue, now_ms, age_ms)
+        if flow.acked <= max(flow.failed, 2):  # other rules report jobs that fail or hang
+            return None
+        waiting = queue.ready - (paused_count(queue) if detailed else queue.blocked)
+        wait_ms = waiting * flow.ms // flow.acked
+        is_fair = bool(view.options(queue.key).get("fair"))
+        if detailed:
+            is_reported = wait_ms >= (MINUTE_MS if age_ms >= _LONG_MS else _LONG_MS)
+        else:
+            is_throttled = any(name != "max_leased_per_group" for name in queue.limits)
+            has_arrivals = lowest.last_enqueue_ms >= max(queue.oldest_ready_ms + MINUTE_MS, now_ms - _ARRIVAL_MS)
+            is_reported = wait_ms >= _LONG_MS and has_arrivals and not is_throttled and not is_fair
+        if not is_reported:
+            return None
+        ahead, remedy = _describe_sample(reads.sample_priority(queue.key, lowest.priority), is_fair=is_fair)
+        if lowest.higher is not None:
+            ahead = f" Messages of priority {lowest.higher} go before those of priority {lowest.priority}.{ahead}"
+        return make_finding(
+            "long-wait",
+            queue.key,
+            None,
+            queue=identifiers.queue_name(queue.key),
+            waiting=waiting,
+            wait=format_waiting(waiting),
+            age=format_duration(age_ms),
+            acked=format_rate(flow.acked * 1000 / flow.ms),
+            length=_format_estimate(wait_ms),
+            end=_describe_end(waiting, flow.acked - flow.enqueued, flow.ms),
+            ahead=ahead,
+            advice=throughput_advice(queue) + remedy,
+        )
+
+    def _find_starved(
+        self, view: View, queue: QueueDiagnostics, lowest: LowestPriority, now_ms: int, age_ms_min: int
+    ) -> Finding | None:
+        if queue.blocked:  # the first message may wait for its group instead
+            self._fronts.pop(queue.key, None)
+            return None
+        if lowest.higher is None:
+            return None
+        front, delivered = self._fronts.get(queue.key), view.counter_values(queue.key)["delivered"]
+        if front is None or front.message != lowest.first:
+            front = self._fronts[queue.key] = _Front(lowest.first, now_ms, queue.ready, delivered)
+        elapsed_ms, drained = now_ms - front.since_ms, front.ready - queue.ready
+        ends_soon = queue.ready * elapsed_ms < drained * _LONG_MS
+        if elapsed_ms < age_ms_min or delivered - front.delivered < _ACKS_MIN or ends_soon:
+            return None
+        return make_finding(
+            "starved-priority",
+            queue.key,
+            front.since_ms,
+            queue=identifiers.queue_name(queue.key),
+            priority=lowest.priority,
+            higher=lowest.higher,
+            since=format_time(front.since_ms, now_ms),
+            waiting=queue.ready,
+            wait=format_waiting(queue.ready),
+            end=_describe_end(queue.ready, drained, elapsed_ms),
+            advice=throughput_advice(queue),
+        )
+
+    def _flow(self, view: View, queue: QueueDiagnostics, now_ms: int, age_ms: int) -> _Flow:
+        """Measure only since the backlog began: before that, the workers were partly idle."""
+        growth, ms = view.growth(queue.key, min(MINUTE_MS, age_ms - 10_000), now_ms)
+        flow = _Flow(growth["enqueued"], growth["acked"], growth["nacked"] + growth["expired"], ms)
+        minutes = min(age_ms // MINUTE_MS - 1, _HISTORY_MINUTES)
+        if flow.acked >= _ACKS_MIN or minutes < 2 or not queue.leased:
+            return flow
+        values = self._history.queue_samples(queue, minutes * MINUTE_MS).values
+        enqueued, acked, failed = (sum(filter(None, values[name])) for name in ("enqueued", "acked", "failed"))
+        known_ms = sum(count is not None for count in values["acked"]) * MINUTE_MS
+        return _Flow(enqueued, acked, failed, known_ms) if acked > flow.acked else flow
+
+
+def _describe_sample(sample: Sequence[SampledMessage], *, is_fair: bool) -> tuple[str, str]:
+    """Return sentences on the handler and the group that have most of the backlog, and advice that names neither."""
+    text = remedy = ""
+    if len(sample) < _SAMPLES_MIN:
+        return text, remedy
+    [(handler, count)] = Counter(message.handler for message in sample).most_common(1)
+    if handler and 2 * count > len(sample):
+        text = f" {count} of {len(sample)} sampled messages are for `{shorten(handler)}`."
+        remedy = " To let urgent jobs pass, enqueue them with a higher priority, or give them their own queue."
+    [(group, count)] = Counter(message.group for message in sample).most_common(1)
+    if group and 2 * count > len(sample):
+        text += f" {count} of {len(sample)} sampled messages are in the group `{shorten(group)}`."
+        if not is_fair:
+            remedy += " With the setting `fair`, the queue serves its groups in turn."
+    return text, remedy
+
+
+def _describe_end(waiting: int, drained: int, within_ms: int) -> str:
+    if drained <= 0:
+        return "The backlog is not shrinking"
+    return f"The backlog will be gone in about {_format_estimate(waiting * within_ms // drained)}"
+
+
+def _format_estimate(ms: int) -> str:
+    return format_duration(max(round(ms / MINUTE_MS), 1) * MINUTE_MS)

@@ -1,0 +1,217 @@
+"""`raftq why` names discards, long waits, blocked groups and stopped producers, with advice that works."""
+
+from __future__ import annotations
+
+from typing import Any
+from unittest.mock import AsyncMock, patch
+
+import pytest
+
+from raftq.api.diagnosis import producer_rules
+from raftq.api.request.peer_client import PeerResponses
+from raftq.api.state.producer_records import Producer, ProducerTracker
+from raftq.queues.expiry import Expire
+from tests.api.conftest import Client, Serve
+from tests.api.diagnosis.helpers import causes_by_type as causes
+from tests.api.diagnosis.helpers import post, redacted
+from tests.api.observed_machine import restart
+
+JOBS = "/v1/queues/jobs"
+
+
+@pytest.fixture
+async def client(serve: Serve) -> Client:
+    client = await serve()
+    restart(client)
+    return client
+
+
+def wait(client: Client, seconds: int) -> None:
+    client.replica.later(seconds)
+    client.replica.apply(Expire())
+
+
+async def send(client: Client, count: int = 1, path: str = JOBS, by: str = "web", **fields: Any) -> None:
+    await post(client, f"{path}/messages", {"messages": [{"body": 1, **fields}] * count}, headers={"Raftq-Worker": by})
+
+
+async def lease(client: Client, count: int = 1) -> list[str]:
+    return [message["receipt"] for message in (await post(client, f"{JOBS}/lease", {"max": count}))["messages"]]
+
+
+async def settle(client: Client, how: str = "ack", count: int = 1, **fields: Any) -> None:
+    await post(client, f"{JOBS}/{how}", {"receipts": await lease(client, count), **fields})
+
+
+async def has_discard_gauge(client: Client, count: int) -> bool:
+    return f"\nraftq_recently_discarded_messages {count}.0\n".encode() in (await client("GET", "/metrics")).data
+
+
+@pytest.mark.parametrize("settings", [{}, {"partitions": 2}])
+async def test_every_kind_of_discard_is_reported_but_no_purge(client: Client, settings: dict[str, int]) -> None:
+    await client("PUT", JOBS, {"max_failures": 1, "retention_seconds": 20, **settings})
+    await send(client)
+    await post(client, f"{JOBS}/purge", {})
+    assert await causes(client) == {}
+    await send(client)
+    await lease(client)
+    await send(client)
+    await send(client, expires_seconds=1)
+    wait(client, 31)
+    for how in ("reject", "nack"):
+        await send(client, attributes={"kind": "Mail"})
+        await settle(client, how, reason="no mailbox")
+    cause = (await causes(client))["discarded-jobs"]
+    assert "1 was rejected, 2 failed too often and 2 expired. The last one, for `Mail`," in cause["text"]
+    assert (cause["level"], cause["reason"]) == ("look", "no mailbox")
+    assert "replay jobs --outcome dropped --outcome expired --since" in cause["help"]
+    text = await redacted(client, "discarded-jobs")
+    assert not any(secret in text for secret in ("Mail", "mailbox"))
+    assert await has_discard_gauge(client, 5)
+    wait(client, 3600)
+    assert await causes(client) == {}
+    assert await has_discard_gauge(client, 0)
+    assert "discarded-jobs" in await causes(client, JOBS)
+
+
+@pytest.mark.parametrize(
+    ("name", "archive", "routing_key", "is_own"),
+    [
+        ("celeryev", "on", "worker.heartbeat", True),
+        ("reply.shop.pidbox", "off", "1", True),
+        ("cache.broadcast", "off", "", True),
+        ("renamed-events", "off", "worker.heartbeat", True),
+        ("news.broadcast", "on", "", False),
+        ("cards", "off", "cards", False),
+    ],
+)
+async def test_only_celerys_own_messages_wait_and_expire_unreported(
+    client: Client, name: str, archive: str, routing_key: str, is_own: bool
+) -> None:
+    path = f"/v1/queues/{name}"
+    await send(client, path=path, expires_seconds=60, attributes={"routing_key": routing_key})
+    assert (await client("PUT", f"{path}/archive", {"mode": archive})).status == 200
+    wait(client, 50)
+    assert (await causes(client, path) == {}) == is_own
+    wait(client, 1000)
+    assert (await causes(client) == {}) == is_own
+    assert await has_discard_gauge(client, 0 if is_own else 1)
+
+
+async def test_a_long_wait_names_its_end_and_what_is_ahead(client: Client) -> None:
+    await send(client, 1000, attributes={"kind": "Import"}, group="acme")
+    for step in range(13):
+        await send(client, attributes={"kind": "Reset"})
+        await settle(client, count=5)
+        wait(client, 10)
+        if step == 4:
+            assert "long-wait" in await causes(client, JOBS)
+            assert await causes(client) == {}
+    await lease(client)
+    assert (await causes(client))["long-wait"]["text"] == (
+        "947 messages wait in `jobs`, the oldest for 2 min 10 s. At 0.5 acks a second, the last one starts in about "
+        "32 min. The backlog will be gone in about 39 min. 39 of 40 sampled messages are for `Import`. "
+        "39 of 40 sampled messages are in the group `acme`."
+    )
+    text = await redacted(client, "long-wait")
+    assert not any(secret in text for secret in ("Import", "acme"))
+
+
+async def test_a_priority_starves_until_it_is_served(client: Client) -> None:
+    await send(client, 2)
+    await send(client, priority=5)
+    for _ in range(3):
+        await send(client, 10, priority=5)
+        await settle(client, count=10)
+        wait(client, 15)
+        found = await causes(client, JOBS)
+    assert "priority 5 keeps the workers busy" in found["starved-priority"]["text"]
+    await settle(client, count=2)
+    await send(client, priority=5)
+    assert await causes(client, JOBS) == {}
+
+
+@pytest.mark.parametrize("remedy", ["cancel", "--max-failures 3"])
+async def test_the_advice_for_a_group_that_is_blocked_forever_works(client: Client, remedy: str) -> None:
+    await client("PUT", JOBS, {"max_leased_per_group": 1})
+    await send(client, 8, group="main")
+    for _ in range(3):
+        await lease(client)
+        wait(client, 31)
+    assert (await causes(client))["failing-group"]["waiting"] == 7
+    await lease(client)
+    found = await causes(client, JOBS)
+    cause = found["failing-group"]
+    assert (cause["waiting"], cause["group"], remedy in cause["help"]) == (7, "main", True)
+    assert "group-limit" not in found, "its advice is to wait"
+    assert "main" not in await redacted(client, "failing-group")
+    if remedy == "cancel":
+        await post(client, f"{JOBS}/messages/{cause['message']}/cancel", {})
+    else:
+        await client("PATCH", JOBS, {"dead_letter_queue": "jobs.dead", "max_failures": 3})
+    wait(client, 31)
+    [message] = (await post(client, f"{JOBS}/lease", {}))["messages"]
+    assert message["id"] != cause["message"]
+    assert "failing-group" not in await causes(client)
+
+
+async def test_late_acks_are_no_attempts_and_show_that_the_lease_is_too_short(client: Client) -> None:
+    await send(client, 3)
+    for _ in range(4):
+        receipts = await lease(client, 3)
+        wait(client, 31)
+        await client("POST", f"{JOBS}/ack", {"receipts": receipts})
+    found = await causes(client)
+    assert found["failing-jobs"]["text"].startswith("All 12 attempts")
+    for cause in found.values():
+        assert "12 acks came after their lease had expired" in cause["text"]
+        assert "--lease-seconds" in cause["help"]
+
+
+async def beat_and_stop(client: Client, **fields: Any) -> None:
+    for _ in range(6):
+        await send(client, by="beat", **fields)
+        wait(client, 30)
+        await settle(client)
+    wait(client, 240)
+
+
+async def test_a_stopped_timer_is_reported_until_it_is_started_again(client: Client) -> None:
+    await beat_and_stop(client)
+    for path in ("/v1", JOBS):
+        assert "`beat` enqueued into `jobs` every 30 s" in (await causes(client, path))["stopped-producer"]["text"]
+    await send(client, by="new-beat")
+    wait(client, 10)
+    assert await causes(client) == {}
+
+
+async def test_retries_at_a_fixed_interval_are_no_timer(client: Client) -> None:
+    await beat_and_stop(client, delay_seconds=29)
+    assert await causes(client) == {}
+
+
+@pytest.mark.parametrize("other_node", ["idle", "used", "silent", "restarted"])
+async def test_a_producer_that_may_use_another_node_has_not_stopped(client: Client, other_node: str) -> None:
+    other = ProducerTracker()
+    if other_node != "restarted":
+        other.sends(client.replica.clock_ms)
+    await beat_and_stop(client)
+    if other_node == "used":
+        other.record(Producer("default/jobs", "beat", None), 1, client.replica.clock_ms)
+    with patch.object(client.node.api.shared, "producers", other):
+        data = await client.node.api.on_peer_request(producer_rules.PEER_CALL, b"")
+    responses = PeerResponses([], ["n2"]) if other_node == "silent" else PeerResponses([data], [])
+    with patch.object(producer_rules, "query_peers", AsyncMock(return_value=responses)):
+        assert ("stopped-producer" in await causes(client)) == (other_node == "idle")
+
+
+@pytest.mark.parametrize("is_alive", [False, True])
+async def test_a_silent_relay_is_reported_unless_its_heartbeats_continue(client: Client, is_alive: bool) -> None:
+    for seconds in range(1, 20):
+        await send(client, by="outbox-relay@db:1")
+        await settle(client)
+        wait(client, seconds)
+    wait(client, 240)
+    if is_alive:
+        await client("GET", "/v1/token", headers={"Raftq-Worker": "outbox-relay@db:1"})
+    assert list(await causes(client)) == ([] if is_alive else ["stopped-producer"])
