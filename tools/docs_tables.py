@@ -173,7 +173,7 @@ _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
         "acked": "2",
         "length": "16 min",
         "end": "The backlog will be gone in about 33 min",
-        "ahead": " 36 of 40 sampled messages are for `Import`.",
+        "ahead": " In a sample, 92 % are for `Import`.",
         "advice": _MORE_WORKERS,
     },
     "starved-priority": {

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Container, Sequence
+from collections.abc import Container, Mapping
 from typing import Final, NamedTuple
 
 from raftq.api.diagnosis.cause_types import Finding, format_duration, format_time, make_finding, shorten
@@ -11,7 +10,7 @@ from raftq.api.diagnosis.queue_rules import format_rate, format_waiting, paused_
 from raftq.api.history.stats_history import MINUTE_MS, StatsHistory
 from raftq.api.http import identifiers
 from raftq.queues.records import MessagePosition
-from raftq.queues.views.backlog_order import BacklogOrderReads, LowestPriority, SampledMessage
+from raftq.queues.views.backlog_order import BacklogOrderReads, LowestPriority
 from raftq.queues.views.diagnostics import QueueDiagnostics
 from raftq.queues.views.view import View
 
@@ -24,7 +23,8 @@ _DETAILED_MS, _LISTED_MS = 20_000, 120_000
 _ARRIVAL_MS: Final = 300_000
 #: With fewer acks in the last minute, the rates are taken from up to `_HISTORY_MINUTES` minutes.
 _ACKS_MIN, _HISTORY_MINUTES = 10, 30
-_SAMPLES_MIN: Final = 10
+#: Size of the sample beyond its first probes. A fair queue gets no further probes, because they are expensive there.
+_PROBES: Final = 12
 
 
 class _Flow(NamedTuple):
@@ -84,7 +84,7 @@ class WaitWatch:
             is_reported = wait_ms >= _LONG_MS and has_arrivals and not is_throttled and not is_fair
         if not is_reported:
             return None
-        ahead, remedy = _describe_sample(reads.sample_priority(queue.key, lowest.priority), is_fair=is_fair)
+        ahead, remedy = _describe_backlog(reads, queue.key, is_fair=is_fair)
         if lowest.higher is not None:
             ahead = f" Messages of priority {lowest.higher} go before those of priority {lowest.priority}.{ahead}"
         return make_finding(
@@ -144,21 +144,25 @@ class WaitWatch:
         return _Flow(enqueued, acked, failed, known_ms) if acked > flow.acked else flow
 
 
-def _describe_sample(sample: Sequence[SampledMessage], *, is_fair: bool) -> tuple[str, str]:
+def _describe_backlog(reads: BacklogOrderReads, key: str, *, is_fair: bool) -> tuple[str, str]:
     """Return sentences on the handler and the group that have most of the backlog, and advice that names neither."""
     text = remedy = ""
-    if len(sample) < _SAMPLES_MIN:
-        return text, remedy
-    [(handler, count)] = Counter(message.handler for message in sample).most_common(1)
-    if handler and 2 * count > len(sample):
-        text = f" {count} of {len(sample)} sampled messages are for `{shorten(handler)}`."
+    handler, percent = _majority(reads.backlog(key, probes=0 if is_fair else _PROBES).handlers)
+    if handler:
+        text = f" In a sample, {percent} % are for `{shorten(handler)}`."
         remedy = " To let urgent jobs pass, enqueue them with a higher priority, or give them their own queue."
-    [(group, count)] = Counter(message.group for message in sample).most_common(1)
-    if group and 2 * count > len(sample):
-        text += f" {count} of {len(sample)} sampled messages are in the group `{shorten(group)}`."
-        if not is_fair:
-            remedy += " With the setting `fair`, the queue serves its groups in turn."
+    # In a fair queue, no group is ahead of the others.
+    group, percent = _majority({} if is_fair else reads.ready_by_group(key, _PROBES))
+    if group:
+        text += f" About {percent} % are in the group `{shorten(group)}`."
+        remedy += " With the setting `fair`, the queue serves its groups in turn."
     return text, remedy
+
+
+def _majority(counts: Mapping[str | None, float]) -> tuple[str | None, int]:
+    """Return the name that has more than half of the total, and its share in percent."""
+    total = sum(counts.values())
+    return next(((name, round(100 * count / total)) for name, count in counts.items() if 2 * count > total), (None, 0))
 
 
 def _describe_end(waiting: int, drained: int, within_ms: int) -> str:

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from itertools import islice
 from typing import Final, NamedTuple
 
-from raftq.queues import keys, message_format
-from raftq.queues.reads import Reads
+from raftq.queues import keys
 from raftq.queues.records import MessagePosition, QueueRecord
-from raftq.queues.views.handler_names import handler_of
+from raftq.queues.views.handler_samples import HandlerReads
 
-_SAMPLES_MAX: Final = 40
-_SAMPLED_BYTES_MAX: Final = 4 * 1024 * 1024
 _LEASES_MAX: Final = 20
 
 
@@ -25,18 +23,10 @@ class LowestPriority(NamedTuple):
     higher: int | None
 
 
-class SampledMessage(NamedTuple):
-    handler: str | None
-    group: str
-
-
-class BacklogOrderReads(Reads):
+class BacklogOrderReads(HandlerReads):
     """The queries take the key of an unpartitioned queue or of one partition."""
 
     __slots__ = ()
-
-    def __init__(self, view: Reads) -> None:
-        super().__init__(view._state)
 
     def lowest_priority(self, key: str) -> LowestPriority | None:
         queue = self._state.queues.peek(key)
@@ -48,22 +38,15 @@ class BacklogOrderReads(Reads):
         first = queue.number, priority, firsts[priority]
         return LowestPriority(priority, first, last_ms, highest if highest > priority else None)
 
-    def sample_priority(self, key: str, priority: int) -> list[SampledMessage]:
-        """Return ready messages of one priority, at evenly spaced sequence numbers."""
-        queue, blocks = self._state.queues.peek(key), self._state.blocks
-        if queue is None or (first := self._first_ready(queue).get(priority)) is None:
-            return []
-        end = max(item.first + item.count for item in map(blocks.full_range, self._last_blocks(queue, priority)))
-        [head] = [head for head in queue.heads if head.priority == priority]
-        read_max, found = blocks.read_bytes + _SAMPLED_BYTES_MAX, dict[int, SampledMessage]()
-        for number in range(first, end, -((first - end) // _SAMPLES_MAX)):
-            if blocks.read_bytes >= read_max:
-                return []  # only the front was read, which says nothing about the rest
-            for waiting in islice(self._ready_of_priority(queue, head, number), 1):
-                [data] = waiting.source.block.headers(waiting.number - waiting.source.message_range.block, 1)
-                message = message_format.unpack_message(data)
-                found[waiting.number] = SampledMessage(handler_of(message), message.group)
-        return list(found.values())
+    def ready_by_group(self, key: str, probes: int) -> dict[str | None, float]:
+        """Estimate the ready messages of each group key, like `backlog`. None stands for messages without a key."""
+        queue = self._state.queues.peek(key)
+        counts: dict[str | None, float] = defaultdict(float)
+        for span in self._spans(queue, probes, lambda: False) if queue is not None and queue.ready else ():
+            for number, source in span.messages:
+                group = source.block.group(number - source.message_range.block).decode()
+                counts[group or None] += 1 + span.unread / len(span.messages)
+        return counts
 
     def _first_ready(self, queue: QueueRecord) -> dict[int, int]:
         """Return priority -> sequence number of its first ready message."""
