@@ -19,6 +19,7 @@ from typing import Final
 from raftq.bench import (
     archive,
     broker_comparison,
+    broker_comparison_clients,
     broker_comparison_jobs,
     broker_comparison_json,
     catchup,
@@ -76,6 +77,7 @@ BENCHMARKS: Final[dict[str, Callable[..., BenchmarkResult]]] = {
     "peers": broker_comparison.run,
     "peers-jobs": broker_comparison_jobs.run,
     "peers-json": broker_comparison_json.run,
+    "peers-clients": broker_comparison_clients.run,
     "versus": checkout_comparison.run,
     "writes": write_volume.run,
     "dashboard": dashboard.run,

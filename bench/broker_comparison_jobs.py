@@ -5,16 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Annotated, Final, NamedTuple
 
-from raftq.bench.broker_comparison import (
-    OTHER,
-    SYSTEMS,
-    Results,
-    RunningSystem,
-    alternating_systems,
-    busy_cores_table,
-    ratios,
-    run_load,
-)
+from raftq.bench.broker_comparison import OTHER, SYSTEMS, Results, alternating_systems, busy_cores_table, ratios
+from raftq.bench.brokers import RunningSystem, run_load
 from raftq.bench.connection import Connection
 from raftq.bench.report import BenchmarkResult, Row, Table, describe_rounds, print_progress, with_range
 from raftq.bench.system_stats import median
@@ -45,6 +37,7 @@ SCENARIOS: Final = (
     _ONE_REQUEST,
     Scenario("20 KiB, enqueue, deliver, ack, 12 per request", ("-kind=cycle", "-bulk=12"), 0.75, json_kib=20),
     Scenario("250 KiB, enqueue, deliver, ack, 1 per request", ("-kind=cycle", "-bulk=1"), 0.75, json_kib=250),
+    Scenario("250 KiB, raftq with `--archive no-bodies`", ("-kind=cycle", "-bulk=1", "-no-bodies"), 0.75, json_kib=250),
 )
 
 
@@ -119,8 +112,9 @@ def build_result(rounds: int, seconds: float, results: Results) -> BenchmarkResu
         "such response. With one request per job, raftq's worker sends the ack in its next lease request, and the "
         "response confirms the ack. RabbitMQ's worker has a prefetch of 1, and NATS's worker uses a pull consumer. "
         "Neither learns whether its ack was stored.",
-        "A large body is a shop's order with line items. raftq validates the JSON and archives it, while RabbitMQ and "
-        "NATS treat it as bytes. The load generator parses no bodies. Otherwise the method is the same as above, with "
+        "A large body is a shop's order with line items. raftq validates the JSON, and archives it except in the last "
+        "row. RabbitMQ and NATS treat it as bytes. "
+        "The load generator parses no bodies. Otherwise the method is the same as above, with "
         f"ids and measurements of {seconds:g} s. {describe_rounds(rounds)}",
     )
     if OTHER in results[_ONE_REQUEST.name]:

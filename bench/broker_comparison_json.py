@@ -5,7 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Annotated, Final
 
-from raftq.bench.broker_comparison import SYSTEMS, Results, alternating_systems, ratios, run_load
+from raftq.bench.broker_comparison import SYSTEMS, Results, alternating_systems, ratios
+from raftq.bench.brokers import run_load
 from raftq.bench.report import BenchmarkResult, Row, Table, describe_rounds, print_progress, with_range
 from raftq.bench.system_stats import median
 from raftq.bench.thresholds import at_most

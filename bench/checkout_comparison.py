@@ -2,7 +2,7 @@
 
 The speed of a shared machine changes by tens of percent within seconds, and two starts of the same code differ too. So
 the clusters of all checkouts run side by side, each load visits them in turn for a short time, the order changes with
-each round, and the clusters are replaced after a few rounds. The loads and the Python come from `broker_comparison`.
+each round, and the clusters are replaced after a few rounds. The loads and the Python come from `brokers`.
 """
 
 from __future__ import annotations
@@ -12,11 +12,13 @@ import random
 import statistics
 from collections.abc import Sequence
 from contextlib import ExitStack
+from itertools import product
 from pathlib import Path
-from typing import Annotated, Final, NamedTuple
+from typing import Annotated, Final
 
-from raftq.bench import broker_comparison
-from raftq.bench.broker_comparison import Results, ratios, run_load
+from raftq.bench import broker_comparison, broker_comparison_clients, brokers
+from raftq.bench.broker_comparison import Results, ratios
+from raftq.bench.brokers import Load
 from raftq.bench.report import BenchmarkResult, Row, Table, print_progress
 from raftq.bench.system_stats import median
 from raftq.common.percentiles import percentile
@@ -26,22 +28,17 @@ _ROUNDS_PER_START: Final = 6
 _RESAMPLES: Final = 2000
 
 
-class Scenario(NamedTuple):
-    name: str
-    #: Command-line arguments of the Go load generator.
-    load: tuple[str, ...]
-    json_kib: int = 0
-
-
-SCENARIOS: Final = {
-    "1": Scenario("1 connection", ("-connections=1",)),
-    "256": Scenario("256 connections", ("-connections=256",)),
-    "workers": Scenario("32 workers, one job at a time", ("-kind=workers", "-connections=32")),
-    "20": Scenario("JSON of 20 KiB", ("-kind=cycle", "-bulk=12"), json_kib=20),
-    "250": Scenario("JSON of 250 KiB", ("-kind=cycle", "-bulk=1"), json_kib=250),
-    "paced": Scenario("100 jobs a second", ("-kind=paced", "-connections=4", "-two-requests"), json_kib=2),
+LOADS: Final = {
+    "1": Load("1 connection", ("-connections=1",)),
+    "256": Load("256 connections", ("-connections=256",)),
+    "workers": Load("32 workers, one job at a time", ("-kind=workers", "-connections=32")),
+    "20": Load("JSON of 20 KiB", ("-kind=cycle", "-bulk=12"), json_kib=20),
+    "250": Load("JSON of 250 KiB", ("-kind=cycle", "-bulk=1"), json_kib=250),
+    "paced": Load("100 jobs a second", ("-kind=paced", "-connections=4", "-two-requests"), json_kib=2),
+    "python-paced": Load("Python, 100 jobs a second", ("-kind=paced",), json_kib=2, in_python=True),
+    **broker_comparison_clients.LOADS,
 }
-_ROWS: Final = ",".join(SCENARIOS)
+_ROWS: Final = ",".join(LOADS)
 
 
 def run(
@@ -53,28 +50,29 @@ def run(
     rows: Annotated[str, "to measure"] = _ROWS,
 ) -> BenchmarkResult:
     """Compare the rates of this checkout and others, with confidence intervals."""
-    if not set(rows.split(",")) <= set(SCENARIOS):
+    if not set(rows.split(",")) <= set(LOADS):
         raise SystemExit(f"--rows is {rows!r}: choose from {_ROWS}")
-    scenarios = [SCENARIOS[key] for key in rows.split(",")]
-    checkouts = {THIS: broker_comparison.CHECKOUT}
+    loads = [LOADS[key] for key in rows.split(",")]
+    checkouts = {THIS: brokers.CHECKOUT}
     if source:
-        checkouts |= {name: broker_comparison.find_checkout(name) for name in source.split(",")}
+        checkouts |= {name: brokers.find_checkout(name) for name in source.split(",")}
     else:
-        checkouts["itself"] = broker_comparison.CHECKOUT
-    results: Results = {scenario.name: {name: [] for name in checkouts} for scenario in scenarios}
-    with broker_comparison.isolated(folder, checkouts.values()) as (data, program):
-        for start, first in enumerate(range(0, rounds, _ROUNDS_PER_START)):
-            with ExitStack() as stack:
-                commands = {}
-                for name in order(list(checkouts), start):
-                    running = stack.enter_context(broker_comparison.running_raftq(data, checkouts[name]))
-                    commands[name] = broker_comparison.warm_up(program, "raftq", running, seconds)
-                for scenario in scenarios:
-                    print_progress(f"from round {first + 1}: {scenario.name}")
-                    for number in range(first, min(first + _ROUNDS_PER_START, rounds)):
+        checkouts["itself"] = brokers.CHECKOUT
+    results: Results = {load.name: {name: [] for name in checkouts} for load in loads}
+    with brokers.isolated(folder, checkouts.values()) as (data, program):
+        for slow_syncs in sorted({load.slow_syncs for load in loads}):
+            prefix = brokers.with_slow_syncs(data) if slow_syncs else []
+            chosen = [load for load in loads if load.slow_syncs == slow_syncs]
+            for start, first in enumerate(range(0, rounds, _ROUNDS_PER_START)):
+                with ExitStack() as stack:
+                    commands = {}
+                    for name in order(list(checkouts), start):
+                        running = stack.enter_context(brokers.running_raftq(data, prefix, checkouts[name]))
+                        commands[name] = brokers.warm_up(program, "raftq", running, seconds)
+                    print_progress(f"from round {first + 1}: {'; '.join(load.name for load in chosen)}")
+                    for load, number in product(chosen, range(first, min(first + _ROUNDS_PER_START, rounds))):
                         for name in order(list(commands), number):
-                            command = [*commands[name], *scenario.load, "-ids"]
-                            results[scenario.name][name].append(run_load(command, "jobs", json_kib=scenario.json_kib))
+                            results[load.name][name].append(load.run(commands[name], "jobs", checkouts[name]))
     return build_result(rounds, seconds, results)
 
 

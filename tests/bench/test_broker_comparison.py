@@ -1,6 +1,12 @@
 import pytest
 
-from raftq.bench import broker_comparison, broker_comparison_jobs, broker_comparison_json
+from raftq.bench import (
+    broker_comparison,
+    broker_comparison_clients,
+    broker_comparison_jobs,
+    broker_comparison_json,
+    brokers,
+)
 from tests.bench.helpers import outcome, results
 
 
@@ -33,9 +39,9 @@ def test_a_wrong_option_is_refused_before_anything_starts(options, tmp_path):
 
 
 def test_what_is_missing_is_named(monkeypatch, tmp_path):
-    monkeypatch.setattr(broker_comparison.shutil, "which", lambda _name: None)
+    monkeypatch.setattr(brokers.shutil, "which", lambda _name: None)
     with pytest.raises(SystemExit, match="apt-get install"):
-        broker_comparison._build_load_program(tmp_path)
+        brokers._build_load_program(tmp_path)
 
 
 def test_the_json_rows_show_the_cpu_time_for_a_megabyte():
@@ -54,9 +60,17 @@ def test_each_style_of_worker_is_compared_with_the_peers_that_have_it():
         for scenario in broker_comparison_jobs.SCENARIOS
     }
     result = broker_comparison_jobs.build_result(2, 3, found)
-    assert [threshold.value for threshold in result.thresholds] == [1.5, 0.5, 0.5, 0.5]
+    assert [threshold.value for threshold in result.thresholds] == [1.5, 0.5, 0.5, 0.5, 0.5]
     assert "two requests per job | raftq and NATS | - | 1.50 (1.50 to 1.50) | 300 |" in result.body
     assert "one request per job | only raftq | 0.500 (0.500 to 0.500) | 1.50 (1.50 to 1.50) | 300 |" in result.body
     assert (
         "one request per job | 0.500 (0.500 to 0.500) | 0.250 (0.250 to 0.250) | 2.00 (2.00 to 2.00) |" in result.body
     )
+
+
+def test_the_python_clients_are_compared_with_both_kinds_of_syncs():
+    by_system = {"raftq": results(300.0), "rabbitmq": results(600.0), "nats": results(200.0)}
+    found = {load.name: by_system for load in broker_comparison_clients.LOADS.values()}
+    body = broker_comparison_clients.build_result(2, found, ["pika 1.0"]).body
+    for row in ("Python, single enqueues", "Python, single enqueues, slow syncs"):
+        assert f"| {row} | 0.500 (0.500 to 0.500) | 1.50 (1.50 to 1.50) | 300 |" in body
