@@ -1,8 +1,9 @@
 """Proposes the single enqueues, leases or acks of concurrent requests as one command. See `shared_commands`.
 
 Each request is authorized, admitted, validated and counted by itself, and builds its own command. Only the proposal
-is shared. Concurrent commands gather for one iteration of the event loop. While several similar commands are in flight,
-later ones gather until the next of those has its outcome: the log would not take them much earlier.
+is shared. Concurrent commands gather in a round for one iteration of the event loop. While several similar commands are
+in flight, later ones gather until the next of those has its outcome: the log would not take them much earlier.
+`job_rounds` serves the requests that have two commands.
 
 Invariant: a request gets a reply of the shared command, or its unknown outcome. In every other case, the shared command
 has had no effect for the request, whose own command is proposed. So a refusal always describes the request itself.
@@ -14,46 +15,68 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable, Hashable
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, Self
 
 from raftq.api.interfaces import Node
 from raftq.api.state.shared_commands import Kind
 from raftq.queues import message_format
-from raftq.queues.commands import Guarded
+from raftq.queues.commands import Attempt, Guarded
 from raftq.queues.features.tokens import TokenRecord
 from raftq.replication.replica import Committed, OutcomeUnknown, ReplicaError
 
 #: Keeps the work of one command far below that of a full log entry.
-_REQUESTS_MAX: Final = 256
-#: A group waits only if this many similar requests are in flight, and at most this long.
+REQUESTS_MAX: Final = 256
+#: A round waits only if this many similar requests are in flight, and at most this long.
 _CROWD: Final = 4
 _WAIT_SECONDS_MAX = 0.01
 #: It takes this many iterations of the event loop to write a response, read the next request, and handle it.
 _IDLE_ITERATIONS: Final = 3
-#: A group of one request costs more than no group. After this many of them in a row, a new group opens only for a
+#: A round of one request costs more than no round. After this many of them in a row, a new round opens only for a
 #: request that resembles the previous request.
-_LONE_GROUPS_MAX: Final = 8
+_LONE_ROUNDS_MAX: Final = 8
 
 
-class _Group:
-    """Commands that differ only in their message, dedup id, worker, receipt and request id."""
+#: What a shared command has done for one request: its reply, an error that leaves its effect unknown, or None if it has
+#: had no effect.
+Outcome = Committed | BaseException | None
 
-    __slots__ = ("bytes", "clients", "commands", "deadline", "futures", "key", "proposals", "timer", "tokens")
 
-    #: Proposes the group when it has gathered for long enough.
+class Round:
+    """Concurrent requests, whose commands differ only in their message, dedup id, worker, receipt and request id."""
+
+    __slots__ = ("attempts", "bytes", "clients", "commands", "deadline", "futures", "key", "timer", "tokens")
+
+    #: Proposes the round when it has gathered for long enough.
     timer: asyncio.Handle
 
-    def __init__(self, key: Hashable, deadline: float) -> None:
+    def __init__(self, key: Hashable) -> None:
         self.key = key
-        #: Event loop time after which the group waits for nothing.
-        self.deadline = deadline
+        #: Event loop time after which the round waits for nothing.
+        self.deadline = asyncio.get_running_loop().time() + _WAIT_SECONDS_MAX
         self.commands: list[Any] = []
-        #: Each command as its request would propose it alone.
-        self.proposals: list[Any] = []
+        self.attempts: list[Attempt | None] = []
         self.clients: list[str] = []
         self.tokens: list[TokenRecord | None] = []
-        self.futures: list[asyncio.Future[Committed]] = []
+        self.futures: list[asyncio.Future[Any]] = []
         self.bytes = 0
+
+    def add(
+        self, command: Any, attempt: Attempt | None, client: str, token: TokenRecord | None, future: asyncio.Future[Any]
+    ) -> None:
+        self.commands.append(command)
+        self.attempts.append(attempt)
+        self.clients.append(client)
+        self.tokens.append(token)
+        self.futures.append(future)
+
+    def gather(self, propose: Callable[[Self], None], idle_max: int, seen: int = -1, idle: int = 0) -> None:
+        """Call `propose` once the round has not grown for `idle_max` iterations of the event loop."""
+        loop, count = asyncio.get_running_loop(), len(self.commands)
+        idle = idle + 1 if count == seen else 0
+        if idle < idle_max and loop.time() < self.deadline:
+            self.timer = loop.call_soon(self.gather, propose, idle_max, count, idle)
+        else:
+            propose(self)
 
     def shared_client(self) -> str:
         """Return the name under which the command takes its turn, since the leader serves clients round robin.
@@ -61,12 +84,6 @@ class _Group:
         A command of several clients must not wait behind the backlog of one of them, or of another queue.
         """
         return self.clients[0] if len(set(self.clients)) == 1 else f"* {self.commands[0].queue}"
-
-    def shared_command(self, kind: Kind) -> Any:
-        first, ids = self.commands[0], [command.request.id if command.request else "" for command in self.commands]
-        shared = kind.join(self.commands, ids, first.request.keep_ms if first.request else 0)
-        attempts = [proposal.attempts[0] for proposal in self.proposals if type(proposal) is Guarded]
-        return Guarded(attempts, shared) if attempts else shared
 
 
 class Coalescer:
@@ -76,14 +93,14 @@ class Coalescer:
         """`knows_revocations` returns whether this node leads, and has applied the entries of earlier terms."""
         self._node, self._kind, self._loop = node, kind, asyncio.get_running_loop()
         self._knows_revocations = knows_revocations
-        #: By the key of similar commands: the group that is gathering, and the number of requests in proposed groups.
-        self._groups: dict[Hashable, _Group] = {}
+        #: By the key of similar commands: the round that is gathering, and the number of requests in proposed rounds.
+        self._rounds: dict[Hashable, Round] = {}
         self._in_flight: Counter[Hashable] = Counter()
         #: The outcome of the latest command. If it is pending, the next command is concurrent with that one.
         self._latest: asyncio.Future[Committed] | None = None
-        #: True if the latest group had several requests. Their clients tend to send their next requests together too.
+        #: True if the latest round had several requests. Their clients tend to send their next requests together too.
         self._is_crowded = False
-        self._lone_groups = 0
+        self._lone_rounds = 0
         self._previous_key: Hashable = None
         #: Number of requests that a shared command has served.
         self.coalesced = 0
@@ -97,32 +114,26 @@ class Coalescer:
         if (described := self._kind.describe(command)) is None:
             return self._node.replica.propose(proposal, client, token)
         (common, size), request = described, command.request
-        # A command has room for only one token. So tokens share a command only on the leader, which can check them all.
-        sender = None if token is None or self._node.leads() else (token.id, token.digest)
-        key = sender, command.queue, common, request and request.keep_ms
-        group = self._groups.get(key)
-        if group is None:
+        key = token and self.sender(token), command.queue, common, request and request.keep_ms
+        requests = self._rounds.get(key)
+        if requests is None:
             previous_key, self._previous_key = self._previous_key, key
-            if (self._lone_groups >= _LONE_GROUPS_MAX and key != previous_key) or not self._can_share(command.queue):
+            if (self._lone_rounds >= _LONE_ROUNDS_MAX and key != previous_key) or not self.can_share(command.queue):
                 return self._node.replica.propose(proposal, client, token)
-            group = self._open_group(key)
-        elif group.bytes + size > message_format.BLOB_BYTES_MAX or len(group.commands) == _REQUESTS_MAX:
-            self._propose_group(group)
-            group = self._open_group(key)
+            requests = self._open_round(key)
+        elif requests.bytes + size > message_format.BLOB_BYTES_MAX or len(requests.commands) == REQUESTS_MAX:
+            self._propose_round(requests)
+            requests = self._open_round(key)
         self._latest = future = self._loop.create_future()
-        group.commands.append(command)
-        group.proposals.append(proposal)
-        group.clients.append(client)
-        group.tokens.append(token)
-        group.futures.append(future)
-        group.bytes += size
+        requests.add(command, None if proposal is command else proposal.attempts[0], client, token, future)
+        requests.bytes += size
         return future
 
     def is_busy(self) -> bool:
         """Return whether the next command may wait for others, instead of being proposed at once."""
         return self._is_crowded or not (self._latest is None or self._latest.done())
 
-    def _can_share(self, queue: str) -> bool:
+    def can_share(self, queue: str) -> bool:
         """Return whether all nodes know the shared command, and the local tables suggest that it will succeed."""
         try:
             view = self._node.replica.stale()
@@ -131,74 +142,95 @@ class Coalescer:
         is_plain = view.partitions(queue) is None and view.settings(queue) is not None
         return view.version >= self._kind.since and is_plain and self._kind.suits(view, queue)
 
-    def _open_group(self, key: Hashable) -> _Group:
-        group = self._groups[key] = _Group(key, self._loop.time() + _WAIT_SECONDS_MAX)
+    def _open_round(self, key: Hashable) -> Round:
+        requests = self._rounds[key] = Round(key)
         if self._kind.awaits_outcome and self._in_flight[key] >= _CROWD:
-            group.timer = self._loop.call_later(_WAIT_SECONDS_MAX, self._propose_group, group)
+            requests.timer = self._loop.call_later(_WAIT_SECONDS_MAX, self._propose_round, requests)
         else:
-            group.timer = self._loop.call_soon(self._propose_group, group)
-        return group
+            requests.timer = self._loop.call_soon(self._propose_round, requests)
+        return requests
 
-    def _propose_group(self, group: _Group) -> None:
-        group.timer.cancel()
-        del self._groups[group.key]
-        token = group.tokens[0]
-        if group.tokens.count(token) < len(group.tokens) and not self._are_valid(group.tokens):
-            self._propose_each(group)
+    def _propose_round(self, requests: Round) -> None:
+        requests.timer.cancel()
+        del self._rounds[requests.key]
+        if not self.may_act_for(requests.tokens):
+            self._deliver(requests, [None] * len(requests.commands))
             return
-        self._in_flight[group.key] += len(group.commands)
-        self._is_crowded = len(group.commands) > 1
-        self._lone_groups = 0 if self._is_crowded else self._lone_groups + 1
-        command = group.shared_command(self._kind) if self._is_crowded else group.proposals[0]
-        self._submit(command, group.shared_client(), token).add_done_callback(partial(self._on_outcome, group))
+        self._in_flight[requests.key] += len(requests.commands)
+        self._is_crowded = len(requests.commands) > 1
+        self._lone_rounds = 0 if self._is_crowded else self._lone_rounds + 1
+        outcome = (
+            self.propose_shared(requests, requests.commands) if self._is_crowded else self._propose_own(requests, 0)
+        )
+        outcome.add_done_callback(partial(self._on_outcome, requests))
 
-    def _are_valid(self, tokens: list[TokenRecord | None]) -> bool:
-        """Return False if a token was revoked, or this node was deposed, since the requests were authorized."""
+    def propose_shared(self, requests: Round, commands: list[Any]) -> asyncio.Future[Committed]:
+        """Propose one command of each of the round's requests as one. Check `may_act_for` first."""
+        first, ids = commands[0], [command.request.id if command.request else "" for command in commands]
+        shared = self._kind.join(commands, ids, first.request.keep_ms if first.request else 0)
+        attempts = list(filter(None, requests.attempts))
+        return self._submit(
+            Guarded(attempts, shared) if attempts else shared, requests.shared_client(), requests.tokens[0]
+        )
+
+    def split(self, requests: Round, shared: asyncio.Future[Committed]) -> list[Outcome]:
+        """Return the outcome for each request, given the completed future of `propose_shared`."""
+        count = len(requests.commands)
+        if (error := shared.exception()) is not None:
+            had_no_effect = isinstance(error, ReplicaError) and not isinstance(error, OutcomeUnknown)
+            return [None if had_no_effect else error] * count
+        results = self._kind.split(shared.result(), count)
+        if count > 1:
+            self.coalesced += len(results)
+        return [*results, *[None] * (count - len(results))]
+
+    def sender(self, token: TokenRecord) -> Hashable:
+        """Return what the tokens of a round must have in common.
+
+        A command has room for only one token. So tokens share a command only on the leader, which can check them all.
+        """
+        return None if self._node.leads() else (token.id, token.digest)
+
+    def may_act_for(self, tokens: list[TokenRecord | None]) -> bool:
+        """Return whether a command that carries only the first of these tokens may act for all of them.
+
+        It may not if a token was revoked, or this node was deposed, since the requests were authorized.
+        """
+        if tokens.count(tokens[0]) == len(tokens):
+            return True
         replica = self._node.replica
         try:
             return self._knows_revocations() and replica.stale().are_tokens_valid(tokens, replica.wall_ms())
         except ReplicaError:  # the node is stopping
             return False
 
-    def _on_outcome(self, group: _Group, outcome: asyncio.Future[Committed]) -> None:
-        self._in_flight[group.key] -= len(group.commands)
-        if not self._in_flight[group.key]:
-            del self._in_flight[group.key]
-        if len(group.commands) == 1:
-            _copy_outcome(group.futures[0], outcome)
+    def _on_outcome(self, requests: Round, outcome: asyncio.Future[Committed]) -> None:
+        self._in_flight[requests.key] -= len(requests.commands)
+        if not self._in_flight[requests.key]:
+            del self._in_flight[requests.key]
+        if len(requests.commands) == 1:
+            _copy_outcome(requests.futures[0], outcome)
         else:
-            self._deliver_shared(group, outcome)
-        if (waiting := self._groups.get(group.key)) is not None:
+            self._deliver(requests, self.split(requests, outcome))
+        if (waiting := self._rounds.get(requests.key)) is not None:
             waiting.timer.cancel()
-            self._gather(waiting, 0, 0)
+            waiting.gather(self._propose_round, _IDLE_ITERATIONS)  # the clients just served may be about to join
 
-    def _gather(self, group: _Group, seen: int, idle_iterations: int) -> None:
-        """Propose the group once it stops growing. The clients that just got their responses may be about to join."""
-        idle_iterations = idle_iterations + 1 if len(group.commands) == seen else 0
-        if idle_iterations < _IDLE_ITERATIONS and self._loop.time() < group.deadline:
-            group.timer = self._loop.call_soon(self._gather, group, len(group.commands), idle_iterations)
-        else:
-            self._propose_group(group)
+    def _deliver(self, requests: Round, outcomes: list[Outcome]) -> None:
+        for at, (future, outcome) in enumerate(zip(requests.futures, outcomes, strict=True)):
+            if outcome is None:
+                self._propose_own(requests, at).add_done_callback(partial(_copy_outcome, future))
+            elif future.done():  # the request's task was cancelled
+                pass
+            elif isinstance(outcome, Committed):
+                future.set_result(outcome)
+            else:
+                future.set_exception(outcome)
 
-    def _deliver_shared(self, group: _Group, outcome: asyncio.Future[Committed]) -> None:
-        error = outcome.exception()
-        if error is None:
-            results = self._kind.split(outcome.result(), len(group.futures))
-            self.coalesced += len(results)
-            for future, result in zip(group.futures, results, strict=False):
-                if not future.done():
-                    future.set_result(result)
-            self._propose_each(group, len(results))
-        elif isinstance(error, ReplicaError) and not isinstance(error, OutcomeUnknown):
-            self._propose_each(group)
-        else:
-            for future in group.futures:
-                _copy_outcome(future, outcome)
-
-    def _propose_each(self, group: _Group, first: int = 0) -> None:
-        for at in range(first, len(group.futures)):
-            outcome = self._submit(group.proposals[at], group.clients[at], group.tokens[at])
-            outcome.add_done_callback(partial(_copy_outcome, group.futures[at]))
+    def _propose_own(self, requests: Round, at: int) -> asyncio.Future[Committed]:
+        command, attempt = requests.commands[at], requests.attempts[at]
+        proposal = command if attempt is None else Guarded([attempt], command)
+        return self._submit(proposal, requests.clients[at], requests.tokens[at])
 
     def _submit(self, command: Any, client: str, token: TokenRecord | None) -> asyncio.Future[Committed]:
         """Propose a command, and report even an immediate error through the future."""

@@ -5,7 +5,7 @@ In all three forms, the fields that the producer set come from `message_content.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 from operator import attrgetter
 from typing import Any, Final
 
@@ -128,7 +128,7 @@ def _content_fields(message: Delivery, response_type: str, body: dict[str, Any] 
     return fields
 
 
-def leased_json(reply: Leased, receipt_prefix: bytes, messages: Iterable[Delivery | None]) -> list[bytes | memoryview]:
+def leased_json(reply: Leased, receipt_prefix: bytes, messages: Sequence[Delivery | None]) -> list[bytes | memoryview]:
     """Fast path: return the JSON of the leased messages as fragments to join, with a comma before each message.
 
     Messages that the lease no longer holds (None) are skipped. A large body is a fragment of its own, so that it is
@@ -137,6 +137,8 @@ def leased_json(reply: Leased, receipt_prefix: bytes, messages: Iterable[Deliver
     Most messages of a lease differ only in their sequence number, their index within the lease (slot), and their body.
     With the rest encoded once in a template, 100 messages take 90 us instead of 600 us.
     """
+    if len(messages) == 1 and (text := _single_json(reply, receipt_prefix, messages[0])):
+        return [text]
     fragments: list[bytes | memoryview] = []
     last, template, plain, has_extra_fields = None, b"", b"", False
     # The bytes that precede the body in the previous stored message. Most messages of a lease have the same ones.
@@ -166,6 +168,29 @@ def leased_json(reply: Leased, receipt_prefix: bytes, messages: Iterable[Deliver
     return fragments
 
 
+def _single_json(reply: Leased, receipt_prefix: bytes, message: Delivery | None) -> bytes | None:
+    """Fill the template in one pass, for a lease's only message. Return None unless it has only a small JSON body."""
+    if message is None or message.expires_at_ms is not None or _has_extra_fields(message):
+        return None
+    data = message.data
+    if len(data) > _LARGE_BYTES or not (head := message_format.plain_prefix(data)):
+        return None
+    return _SINGLE_TEMPLATE % (
+        reply.queue_number,
+        message.priority,
+        message.number,
+        receipt_prefix,
+        0,
+        reply.lease_id,
+        data[len(head) :],
+        message.priority,
+        message.deliveries,
+        message.failures,
+        message.enqueued_at_ms,
+        reply.deadline_ms,
+    )
+
+
 def _content_json(message: Delivery) -> bytes:
     """Return the JSON of `_content_fields` without the enclosing braces."""
     return msgspec.json.encode(_content_fields(message, JSON))[1:-1]
@@ -192,3 +217,4 @@ _TEMPLATE = b"," + msgspec.json.encode(
         **_stored_fields(Delivery(_NUMBER, 0, _NUMBER, _NUMBER, _NUMBER, message_format.PLAIN_JSON + b"%b"), JSON),
     )
 ).replace(_PLAIN_CONTENT, b"%%b")
+_SINGLE_TEMPLATE = _TEMPLATE.replace(b"%%b", _PLAIN_CONTENT).replace(b"%%", b"%")

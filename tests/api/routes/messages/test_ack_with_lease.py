@@ -31,13 +31,14 @@ def queue(client: Client):
 
 
 def refuse_once(client: Client, kind: type, error: Exception, *, applies=False) -> None:
-    """Make the next command of this type fail with `error`."""
+    """Make the next command of this type fail with `error`. A request whose round is refused proposes it again."""
     replica, propose = client.replica, client.replica.propose
 
     def failing(command, *sender):
         if not isinstance(command, kind):
             return propose(command, *sender)
-        replica.propose = propose
+        if isinstance(error, OutcomeUnknown) or not isinstance(command, commands.AckSingles | commands.LeaseSingles):
+            replica.propose = propose
         if applies:
             replica.apply(command)
         future = asyncio.get_running_loop().create_future()

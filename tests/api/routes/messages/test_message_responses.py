@@ -49,6 +49,8 @@ async def test_the_fast_path_for_one_message_gives_the_same_bytes_as_the_general
 
 def test_the_json_template_gives_the_same_messages_as_the_general_path(monkeypatch):
     fast = b"".join(leased_json(REPLY, b"r", deliveries()))
+    for delivery in deliveries():  # a lease of one message has a template of its own
+        assert leased_json(REPLY, b"r", [delivery]) == leased_json(REPLY, b"r", [delivery, None])
     monkeypatch.setattr(message_format, "plain_prefix", lambda _data: None)
     general = [leased_message(REPLY, f"r.{slot}", delivery, JSON) for slot, delivery in enumerate(deliveries())]
     assert msgspec.json.decode(b"[%b]" % fast[1:]) == msgspec.json.decode(msgspec.json.encode(general))
