@@ -217,10 +217,16 @@ class JsonFormat(FrameFormat):
         return encoding.as_json(value)
 
     def frame(self, items: list[bytes]) -> bytes:
-        return b"[%b]" % b",".join(items)
+        parts = [b","] * (2 * len(items) - 1)
+        parts[::2] = items
+        return b"".join((b"[", *parts, b"]"))
 
     def item(self, operation_id: int | str | None, kind: bytes, body: bytes) -> bytes:
         return b'{"id":%b,"%b":%b}' % (msgspec.json.encode(operation_id), kind, body)
+
+    def push(self, subscription_id: int | str, fragments: list[bytes | memoryview]) -> bytes:
+        """Like `item`, but join the body's fragments in place, so that a large message is copied once."""
+        return b"".join((b'{"id":%b,"push":' % msgspec.json.encode(subscription_id), *fragments, b"}"))
 
     def enqueued(self, operation_id: int | str, message_id: bytes, duplicate: bool, index: int) -> bytes:
         return b'{"id":%b,"answer":{"messages":[{"id":"%b","duplicate":%b}],"index":%d}}' % (
@@ -244,7 +250,7 @@ class MsgpackFormat(FrameFormat):
 
     def frame(self, items: list[bytes]) -> bytes:
         head = b"\xdd" + len(items).to_bytes(4, "big")
-        return head + b"".join(items)
+        return b"".join((head, *items))
 
     def item(self, operation_id: int | str | None, kind: bytes, body: bytes) -> bytes:
         # `kind` is encoded as a msgpack fixstr, which holds up to 31 bytes.
