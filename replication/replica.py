@@ -333,11 +333,15 @@ class Replica(Protocol[View]):
     #: Whether this node is a standby. It can forward commands and reads, but applies entries later than the voters.
     is_standby: bool
 
-    def propose(self, command: Any, client: str = "", token: Token | None = None) -> asyncio.Future[Committed]:
+    def propose(
+        self, command: Any, client: str = "", token: Token | None = None, linger_seconds: float = 0.0
+    ) -> asyncio.Future[Committed]:
         """Propose a command for the next log entry that has room for it. The command must not be modified afterwards.
 
         While more commands wait than an entry can hold, the clients are served round robin; the commands of one
         `client` keep their order. The leader checks `token` when it admits the command.
+
+        On the leader, the command waits up to `linger_seconds` for another command, which follows it in one entry.
 
         Raises ReplicaError immediately or through the future, which always completes. After an error the command was
         certainly not applied, unless the error is OutcomeUnknown.

@@ -36,3 +36,4 @@ class HandlerContext(NamedTuple):
     breakers: CircuitBreakers
     pauses: PauseLog
     timer: SharedTimer
+    is_stopping: Callable[[], bool] = lambda: False

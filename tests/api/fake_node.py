@@ -59,6 +59,8 @@ class LocalReplica:
         self.gate: asyncio.Event | None = None
         self.withheld: list[Any] = []
         self.applied: list[Any] = []
+        #: Number of commands that were allowed to wait for another command.
+        self.lingered = 0
         #: The other cluster members, and a record of the calls of `add` and `remove`.
         self.members: list[PeerStatus] = []
         self.asked: list[tuple[Any, ...]] = []
@@ -75,7 +77,10 @@ class LocalReplica:
         self.below: dict[str, LocalNode] = {}
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def propose(self, command: Any, client: str = "", token: Any = None) -> asyncio.Future[Committed]:
+    def propose(
+        self, command: Any, client: str = "", token: Any = None, linger_seconds: float = 0.0
+    ) -> asyncio.Future[Committed]:
+        self.lingered += bool(linger_seconds)
         if self.above is not None:
             self.machine = self.above.replica.machine
             return self.above.replica.propose(command, client, token)

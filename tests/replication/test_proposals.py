@@ -149,3 +149,34 @@ def test_a_command_that_is_refused_at_its_turn_ends_and_others_go_on() -> None:
     assert pending.waiting_bytes == len(command("a1"))
     pending.on_committed(1)
     assert pending.waiting_bytes == 0
+
+
+async def test_lingering_commands_precede_the_next_command_in_its_entry() -> None:
+    due = asyncio.Event()
+    pending = proposals(lambda: 0.0, due.set)
+    for name in "ab":
+        pending.add(command(name), 1, ASKED, name, None, 3600)
+    assert (pending.is_entry_due, due.is_set()) == (False, False)
+    pending.add(command("c"), 1, ASKED, "c")
+    assert (pending.is_entry_due, due.is_set()) == (True, True)
+    assert names(enter(pending, 1)) == ["a", "b", "c"]
+
+
+async def test_a_lingering_command_gets_an_entry_of_its_own_in_the_end() -> None:
+    due = asyncio.Event()
+    pending = proposals(lambda: 0.0, due.set)
+    for index in (1, 2):
+        pending.add(command("a"), 1, ASKED, "", None, 0.001)
+        await due.wait()
+        due.clear()
+        assert pending.is_entry_due
+        assert names(enter(pending, index)) == ["a"]
+
+
+@pytest.mark.parametrize("end", [lambda pending: pending.refuse_pending(None), lambda pending: enter(pending, 1)])
+async def test_a_lingering_command_that_has_left_delays_no_later_command(end) -> None:
+    pending = proposals()
+    pending.add(command("a"), 1, ASKED, "", None, 3600)
+    end(pending)
+    pending.add(command("b"), 1, ASKED)
+    assert pending.is_entry_due

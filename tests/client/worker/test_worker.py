@@ -544,13 +544,18 @@ async def test_workers_share_max_leased_instead_of_prefetching(
 async def test_the_next_message_begins_while_the_ack_of_the_last_one_is_on_its_way(
     client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    worker, answered, begun, ack = Worker(client, concurrency=1), asyncio.Event(), list[int](), Delivery.ack_with_others
+    worker, answered, begun, ack = (
+        Worker(client, concurrency=1),
+        asyncio.Event(),
+        list[int](),
+        Delivery._ack_in_background,
+    )
 
     async def late(delivery: Delivery) -> None:
         await answered.wait()
         await ack(delivery)
 
-    monkeypatch.setattr(Delivery, "ack_with_others", late)
+    monkeypatch.setattr(Delivery, "_ack_in_background", late)
     worker.handler(QUEUE)(lambda delivery: begun.append(delivery.body))
     await enqueued(client, 0, 1, 2)
     async with at_work(worker):
