@@ -7,6 +7,7 @@ import time
 from pathlib import Path
 
 from celery import Celery
+from celery.exceptions import Ignore, Reject
 
 if os.environ.get("BACKOFF_SECONDS"):
     from raftq.celery import receiver
@@ -16,6 +17,7 @@ if os.environ.get("BACKOFF_SECONDS"):
 app = Celery("shop")
 app.conf.task_acks_late = app.conf.task_reject_on_worker_lost = True
 app.conf.broker_transport_options = {"lease_seconds": float(os.environ["LEASE_SECONDS"]), "timeout_seconds": 120}
+app.conf.broker_transport_options["reject_failures"] = "REJECT_FAILURES" in os.environ
 app.conf.beat_schedule = {"tick": {"task": "job", "args": ["tick"], "schedule": 0.2}}
 
 
@@ -27,6 +29,24 @@ def job(self, name, until=None, retries=0):
         time.sleep(0.02)
     if self.request.retries < retries:
         raise self.retry(countdown=0.01)
+
+
+@app.task(name="end", bind=True, max_retries=1)
+def end(self, how):
+    match how:
+        case "raises":
+            raise KeyError("vat_rate")
+        case "retries":
+            raise self.retry(countdown=0, exc=OSError(f"attempt {self.request.retries + 1}"))
+        case "is replaced":
+            return self.replace(job.s("replacement"))
+        case "is ignored":
+            raise Ignore
+        case "rejects" | "requeues":
+            raise Reject("no stock", requeue=how == "requeues")
+        case "hangs":
+            time.sleep(900)
+    return None
 
 
 @app.task(name="hold_gil")

@@ -41,3 +41,16 @@ def test_a_worker_names_the_settings_without_which_it_loses_tasks(
         consumer = Mock(app=app, connection=app.connection(), pool=get_implementation(pool)(1, app=app))
         assert [error for _, error in signals.worker_ready.send(consumer) if error] == []
     assert re.findall(r"task_(\w+) = True", caplog.text) == advised
+
+
+@pytest.mark.parametrize("acks_late", [True, False])
+def test_a_worker_warns_that_reject_failures_needs_late_acks(acks_late, caplog):
+    worker_hooks.install()
+    with Celery(broker="raftq://", set_as_current=False, fixups=[]) as app:
+        app.conf.update(task_acks_late=acks_late, broker_transport_options={"reject_failures": True})
+
+        @app.task(shared=False)
+        def send(): ...
+
+        signals.worker_ready.send(Mock(app=app, connection=app.connection()))
+    assert ("reject_failures misses" in caplog.text) != acks_late

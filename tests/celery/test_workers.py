@@ -61,6 +61,33 @@ def test_a_pool_runs_tasks_obeys_commands_and_sends_events(site, start, tmp_path
     assert runs(tmp_path) == list("00123456789")
 
 
+@pytest.mark.parametrize("pool", ["prefork", "threads", "solo", "gevent"])
+def test_only_final_failures_become_dead_letters_and_each_has_its_reason(site, start, pool):
+    site.client.define_queue("celery", {"dead_letter_queue": "dead", "max_failures": 2})
+    reasons = {"raises": "KeyError: 'vat_rate'", "retries": "OSError: attempt 2"}
+    reasons |= {"rejects": "Reject: no stock", "requeues": "Reject: no stock"}
+    reasons |= {"hangs": "TimeLimitExceeded"} if pool in ("prefork", "gevent") else {}
+    app = site.app()
+    for how in ("succeeds", "is replaced", "is ignored", *reasons):
+        app.send_task("end", [how], task_id=how, time_limit=0.2 if how == "hangs" else None)
+    app.send_task("renamed", task_id="unknown")
+    app.send_task("end", ["succeeds"], task_id="expired", expires=-1)
+    app.send_task("end", ["succeeds"], task_id="pickled", serializer="pickle")
+    with app.producer_or_acquire() as producer:
+        producer.publish({}, routing_key="celery", headers={"id": "no task"})
+        producer.publish("{", routing_key="celery", headers={"id": "broken"}, content_type="application/json")
+    reasons |= {"unknown": "NotRegistered", "expired": "expired: ", "pickled": "ContentDisallowed"}
+    reasons |= {"no task": "not a Celery task", "broken": "DecodeError"}
+    start("--pool", pool, "--without-mingle", REJECT_FAILURES="1")
+    wait_until(lambda: not site.tasks(), "all tasks are settled")
+    letters = site.client.peek("dead", limit=100).messages
+    assert sorted(letter.body["headers"]["id"] for letter in letters) == sorted(reasons)
+    for letter in letters:
+        how = letter.body["headers"]["id"]
+        assert reasons[how] in f"{letter.dead_letter.reason} {letter.nack_reason}"
+        assert how != "raises" or letter.dead_letter.traceback.startswith('File "shop.py"')
+
+
 def test_a_restart_hides_no_task_and_repeats_none(site, start, tmp_path):
     def is_active():
         return any((app.control.inspect(limit=1, timeout=5).active() or {}).values())

@@ -21,7 +21,8 @@ def _connected(scenario: Scenario) -> Iterator[tuple[Any, Any]]:
 
     url = f"raftq://:{scenario.token}@{scenario.url.removeprefix('http://')}/{scenario.access.handler or ''}"
     app = Celery(broker=url, fixups=[], set_as_current=False, task_default_queue=scenario.queue)
-    app.conf.update(accept_content=["json", "pickle"], broker_transport_options={"timeout_seconds": WAIT_SECONDS})
+    options = {"timeout_seconds": WAIT_SECONDS, "reject_failures": True}
+    app.conf.update(accept_content=["json", "pickle"], broker_transport_options=options)
     try:
         with app, app.connection() as connection:
             yield app, connection
@@ -38,11 +39,25 @@ def send(scenario: Scenario, numbers: list[int]) -> None:
 
 
 def drain(scenario: Scenario) -> None:
+    from billiard.einfo import ExceptionInfo
+    from celery.exceptions import Reject
+    from celery.worker.request import Request
+
+    def fail(message: Any) -> None:
+        task = app.task(name="job", shared=False, lazy=False, acks_late=True)(handle)
+        settle = {"on_ack": message.ack_log_error, "on_reject": message.reject_log_error}
+        Request(message, app=app, task=task, **settle).on_failure(ExceptionInfo(), return_ok=True)
+
     def handle(payload: Any, message: Any) -> None:
         try:
             scenario.attempt(payload[0][0], priority=message.properties["priority"])
-        except (Rejected, ValueError) as error:
-            message.reject(requeue=not isinstance(error, Rejected))
+        except Rejected:  # a final failure, which Celery acks
+            fail(message)
+        except ValueError as error:
+            try:
+                raise Reject(error, requeue=True).with_traceback(error.__traceback__)
+            except Reject:
+                fail(message)
         else:
             message.ack()
 

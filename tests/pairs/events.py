@@ -53,8 +53,7 @@ def _origins(scenario: Scenario) -> list[DeadLetter]:
 
 
 def redrive(scenario: Scenario, queue: str) -> None:
-    has_tracebacks = scenario.rows["send"] != "Celery task"  # kombu's reject has no argument for one
-    for origin in _origins(scenario) if has_tracebacks else ():
+    for origin in _origins(scenario):
         assert "tests/pairs/program.py" in (origin.traceback or ""), f"the traceback is lost: {origin}"
     flags = []
     if queue == scenario.dead and scenario.rows["event"] == "ack + replay":  # a replayed message has no origin

@@ -1,0 +1,135 @@
+"""What `reject_failures` does with Celery's own requests. `test_workers.py` has the failures of real pools."""
+
+from contextlib import contextmanager
+
+import pytest
+from billiard.einfo import ExceptionInfo
+from celery import Celery, Task
+from celery.exceptions import ImproperlyConfigured, Reject, WorkerLostError
+from celery.worker import state
+from celery.worker.request import Request
+
+from raftq.celery import worker_hooks
+from tests.celery.helpers import receive
+
+needs_recovery = pytest.mark.skipif(not hasattr(Task, "retry_on_worker_lost"), reason="needs Celery 5.7")
+
+
+@pytest.fixture(autouse=True)
+def _forget_revokes():
+    yield
+    state.revoked.clear()
+    state.revoked_stamps.clear()
+
+
+def charge(): ...
+
+
+def define_task(site, reject_failures=True, **options):
+    site.client.define_queue("dead", {})
+    site.client.define_queue("celery", {"dead_letter_queue": "dead", "max_failures": 1})
+    app = site.app(options={"reject_failures": reject_failures}, task_acks_late=True, result_backend="cache+memory://")
+    return app.task(name="charge", shared=False, **options)(charge)
+
+
+@contextmanager
+def next_request(task):
+    with task.app.connection() as connection:
+        [message] = receive(connection, [task.app.amqp.default_queue], 1, prefetch_count=1)
+        yield Request(message, message.ack_log_error, app=task.app, task=task, on_reject=message.reject_log_error)
+        assert not getattr(message.channel, "failures", None)
+
+
+def fail(request, error):
+    request.on_accepted(1, 0)
+    try:
+        raise error
+    except Exception:
+        request.on_failure(ExceptionInfo(), return_ok=True)
+
+
+def reasons(site):
+    return [letter.nack_reason or letter.dead_letter.reason for letter in site.client.peek("dead").messages]
+
+
+@pytest.mark.parametrize(
+    ("options", "error", "reason"),
+    [
+        ({}, KeyError("vat"), "KeyError: 'vat'"),
+        ({}, WorkerLostError("signal 9"), "WorkerLostError: signal 9"),
+        ({"acks_late": False}, KeyError("vat"), None),
+        ({"reject_failures": False}, KeyError("vat"), None),
+        ({"reject_failures": False}, Reject(KeyError("vat")), "KeyError: 'vat'"),
+        ({"reject_failures": False, "reject_on_worker_lost": True}, WorkerLostError("9"), "WorkerLostError: 9"),
+    ],
+)
+def test_a_reject_always_has_its_reason_and_only_the_option_replaces_a_late_ack(site, options, error, reason):
+    (task := define_task(site, **options)).delay()
+    with next_request(task) as request:
+        fail(request, error)
+    assert [each.removeprefix("rejected: ") for each in reasons(site)] == [reason] * bool(reason)
+    assert site.tasks() == []
+
+
+@pytest.mark.parametrize("by", ["id", "stamp"])
+@pytest.mark.parametrize("then", ["expires", "fails"])
+def test_a_task_that_was_revoked_on_request_is_no_dead_letter(site, by, then):
+    signature = (task := define_task(site)).s()
+    signature.stamp(order="17")
+    result = signature.apply_async(expires=-1 if then == "expires" else None)
+    state.revoked.add(result.id) if by == "id" else state.revoked_stamps.update(order=["17"])
+    with next_request(task) as request:
+        request.revoked() if then == "expires" else fail(request, KeyError())
+    assert (reasons(site), site.tasks()) == ([], [])
+
+
+def test_an_expired_task_that_returns_is_a_dead_letter_again(site):
+    task = define_task(site)
+    for _ in range(2):
+        task.apply_async(expires=-1, task_id="late")
+        with next_request(task) as request:
+            assert request.revoked()
+    assert ["expired: " in reason for reason in reasons(site)] == [True, True]
+
+
+@needs_recovery
+def test_a_task_that_is_retried_after_its_process_died_is_a_dead_letter_only_at_the_end(site):
+    (task := define_task(site, retry_on_worker_lost=True, max_retries=1, default_retry_delay=0)).delay()
+    for count in (0, 1):
+        with next_request(task) as request:
+            fail(request, WorkerLostError())
+        assert len(reasons(site)) == count
+
+
+@needs_recovery
+def test_a_task_that_succeeded_before_its_process_died_is_acked(site):
+    task = define_task(site)
+    task.backend.mark_as_done(task.delay().id, 1)
+    with next_request(task) as request:
+        fail(request, WorkerLostError())
+    assert (reasons(site), site.tasks()) == ([], [])
+
+
+def test_another_broker_still_acks_a_failed_task():
+    worker_hooks.install()
+    with Celery(broker="memory://", set_as_current=False, fixups=[], task_default_queue="failing") as app:
+        app.conf.broker_transport_options = {"reject_failures": True}
+        (task := app.task(name="charge", shared=False, acks_late=True)(charge)).delay()
+        with next_request(task) as request:
+            fail(request, KeyError())
+    assert request.message._state == "ACK"
+
+
+@pytest.mark.parametrize("dead", ["dead", None])
+def test_a_consumer_warns_if_its_queue_has_no_dead_letter_queue(site, caplog, dead):
+    app = site.app(options={"reject_failures": True})
+    site.client.define_queue("celery", {"dead_letter_queue": dead})
+    app.send_task("charge")
+    with app.connection() as connection:
+        receive(connection, [app.amqp.default_queue], 1)
+    assert ("--dead-letter-queue celery.dead" in caplog.text) == (dead is None)
+
+
+def test_a_text_is_refused_as_the_option(site):
+    with pytest.raises(ImproperlyConfigured, match="True or False"):
+        site.app(options={"reject_failures": "false"}).connection().connect()
