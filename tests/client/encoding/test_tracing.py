@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -13,7 +14,7 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
-from raftq import AsyncClient, NewMessage, NextMessage, NotFound, Refused, Worker
+from raftq import AsyncClient, Delivery, NewMessage, NextMessage, NotFound, Refused, SyncDelivery, Worker
 from raftq.client.encoding import tracing
 from raftq.client.encoding.body_encoding import ATTRIBUTES_MAX
 from raftq.client.models import Attribute
@@ -66,9 +67,58 @@ async def test_a_handler_continues_the_span_that_sent_its_message(
         "messaging.operation.type": "process",
         "messaging.destination.name": "jobs",
         "messaging.message.id": enqueued.id,
+        "raftq.handler": "charge",
     }
     assert failed.attributes == {**succeeded.attributes, "error.type": "ValueError"}
     assert (failed.status.is_ok, succeeded.status.is_ok) == (False, True)
+
+
+@pytest.mark.parametrize("mode", ["coroutine", "thread", "bulk"])
+@pytest.mark.parametrize(
+    ("method", "reason", "failure"),
+    [("nack", None, "nacked"), ("reject", None, "rejected"), ("release", "503", "released"), ("release", None, None)],
+)
+async def test_a_span_shows_a_failure_that_the_handler_reports_itself(client, exporter, mode, method, reason, failure):
+    async def in_loop(delivery: Delivery) -> None:
+        if delivery.deliveries == 1:
+            await getattr(delivery, method)(reason=reason)
+
+    def in_thread(delivery: SyncDelivery) -> None:
+        if delivery.deliveries == 1:
+            getattr(delivery, method)(reason=reason)
+
+    async def in_bulk(_bodies: list[int], deliveries: list[Delivery]) -> None:
+        await in_loop(deliveries[0])
+
+    worker = Worker(client)
+    if mode == "bulk":
+        worker.bulk_handler("jobs", size=1, retries=0, dead_letter_queue="dead")(in_bulk)
+    else:
+        worker.handler("jobs", retries=0, dead_letter_queue="dead")(in_thread if mode == "thread" else in_loop)
+    await client.queue("jobs").enqueue(1)
+    await worker.run(signals=False, until_empty=True)
+    span = min(exporter.get_finished_spans(), key=lambda span: span.start_time)
+    assert (span.attributes.get("error.type"), span.status.is_ok) == (failure, failure is None)
+
+
+@pytest.mark.parametrize("failure", ["TimeoutError", "SystemExit", "rejected"])
+async def test_a_span_names_the_failure_that_the_worker_finds_after_the_call(client, exporter, failure):
+    worker, timeout = Worker(client), 0.01 if failure == "TimeoutError" else None
+
+    @worker.handler("jobs", retries=0, dead_letter_queue="dead", timeout_seconds=timeout)
+    async def charge() -> str:
+        if failure == "SystemExit":
+            raise SystemExit
+        if timeout:
+            await asyncio.Event().wait()
+        return "too large" * 10_000
+
+    @worker.handler("mails")
+    async def mail(_text: str) -> None: ...
+
+    await charge.aenqueue(then=mail.with_result())
+    await worker.run(signals=False, until_empty=True)
+    assert [span.attributes["error.type"] for span in exporter.get_finished_spans()] == [failure]
 
 
 async def test_a_request_is_one_span_and_only_within_a_trace(

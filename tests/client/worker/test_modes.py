@@ -8,6 +8,7 @@ import os
 import pytest
 
 from raftq.client.client import AsyncClient
+from raftq.client.worker import hanging_jobs
 from raftq.client.worker.processes import child_process
 from tests.client.worker.conftest import Program
 from tests.client.worker.helpers import at_work
@@ -61,6 +62,27 @@ async def test_middlewares_wrap_a_job_in_their_order_and_see_its_exception(progr
     await program.enqueue("raises")
     await worker.run(signals=False, until_empty=True)
     assert seen == [("outer", 0), ("inner", 0), ("inner", "no route"), ("outer", "no route")]
+
+
+@pytest.mark.parametrize("handler", [{}, {"size": 1}])
+async def test_a_job_that_seems_to_hang_logs_its_stack_and_continues(program, mode, handler, monkeypatch, caplog):
+    def limit_seconds(*_) -> float:
+        return 0 if "began waits" in program.events() else 900
+
+    if handler and mode == "coroutine":
+        pytest.skip("the program's bulk handler is not async")
+    monkeypatch.setattr(hanging_jobs, "CHECK_SECONDS", 0.2)
+    monkeypatch.setattr(hanging_jobs.RunTimes, "limit_seconds", limit_seconds)
+    monkeypatch.setattr(child_process, "STACK_SECONDS", 900)
+    [message_id] = await program.enqueue("waits")
+    running = asyncio.create_task(program.worker(mode, handler).run(signals=False, until_empty=True))
+    await until(lambda: "seems to hang" in caplog.text)
+    program.turn_on("go")
+    await running
+    [text] = [text for text in caplog.messages if "seems to hang" in text]
+    assert "modes.py" in text.splitlines()[1]
+    assert (", in job\n" in text, message_id in text) == (True, True)
+    assert await program.counts("acked", "nacked") == [1, 0]
 
 
 async def test_a_job_fails_at_its_timeout(program: Program, mode: str) -> None:

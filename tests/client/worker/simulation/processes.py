@@ -15,6 +15,7 @@ from raftq import AsyncClient
 from raftq.chaos.simulation.event_loop import Clock, NodeLoop
 from raftq.client.connection.transport import Lost, NotSent, Response
 from raftq.client.errors import OutcomeUnknown, Unavailable
+from raftq.client.worker.hanging_jobs import HangWatch
 from raftq.client.worker.processes import pool  # noqa: F401 - imported before its clocks are replaced
 from tests.client.fake_nodes import carried_acks, unknown_ack_field
 from tests.client.memory_node import EPOCH_SECONDS, URL, MemoryConnection
@@ -142,6 +143,13 @@ def _suspended_seconds():
     return getattr(asyncio.get_running_loop(), "suspended_seconds", 0.0)  # other tests have other event loops
 
 
+async def _checked_hang_report(watch, seconds, report=HangWatch._report):
+    world, delivery = asyncio.get_running_loop().world, watch._deliveries[0]
+    world.check(seconds >= 60 and not vars(watch).get("has_reported"), "needless-stack", delivery)
+    watch.has_reported = True
+    await report(watch, seconds)
+
+
 def deterministic(scheduler):
     """Replace the host's clocks and random numbers, and the hashes by address, which decide the order of sets."""
     stack, numbers = ExitStack(), itertools.count()
@@ -170,6 +178,7 @@ def deterministic(scheduler):
         "raftq.client.consuming.leases.suspended_seconds": _suspended_seconds,
         "raftq.client.worker.processes.pool.ChildProcess": SimulatedChild,
         "raftq.client.worker.processes.pool.WorkerLocation.of": lambda worker: worker,
+        "raftq.client.worker.hanging_jobs.HangWatch._report": _checked_hang_report,
         "secrets.token_bytes": random.randbytes,
         # An abandoned task is never freed, and would keep the whole run in memory.
         "raftq.client.worker.threads.thread_pool._abandon": lambda task, _name: task.cancel(),
