@@ -36,6 +36,8 @@ def end(self, how):
     match how:
         case "raises":
             raise KeyError("vat_rate")
+        case "recurses":
+            return end.run(how)
         case "retries":
             raise self.retry(countdown=0, exc=OSError(f"attempt {self.request.retries + 1}"))
         case "is replaced":

@@ -64,7 +64,7 @@ def test_a_pool_runs_tasks_obeys_commands_and_sends_events(site, start, tmp_path
 @pytest.mark.parametrize("pool", ["prefork", "threads", "solo", "gevent"])
 def test_only_final_failures_become_dead_letters_and_each_has_its_reason(site, start, pool):
     site.client.define_queue("celery", {"dead_letter_queue": "dead", "max_failures": 2})
-    reasons = {"raises": "KeyError: 'vat_rate'", "retries": "OSError: attempt 2"}
+    reasons = {"raises": "KeyError: 'vat_rate'", "retries": "OSError: attempt 2", "recurses": "RecursionError"}
     reasons |= {"rejects": "Reject: no stock", "requeues": "Reject: no stock"}
     reasons |= {"hangs": "TimeLimitExceeded"} if pool in ("prefork", "gevent") else {}
     app = site.app()
