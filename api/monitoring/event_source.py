@@ -43,7 +43,7 @@ class Watcher(Protocol):
 
 
 #: The counters of a queue that events include.
-TOTALS = ("enqueued", "delivered", "acked", "nacked", "expired", "rejected", "dead_lettered")
+TOTALS = ("enqueued", "delivered", "acked", "nacked", "expired", "rejected", "dead_lettered", "discarded")
 #: The settings of a queue that events include.
 SETTINGS = ("paused", "dead_letter_queue", "max_messages", "max_bytes")
 

@@ -58,11 +58,9 @@ class NodeSends(Struct, array_like=True):
 
 class ProducerTracker:
     def __init__(self) -> None:
-        #: Producer -> minute (since 1970) -> number of messages. The least recently active producer, and each
-        #: producer's oldest minute, come first.
-        self._sent: OrderedDict[Producer, dict[int, int]] = OrderedDict()
-        #: Has the same keys as `_sent`.
-        self._sends: dict[Producer, Sends] = {}
+        #: Producer -> (minute since 1970 -> number of messages, its sends). The least recently active producer, and
+        #: each producer's oldest minute, come first.
+        self._sent: OrderedDict[Producer, tuple[dict[int, int], Sends]] = OrderedDict()
         self._known_since_ms = 0
         self._heartbeats: dict[str, int] = {}
 
@@ -71,20 +69,19 @@ class ProducerTracker:
 
         Delayed messages show no timer: a Celery task that retries at a fixed interval sends them until it succeeds.
         """
-        minutes, minute = self._sent.get(producer), wall_ms // _MINUTE_MS
-        if minutes is None:
-            minutes = self._sent[producer] = {}
-            self._sends[producer] = Sends(producer.queue, producer.worker, wall_ms, wall_ms - _BURST_MS)
+        record, minute = self._sent.get(producer), wall_ms // _MINUTE_MS
+        if record is None:
+            record = self._sent[producer] = {}, Sends(producer.queue, producer.worker, wall_ms, wall_ms - _BURST_MS)
             self._known_since_ms = self._known_since_ms or wall_ms
             if len(self._sent) > _TRACKED_MAX:
-                evicted, _ = self._sent.popitem(last=False)
-                self._known_since_ms = self._sends.pop(evicted).last_ms
+                _, (_, evicted) = self._sent.popitem(last=False)
+                self._known_since_ms = evicted.last_ms
         else:
             self._sent.move_to_end(producer)
+        minutes, sends = record
         if minute not in minutes and len(minutes) >= _MINUTES:
             del minutes[next(iter(minutes))]
         minutes[minute] = minutes.get(minute, 0) + messages
-        sends = self._sends[producer]
         if wall_ms - sends.last_ms >= _BURST_MS:
             sends.longest_gap_ms = max(sends.longest_gap_ms, wall_ms - sends.last_ms)
             sends.last_ms = wall_ms
@@ -103,7 +100,7 @@ class ProducerTracker:
         self._known_since_ms = self._known_since_ms or wall_ms
         producers = [
             replace(item, times=item.times if wall_ms - item.last_ms >= SILENCE_MS_MIN else [])
-            for item in self._sends.values()
+            for _, item in self._sent.values()
         ]
         return NodeSends(self._known_since_ms, producers, dict(self._heartbeats))
 
@@ -112,7 +109,7 @@ class ProducerTracker:
         the last hour.
         """
         first = wall_ms // _MINUTE_MS - _MINUTES + 1
-        for producer, minutes in self._sent.items():
+        for producer, (minutes, _) in self._sent.items():
             count = sum(messages for minute, messages in minutes.items() if minute >= first)
             if count and producer.queue.startswith(f"{namespace}/"):
                 yield producer, count

@@ -15,6 +15,7 @@ RENDER = """async (ready) => {
     const totals = (count) => ({ enqueued: count, delivered: count, acked: count });
     const samples = [0, 2].map((count) => ({ at: performance.now() + (count - 2) * 1000, totals: totals(count) }));
     const queues = new Map(["celeryev", "celery.pidbox"].map((name) => [name, { ...idle, name }]));
+    queues.set("renamed-events", { ...idle, name: "renamed-events", totals: { discarded: 1 } });
     queues.set("celery", { ...idle, name: "celery", ready, leased: 1, totals: totals(2), samples });
     const real = { ...live };
     Object.assign(live, { nodes: [], queues, complete: true });
