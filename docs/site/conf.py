@@ -61,6 +61,7 @@ MENU = {
         "docs/operations",
         "docs/upgrading",
         "docs/monitoring",
+        "docs/grafana",
         "docs/runbooks",
         "docs/disaster-recovery",
         "docs/standby",
