@@ -69,6 +69,8 @@ def reasons(queue: str, origin: str | None) -> None:
         )
         for item in response.reasons
     ]
+    if response.unlisted:
+        rows.append((f"{response.unlisted:,}", "", "", "", "(other reasons)"))
     if rows:
         print_table([("messages", "first", "last", "from", "reason"), *rows], head=True)
     else:

@@ -7,6 +7,7 @@ With --reason or --origin, the command itself selects the messages, and the clus
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -20,6 +21,7 @@ from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.messages import failure_reasons
 from raftq.cli.messages.message_options import filter_option
 from raftq.cli.queues import redrive_skip_reasons
+from raftq.client.errors import RaftqError
 from raftq.client.models import Redrive
 from raftq.node.exit_codes import Exit, Fatal
 
@@ -98,7 +100,14 @@ def redrive(
             not_ready = await redrive_skip_reasons.count_not_ready(client, queue)
         return state
 
-    result = call_cluster(run, hints=ErrorHints(unknown=f"check with raftq queues redrive {queue} --status"))
+    async def run_and_advise(client: AsyncClient) -> tuple[Redrive, str | None]:
+        result = await run(client)
+        is_futile = result.state == "done" and not (result.moved or status or cancel)
+        return result, await _dead_letter_advice(client, queue) if is_futile else None
+
+    result, advice = call_cluster(
+        run_and_advise, hints=ErrorHints(unknown=f"check with raftq queues redrive {queue} --status")
+    )
     if not print_if_json(result):
         rest = f", about {result.left:,} left" if result.state == "running" else ""
         echo(f"{result.state}: {result.moved:,} moved, {result.skipped:,} skipped{rest}")
@@ -110,8 +119,28 @@ def redrive(
             echo(f"skipped: {line}", err=True)
     if not_ready:
         echo(f"{not_ready:,} leased or delayed messages stay in {queue}: a redrive moves ready ones", err=True)
+    if advice:
+        echo(advice, err=True)
     if result.state == "failed" and not status and not cancel:
         raise Fatal(Exit.REFUSED, f"the queue {result.to} was deleted: create it, and start the redrive again")
+
+
+async def _dead_letter_advice(client: AsyncClient, queue: str) -> str | None:
+    """Name the queue's dead-letter queue, which the user has probably meant."""
+    with suppress(RaftqError):
+        if dead := (await client.queue_settings(queue)).get("dead_letter_queue"):
+            # Other queues may share the dead-letter queue, and their dead letters must stay.
+            names = await _partitions_if_known(client, dead)
+            command = suggest("queues redrive", names[0], origin=queue)
+            rest = f", and the same for each partition up to {names[-1]}" if len(names) > 1 else ""
+            return f"the dead letters of {queue} go to {dead}. To redrive all of them: {command}{rest}"
+    return None
+
+
+async def _partitions_if_known(client: AsyncClient, queue: str) -> list[str]:
+    with suppress(RaftqError):
+        return await failure_reasons.partition_names(client, queue)
+    return [queue]
 
 
 async def _wait_with_progress(client: AsyncClient, queue: str, state: Redrive) -> Redrive:

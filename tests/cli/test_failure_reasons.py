@@ -254,3 +254,16 @@ async def test_the_groups_of_a_fair_queue_show_only_what_is_counted(raftq: Raftq
     assert (code, error) == (0, "")
     lines = out.splitlines()
     assert [line.split()[:3] for line in lines] == [["group", "ready", "leased"], ["acme", "2", "1"]]
+
+
+async def test_the_reasons_beyond_the_limit_share_one_row(raftq: Raftq, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftq.api.routes.messages.failure_reasons.REASONS_MAX", 1)
+    assert (await raftq("reasons", "dead")).out.splitlines()[-1].split() == ["1", "(other", "reasons)"]
+
+
+@pytest.mark.usefixtures("redrives_advance")
+async def test_a_redrive_of_the_source_queue_advises_a_command_that_works(raftq: Raftq) -> None:
+    ended = await raftq("queues", "redrive", "jobs")
+    assert (ended.code, ended.out) == (0, "done: 0 moved, 0 skipped\n")
+    ended = await raftq(*ended.error.partition(": raftq ")[2].split())
+    assert (ended.out, ended.error) == ("done: 4 moved, 0 skipped\n", "")

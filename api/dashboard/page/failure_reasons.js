@@ -56,7 +56,8 @@ export const reasons = (queue, { origin = "" }) => {
     if (!rows.length) return [scope, h("p", { class: "quiet" }, "No message here has failed with a reason."), more, dead];
     const columns = { Messages: "number", Reason: "", From: "", "First failure": "", "Last failure": "", ...(may("admin", queue) && { Actions: "" }) };
     const table = scrollRegion("Reasons", simpleTable(columns, rows.map((item) => disableIfGone(row(item, response.more), stable.isGone(item)))));
-    return [scope, h("div", { class: "reasons" }, table), more, dead];
+    const rest = response.unlisted > 0 && h("p", { class: "quiet" }, `Messages with other reasons: ${count(response.unlisted)}.`);
+    return [scope, h("div", { class: "reasons" }, table), rest, more, dead];
   }, POLL_MS);
   return tab;
 };

@@ -27,7 +27,7 @@ from raftq.requests import CODEC_MARK
 
 #: Maximum number of messages that are scanned per queue.
 MESSAGES_MAX: Final = 10_000
-#: Maximum number of different reasons.
+#: Maximum number of different reasons in a result. All are counted, since the most frequent may come last.
 REASONS_MAX: Final = 1_000
 #: Maximum number of different texts that are listed for one reason.
 TEXTS_MAX: Final = 5
@@ -122,6 +122,8 @@ class ReasonList(ResponseStruct):
     more: bool
     #: True if the scan began with the newest message, as it does in a queue with dead letters.
     newest: bool = False
+    #: Number of scanned messages whose reasons are not among the 1,000 most frequent.
+    unlisted: Count = 0
 
 
 async def of_queue(ctx: RequestContext) -> Response:
@@ -216,7 +218,8 @@ async def count_reasons(
     reasons = list(counts.values())
     if result.newest:
         reasons.reverse()
-    result.reasons = sorted(reasons, key=lambda reason: (-reason.count, reason.first_at_ms))
+    reasons.sort(key=lambda reason: (-reason.count, reason.first_at_ms))
+    result.reasons, result.unlisted = reasons[:REASONS_MAX], sum(reason.count for reason in reasons[REASONS_MAX:])
     return result
 
 
@@ -238,8 +241,6 @@ def _count_message(counts: dict[str, ReasonCount], message: PeekedMessage, *, is
         return
     reason = counts.get(key := normalize(text))
     if reason is None:
-        if len(counts) >= REASONS_MAX:
-            return
         reason = counts[key] = ReasonCount(text, 0, message.enqueued_at_ms, message.enqueued_at_ms)
     reason.count += 1
     reason.retries += is_retry

@@ -189,6 +189,7 @@ async def test_reasons_have_their_counts_and_times_the_most_frequent_first(clien
     client.replica.later(5)
     await fail(client, "reject", "no mailbox 3")
     assert await counted(client) == {
+        "unlisted": 0,
         "reasons": [
             {
                 "reason": "no mailbox 1",
@@ -337,3 +338,12 @@ async def test_the_newest_messages_are_the_same_list_in_reverse(client: Client, 
     expected = [message for message in reversed(forward) if state in ("any", message["state"])]
     assert [message for page in pages for message in page["messages"]] == expected
     assert (await client("GET", f"{JOBS}/messages?state=leased&newest=true")).status == 422
+
+
+async def test_the_most_frequent_reason_is_listed_among_too_many(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(failure_reasons, "REASONS_MAX", 2)
+    await fail(client, "nack", "g", "h", "common", "common", "common", "i", "j")
+    found = await counted(client)
+    assert ([item["count"] for item in found["reasons"]], found["unlisted"]) == ([3, 1], 3)
