@@ -77,6 +77,9 @@ class _QueueConsumers:
         #: The `Rq-Kinds` headers of the workers, joined with the newest first. They differ during a deployment.
         self.kinds = ""
 
+    def is_crowded(self) -> bool:
+        return len(self.consumers) > max(_TRACKED_MAX // 10, 1)
+
 
 class SavedConsumers(msgspec.Struct):
     """The consumer activity that is saved to disk, so that it survives a restart."""
@@ -101,6 +104,8 @@ class ConsumerTracker:
         #: Queue key -> its consumers, in LRU order: the most recently polled queue is last.
         self._queues: OrderedDict[str, _QueueConsumers] = OrderedDict()
         self._count = 0
+        #: The queues with over a tenth of all consumers. Their names must not displace the workers of other queues.
+        self._crowded: list[_QueueConsumers] = []
 
     def start(self) -> None:
         """Load the saved activity and start saving periodically. Called when the node begins to serve requests."""
@@ -140,6 +145,8 @@ class ConsumerTracker:
         if consumer is None:
             consumer = tracked.consumers[worker] = Consumer(worker)
             self._count += 1
+            if tracked.is_crowded() and tracked not in self._crowded:
+                self._crowded.append(tracked)
             if self._count > _TRACKED_MAX:
                 self._evict()
         else:
@@ -159,14 +166,15 @@ class ConsumerTracker:
         return consumer
 
     def _evict(self) -> None:
-        """Evict the least recently polled queue, or, if it is the only queue, its least recently active consumer."""
-        queue, oldest = next(iter(self._queues.items()))
-        if len(self._queues) == 1:
-            oldest.consumers.popitem(last=False)
+        """Evict the least recently active consumer of the most crowded queue, or the least recently polled queue."""
+        if self._crowded:
+            largest = max(self._crowded, key=lambda tracked: len(tracked.consumers))
+            largest.consumers.popitem(last=False)
             self._count -= 1
+            if not largest.is_crowded():
+                self._crowded.remove(largest)
         else:
-            del self._queues[queue]
-            self._count -= len(oldest.consumers)
+            self._count -= len(self._queues.popitem(last=False)[1].consumers)
 
     def record_lease(
         self,

@@ -539,9 +539,9 @@ def test_a_queue_with_one_consumer_takes_less_than_1200_bytes() -> None:
 def test_the_queue_that_was_asked_least_recently_is_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(consumer_records, "_TRACKED_MAX", 2)
     consumers = ConsumerTracker(lambda: 1000, None)
-    for queue, worker in (("a", "x"), ("b", "x"), ("b", "y"), ("b", "z")):
+    for queue, worker in (("b", "x"), ("a", "x"), ("b", "x"), ("c", "x")):
         consumers.record_request(queue, worker, 1000)
-    assert [len(consumers.for_queue(queue)) for queue in ("a", "b")] == [0, 2]
+    assert [len(consumers.for_queue(queue)) for queue in "abc"] == [0, 1, 1]
 
 
 @pytest.mark.parametrize(("settings", "kind"), [({}, "long-lease"), ({"max_leased_per_group": 1}, "blocked-group")])
