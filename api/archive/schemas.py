@@ -81,6 +81,7 @@ class ArchivedMessage(StoredMessage, kw_only=True):
     has_body: bool
     partition: Count | None
     #: The worker and the start of the lease with whose end the message left the queue. null if there was none.
+    #: A message that was deleted after its last lease had expired has the worker of that lease, without a start.
     worker: str | None
     leased_at_ms: Milliseconds | None
     finished_at_ms: Milliseconds

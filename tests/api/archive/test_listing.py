@@ -234,3 +234,14 @@ async def test_forget_succeeds_only_when_the_tables_have_no_removed_message(
     assert (await forget(cluster, client)).status == 200
     values = b"".join(cluster.members[0].tables.values.values())
     assert (b"secret" in values, b"kept" in values) == (False, True)
+
+
+async def test_a_message_that_is_deleted_after_its_lease_expired_names_that_worker(cluster: Cluster) -> None:
+    """A late DeleteMessage of SQS proposes the same command."""
+    client = await cluster.start()
+    await client.enqueue("a")
+    [leased] = await lease_as(cluster, "slow")
+    client.replica.later(31)
+    await client("DELETE", f"{MESSAGES}/{leased['id']}")
+    [found] = (await cluster.page("worker=slow"))["messages"]
+    assert (found["outcome"], found["worker"], found["leased_at_ms"]) == ("deleted", "slow", None)
