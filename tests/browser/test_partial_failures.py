@@ -184,3 +184,17 @@ def test_a_running_job_is_not_listed_with_zero_attempts(page: Any, url: str, cli
     client.lease("mails", lease_seconds=3600, wait_seconds=30)
     page.goto(f"{url}/#prints/queues/mails?state=any")
     assert page.locator(".messages td.attempts").first.inner_text() == "\N{EN DASH}"
+
+
+@pytest.mark.usefixtures("client")
+def test_a_name_with_a_backtick_cannot_reverse_a_cause(page: Any, url: str) -> None:
+    report(page, text="The handler `a`\u202eb` of `mails` fails.", help="")
+    page.goto(f"{url}/#prints/queues/mails")
+    see(page, r"\u202eb")
+    assert "\u202e" not in page.locator("body").inner_text()
+
+
+@pytest.mark.usefixtures("client")
+def test_an_overview_says_that_its_charts_include_other_namespaces(page: Any, url: str) -> None:
+    page.goto(f"{url}/#empty/")
+    see(page, "These charts show the whole cluster")

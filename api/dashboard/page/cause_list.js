@@ -1,7 +1,7 @@
 // Renders the causes of stuck work as a list, each with the button that helps to resolve it.
 
 import { alwaysShowsAdvice, causeTitle, quotesError, remedyButton, secondaryLink } from "./cause_types.js";
-import { h, render } from "./dom.js";
+import { h, render, showBidiControls } from "./dom.js";
 import { age, count, inLocalTime } from "./format.js";
 import { completeCommands } from "./http.js";
 import { queueLink } from "./links.js";
@@ -42,9 +42,12 @@ const splitSentence = (text) => {
 };
 
 /** Return a cause's text without markup. */
-export const plainSentence = (text) => splitSentence(text).map((part) => part.text).join("");
+export const plainSentence = (text) => splitSentence(text).map((part) => escapeControls(part).text).join("");
 
-const formatSentence = (text) => splitSentence(text).map((part) => (part.kind ? h("bdi", { class: part.kind }, part.text) : part.text));
+/** Escape direction controls, since a backtick in a name moves the rest of the name into the prose. A command must stay exact. */
+const escapeControls = ({ text, kind }) => ({ text: kind === "term" && text.startsWith("raftq ") ? text : showBidiControls(text), kind });
+
+const formatSentence = (text) => splitSentence(text).map(escapeControls).map((part) => (part.kind ? h("bdi", { class: part.kind }, part.text) : part.text));
 
 /** Return whether the cause was about failed attempts, and its queue's counters still show some. */
 const stillFails = (cause) => /^(failing-|crash-)/.test(cause.type) && recentAttempts(live.queues.get(cause.queue)).failed > 0;

@@ -33,7 +33,7 @@ export const svg = (tag, props, ...children) => fill(document.createElementNS(SV
 export const isolated = (texts, ...values) => texts.flatMap((text, index) => (index < values.length ? [text, h("bdi", {}, showBidiControls(values[index]))] : [text]));
 
 /** An unmatched control character could end the isolation, so all of them are shown as escape sequences. */
-const showBidiControls = (text) => String(text).replace(/[\u2029-\u202e\u2066-\u2069]/g, (character) => `\\u${character.charCodeAt(0).toString(16)}`);
+export const showBidiControls = (text) => String(text).replace(/[\u2029-\u202e\u2066-\u2069]/g, (character) => `\\u${character.charCodeAt(0).toString(16)}`);
 
 /** Return a label with its value, for a `<dl class="facts">`. */
 export const fact = (label, value) => h("div", {}, h("dt", {}, label), h("dd", {}, value));

@@ -95,10 +95,11 @@ const MARK_LABELS = {
  * recent: returns the points sampled in the browser.
  * url: returns the URL of the node's history, or null.
  * coversSameQueues: returns whether the node's history counts the same queues as the page.
+ * onLoad: gets the result of `coversSameQueues` each time that the history is loaded.
  * isPaused: returns whether the queue that the charts show is paused. The history is reloaded when this or the
  *   cluster's leader changes, so that the charts mark the pause, resume or new leader at once.
  */
-const charts = (recent, url, { coversSameQueues = () => true, isPaused = () => false }) => {
+const charts = (recent, url, { coversSameQueues = () => true, isPaused = () => false, onLoad = () => {} }) => {
   let range = sessionStorage.getItem(RANGE_STORAGE_KEY) ?? "1 h";
   let rows = [];
   let marks = [];
@@ -137,6 +138,7 @@ const charts = (recent, url, { coversSameQueues = () => true, isPaused = () => f
     try {
       const [hour, day] = await Promise.all([get(`${historyUrl}?range=1h`), RANGES[range] > HOUR && get(`${historyUrl}?range=24h`)]);
       sameQueues = await coversSameQueues();
+      onLoad(sameQueues);
       const last = toPoints(hour);
       const points = day ? [...toPoints(day).filter((item) => item.at < last[0].at), ...last] : last;
       // Correct for a wrong browser clock, using the fact that the last row is at most one step old.
@@ -179,12 +181,18 @@ setInterval(() => {
 }, SECOND);
 
 /** Return the charts of all queues together. The node's history covers all namespaces, unlike the live state. */
-export const overviewCharts = () =>
-  charts(
+export const overviewCharts = () => {
+  const note = h("p", { class: "quiet", hidden: true }, "These charts show the whole cluster, with the queues of all namespaces.");
+  const result = charts(
     () => all.recent.points,
     () => (mayReadTotals() ? "v1/history" : null),
-    { coversSameQueues: async () => (await get("v1/stats?consistency=stale")).queues === live.queues.size },
+    {
+      coversSameQueues: async () => (await get("v1/stats?consistency=stale")).queues === live.queues.size,
+      onLoad: (sameQueues) => (note.hidden = sameQueues),
+    },
   );
+  return { ...result, element: h("div", {}, note, result.element) };
+};
 
 /** Return the charts of a queue, or of all its partitions together. The caller must call `close`. */
 export const queueCharts = (name) => {
