@@ -145,7 +145,7 @@ _TABLES_BY_PAGE: dict[str, dict[str, Callable[[], str]]] = {
         "queue routes": partial(routes, "^/v1/queues(/{queue}(/purge|/copies|/restores|/notes)?)?$"),
         "pause routes": partial(routes, "{queue}/(pause|resume)$"),
         "pause fields": partial(fields, "`pause`", resp.Pause),
-        "stats routes": partial(routes, "/(stats|history)$"),
+        "stats routes": partial(routes, "/(stats|history|handlers)$"),
         "stats fields": partial(fields, "the stats", resp.Counts),
         "diagnosis routes": partial(routes, "/(causes|muted|consumers|producers|leases/end|groups)$"),
         "group fields": partial(fields, "a group", Group),

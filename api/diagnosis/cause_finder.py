@@ -44,6 +44,7 @@ from raftq.api.http import identifiers
 from raftq.api.interfaces import Node
 from raftq.api.state.consumer_records import ConsumerTracker
 from raftq.api.state.incremental_scans import RECORDS_PER_STEP, Scanner
+from raftq.api.state.lease_sampler import LeaseSampler
 from raftq.api.state.member_reports import MemberReports
 from raftq.api.state.producer_records import ProducerTracker
 from raftq.queues.active_leases import ActiveLease
@@ -85,11 +86,12 @@ class CauseFinder:
         activity: ActivityLog,
         members: MemberReports,
         producers: ProducerTracker,
+        lease_sampler: LeaseSampler,
     ) -> None:
         self._node, self._scanner, self._history = node, scanner, history
         self._consumers, self._activity, self._members = consumers, activity, members
         self._dead_letter_reasons = DeadLetterReasons(scanner, lambda: node.replica.stale())
-        self._progress = ProgressTracker()
+        self._progress, self._lease_sampler = ProgressTracker(), lease_sampler
         self._sweeps = SweepWatch()
         self._outcomes = OutcomeFinder(node, scanner, consumers)
         self._waits = WaitWatch(history)
@@ -316,8 +318,9 @@ class CauseFinder:
                 lease,
                 view.ready_of_group(key, lease.group) if lease.group and queue.blocked else 0,
                 self._progress_of(lease),
+                pace,
             )
-            for lease in leases
+            for lease, pace in zip(leases, self._lease_sampler.paces(leases), strict=True)
         ]
 
     def _progress_of(self, lease: ActiveLease) -> Progress | None:

@@ -18,6 +18,7 @@ from raftq.api.diagnosis.cause_types import (
 from raftq.api.diagnosis.consumer_activity import ConsumerActivity
 from raftq.api.diagnosis.job_progress import Progress
 from raftq.api.http import identifiers
+from raftq.api.state.lease_sampler import HandlerPace
 from raftq.queues.active_leases import ActiveLease
 
 #: Minimum time without a sign of life before a worker is reported as silent, however short its lease is.
@@ -25,6 +26,10 @@ SILENT_MS: Final = 300_000
 #: A lease is slow if it has lasted `_SLOW_FACTOR` times the queue's average, and at least `SLOW_MS_MIN`.
 _SLOW_FACTOR: Final = 10
 SLOW_MS_MIN: Final = 60_000
+#: A job must also have lasted this many times as long as its own handler's jobs.
+_HANDLER_FACTOR: Final = 3
+#: Replaces `SLOW_MS_MIN` for a handler without a known run time, unless long jobs have stalled the whole queue.
+_NEW_HANDLER_MS_MIN: Final = 300_000
 #: Replaces `SLOW_MS_MIN` in metrics, so that an ordinary job of a few minutes raises no alert.
 _ALERT_MS_MIN: Final = 300_000
 #: The report about a silent worker names the start of its lease, and the time of its last sign of life. If they are
@@ -43,6 +48,8 @@ class LeaseFacts(NamedTuple):
     waiting: int
     #: None if the lease's first message has no progress.
     progress: Progress | None = None
+    #: None if the lease's first message names no handler.
+    handler: HandlerPace | None = None
 
 
 class Workload(NamedTuple):
@@ -96,7 +103,9 @@ def _find(
         return
     silent: dict[str, list[ActiveLease]] = {}
     slow: dict[str, tuple[ActiveLease, bool]] = {}
-    paces = [_pace(item, workload, now_ms, slow_ms_min, detailed=detailed) for item in leases]
+    is_stalled = workload.waiting > 0 and all(now_ms - item.lease.since_ms >= SLOW_MS_MIN for item in leases)
+    minimums_ms = [max(slow_ms_min, _handler_slow_ms(item, is_stalled=is_stalled)) for item in leases]
+    paces = [_pace(item, workload, now_ms, ms, detailed=detailed) for item, ms in zip(leases, minimums_ms, strict=True)]
     has_average = workload.average_lease_ms is not None
     for item, pace in zip(leases, paces, strict=True):
         lease, may_progress = item.lease, pace == "may-progress"
@@ -134,6 +143,15 @@ def _find(
         for lease, may_progress in slow.values():
             advice = _CHECK_PROGRESS if may_progress else _MAY_HANG
             yield _long_lease_cause(queue, lease, workload, now_ms, "stuck" if is_stuck else "look", advice)
+
+
+def _handler_slow_ms(item: LeaseFacts, *, is_stalled: bool) -> int:
+    """Return for how long a job of this handler is normal, however short the queue's other jobs are."""
+    if item.handler is None:
+        return 0
+    if item.handler.usual_ms is None:
+        return 0 if is_stalled else _NEW_HANDLER_MS_MIN
+    return _HANDLER_FACTOR * item.handler.usual_ms
 
 
 def _pace(
@@ -192,7 +210,7 @@ def _last_seen_ms(lease: ActiveLease, last_requests: Mapping[str, int]) -> int:
 
 
 def _blocked_group_cause(queue: str, item: LeaseFacts, now_ms: int, until: str, level: Level, advice: str) -> Finding:
-    lease, waiting, _ = item
+    lease, waiting = item.lease, item.waiting
     return make_finding(
         "blocked-group",
         queue,

@@ -72,9 +72,9 @@ class HandlerReads(Reads):
         super().__init__(view._state)
 
     def backlog(
-        self, key: str, *, priority_min: int = 0, probes: int = PROBES, is_overdue: Callable[[], bool] = lambda: False
+        self, key: str, *, probes: int = PROBES, is_overdue: Callable[[], bool] = lambda: False
     ) -> BacklogSample:
-        """Estimate the ready messages of each handler, among the priorities from `priority_min` up.
+        """Estimate the ready messages of each handler.
 
         In a fair queue, a probe reads a record for each group of a block. `is_overdue` ends such a sample early.
         """
@@ -84,7 +84,6 @@ class HandlerReads(Reads):
         spans = self._spans(queue, probes, is_overdue)
         weighted = [(message, 1 + span.unread / len(span.messages)) for span in spans for message in span.messages]
         scales = _scales(queue, weighted)
-        weighted = [(message, weight) for message, weight in weighted if message.priority >= priority_min]
         names, are_all_read = _names([(m.source.block, m.number - m.source.message_range.block) for m, _ in weighted])
         counts: dict[str | None, float] = defaultdict(float)
         for name, (message, weight) in zip(names, weighted, strict=True):
@@ -145,6 +144,10 @@ class HandlerReads(Reads):
                 samples.append(LeasedSample(position, lease_id, slot, lease.since_ms, weight))
                 places.append((blocks.block_of(queue.number, message_range), number - message_range.block))
         return [sample._replace(handler=name) for sample, name in zip(samples, _names(places)[0], strict=True)]
+
+    def unacked_deliveries(self, key: str) -> int:
+        """Return how many of the queue's deliveries have ended in another way than an ack."""
+        return sum(queue.delivered - queue.acked - queue.leased for queue in self._queue_records(key))
 
     def is_held(self, sample: LeasedSample) -> bool:
         """Return whether the sample's lease still holds its message."""

@@ -1,10 +1,11 @@
 // The tabs of a queue's page, in display order.
 
 import { reasons } from "./failure_reasons.js";
-import { mayManageCluster } from "./permissions.js";
+import { may, mayManageCluster } from "./permissions.js";
 import { queueActivity } from "./queue_activity.js";
 import { finished } from "./queue_finished.js";
 import { groups } from "./queue_groups.js";
+import { handlers } from "./queue_handlers.js";
 import { jobs } from "./queue_jobs.js";
 import { settings } from "./queue_settings.js";
 import { workers } from "./queue_workers.js";
@@ -22,6 +23,7 @@ import { workers } from "./queue_workers.js";
 export const TABS = [
   { path: "", title: "Messages", open: jobs },
   { path: "finished", title: "Finished", open: finished },
+  { path: "handlers", title: "Handlers", open: handlers, mayOpen: (queue) => may("read", queue) },
   { path: "workers", title: "Workers", open: workers },
   { path: "groups", title: "Groups", open: groups, appliesTo: (settings) => (settings?.max_leased_per_group || settings?.fair) && !settings.partitions, stuck: "blocked-group" },
   { path: "reasons", title: "Reasons", open: reasons },

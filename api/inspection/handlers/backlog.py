@@ -11,9 +11,7 @@ from raftq.queues.views.view import View
 _CPU_SECONDS_MAX = 0.03
 
 
-def sample_backlog(view: View, key: str, *, priority_min: int = 0, probes: int = PROBES) -> BacklogSample:
-    """Sample the ready messages of a queue or of one partition, among the priorities from `priority_min` up."""
+def sample_backlog(view: View, key: str, *, probes: int = PROBES) -> BacklogSample:
+    """Sample the ready messages of a queue or of one partition."""
     is_fair, deadline = bool(view.options(view.names(key)[-1]).get("fair")), thread_time() + _CPU_SECONDS_MAX
-    return HandlerReads(view).backlog(
-        key, priority_min=priority_min, probes=probes, is_overdue=lambda: is_fair and thread_time() >= deadline
-    )
+    return HandlerReads(view).backlog(key, probes=probes, is_overdue=lambda: is_fair and thread_time() >= deadline)

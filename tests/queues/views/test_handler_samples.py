@@ -20,8 +20,8 @@ def send(driver, messages, priority=0, size=500):
     driver.together(*[c.Enqueue(QUEUE, [part]) for part in parts])
 
 
-def backlog(driver, **options):
-    return HandlerReads(driver.machine.view()).backlog(QUEUE, **options)
+def backlog(driver):
+    return HandlerReads(driver.machine.view()).backlog(QUEUE)
 
 
 def test_a_short_backlog_is_counted_exactly_with_the_names_of_each_framework(driver):
@@ -48,7 +48,6 @@ def test_gaps_between_sequence_numbers_do_not_distort_the_estimate(driver):
     send(driver, [job("urgent")] * 20_000, priority=5)
     send(driver, [job("new")] * 1500)
     assert backlog(driver).handlers == pytest.approx({"urgent": 20_000, "new": 1500, "old": 500}, abs=500)
-    assert backlog(driver, priority_min=1).handlers == {"urgent": 20_000}
     for _ in range(20):
         driver.lease(1000)
     assert backlog(driver).handlers == pytest.approx({"new": 1500, "old": 500}, abs=100)
