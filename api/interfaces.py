@@ -230,20 +230,25 @@ class Node(Protocol):
         ...
 
 
-class ClientConnection(Protocol):
-    """The client's HTTP connection, as the code that handles a request sees it."""
+class ClientIdentity(Protocol):
+    """Who has sent a request."""
 
     #: IP address of the client, or its /64 network for IPv6.
     address: str
     #: The client whose limits on requests and memory the current request counts against: the id of its token, or its
     #: address.
     client: str
+    #: None once the client has disconnected.
+    transport: asyncio.Transport | None
+
+
+class ClientConnection(ClientIdentity, Protocol):
+    """The client's HTTP connection, as the code that handles a request sees it."""
+
     #: True if the connection was accepted beyond the connection limit. It then serves only health checks.
     over_limit: bool
     #: Callback that runs once if incoming WebSocket frames exceed the client's memory budget.
     on_memory_limit: Callable[[], None] | None
-    #: None once the client has disconnected.
-    transport: asyncio.Transport | None
 
     def begin_request(self, request: BaseRequest) -> None:
         """Called when aiohttp has parsed a request head, to validate it. Raises Problem 400, 414 or 431."""

@@ -8,22 +8,25 @@ from __future__ import annotations
 
 import re
 import threading
-from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext, suppress
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
 from contextvars import Context
-from types import SimpleNamespace
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 from urllib.parse import parse_qsl
 
+from multidict import CIMultiDict, CIMultiDictProxy
+
 from raftq.api.http import identifiers
+from raftq.api.http.fast_parser import BufferedRequest, CommonHead
 from raftq.api.http.problems import Problem
 from raftq.api.http.responses import MSGPACK
-from raftq.api.interfaces import Limits
+from raftq.api.interfaces import ClientConnection, ClientIdentity, Limits, Node
 from raftq.api.request.context import RequestContext
 from raftq.api.request.routing import Handler
+from raftq.api.request.write_state import WriteState
 from raftq.api.routes import batches, queues, schedules, signals, topics, transactions
 from raftq.api.routes.messages.enqueue import enqueue
-from raftq.api.state.producer_records import ProducerTracker
+from raftq.api.state.admission import LargeCommandGate
 from raftq.queues import commands, replies
 from raftq.queues.features.groups.group_pauses import PAUSE_NEEDS_LIMIT
 from raftq.queues.machine import Machine
@@ -33,6 +36,9 @@ from raftq.replication.commands import SetVersion
 from raftq.replication.replica import Committed
 from raftq.replication.state_machine import Meta
 from raftq.storage.memory_transaction import MemoryTxn
+
+if TYPE_CHECKING:
+    from raftq.api.request.shared_state import SharedState
 
 #: The writes that a Recorder accepts. The table of all routes needs the extra `server`.
 _HANDLERS: dict[str, Handler] = {
@@ -88,11 +94,14 @@ class DryRun:
             self.limits = Limits(batch_messages=batch_messages)
             context = Context()
             steps = self._handle(method, target, body, namespace)
-            # The handlers suspend only to let other tasks run, so they need no event loop. Cron needs cronsim.
-            with suppress(StopIteration, _Inconclusive, ImportError):
+            # The handlers suspend only to let other tasks run, so they need no event loop.
+            with suppress(StopIteration, _Inconclusive):
                 try:
                     while True:
                         context.run(steps.send, None)
+                except ModuleNotFoundError as error:
+                    if error.name != "cronsim":  # only the extra `server` can check a cron expression
+                        raise
                 except Problem as problem:
                     if not problem.kind.startswith("unknown-") and problem.detail != PAUSE_NEEDS_LIMIT:
                         return Verdict(problem.detail, self._request_tag)
@@ -103,7 +112,7 @@ class DryRun:
         identifiers.set_namespace(namespace or identifiers.NAMESPACE)
         for pattern, handler in _HANDLERS.items():
             if found := re.fullmatch(pattern, f"{method} {path}"):
-                ctx = _Request(self, body)
+                ctx = _Request(self, method, target, body)
                 ctx.parameters = list(found.groups())
                 ctx.query = dict(parse_qsl(query))
                 await ctx.read(self.limits.batch_bytes)
@@ -142,28 +151,30 @@ class DryRun:
         return self.stale()
 
 
+class _OpenGate(LargeCommandGate):
+    """Requests come one at a time, and there is no event loop that could pass on a turn."""
+
+    @asynccontextmanager
+    async def turn(self, needed: Callable[[], bool] = lambda: True) -> AsyncIterator[bool]:
+        yield needed()
+
+
+class _NoConnection(ClientIdentity):
+    address = client = "recorder"
+    transport = None
+
+
 class _Request(RequestContext):
-    """A request without a connection, a token or admission control."""
+    """A request without a connection or a token. The handlers of `_HANDLERS` use only the base types of the casts."""
 
     disconnected = False
 
-    def __init__(self, node: DryRun, body: bytes) -> None:
-        open_gate = SimpleNamespace(small_commands=0, turn=nullcontext)
-        shared: Any = SimpleNamespace(
-            node=node,
-            version=VERSION_MAX,
-            is_replaced=False,
-            admission=SimpleNamespace(large_commands=open_gate),
-            waiters=SimpleNamespace(wait_queues=()),
-            producers=ProducerTracker(),
-        )
-        connection: Any = SimpleNamespace(client="")
-        request: Any = SimpleNamespace(raw_path="/", headers={}, remote="recorder")
-        super().__init__(shared, connection, request)
+    def __init__(self, node: DryRun, method: str, target: str, body: bytes) -> None:
+        state, connection = WriteState(cast("Node", node)), cast("ClientConnection", _NoConnection())
+        state.version = VERSION_MAX
+        state.admission.large_commands = _OpenGate()
+        head, headers = CommonHead(method, target, keep_alive=False), CIMultiDictProxy(CIMultiDict[str]())
+        request = BufferedRequest(connection, head, body, method, target, headers, len(body), keep_alive=False)
+        super().__init__(cast("SharedState", state), connection, request)
         self.arrived_at = 0.0
         self.content_type = MSGPACK
-        self.body = body
-        self.received = True
-
-    def suspended(self) -> AbstractContextManager[None]:
-        return nullcontext()

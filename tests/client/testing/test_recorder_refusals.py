@@ -279,9 +279,26 @@ def test_passes(raftq_recorder):
 def test_a_passing_test_shows_its_refusals_without_the_packages_of_a_node(tmp_path: Path) -> None:
     packages = "cronsim cryptography lmdb prometheus_client pysyncobj structlog uvloop xxhash"
     for package in packages.split():
-        (tmp_path / f"{package}.py").write_text("raise ModuleNotFoundError")
+        (tmp_path / f"{package}.py").write_text(f"raise ModuleNotFoundError(name={package!r})")
     (tmp_path / "test_user.py").write_text(USERS_TEST)
     command = [sys.executable, "-m", "pytest", "-Werror", "--disable-plugin-autoload", "-praftq.client.fixtures"]
     ended = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert "1 passed, 2 warnings" in ended.stdout
     assert "messages[0].group" in ended.stdout
+
+
+@pytest.mark.parametrize(("missing", "is_ignored"), [("cronsim", True), ("structlog", False)])
+def test_only_a_missing_cronsim_counts_as_acceptance(monkeypatch, missing, is_ignored):
+    from raftq.node import dry_run
+
+    async def handler(_ctx):
+        __import__(missing)
+
+    monkeypatch.setitem(sys.modules, missing, None)
+    monkeypatch.setitem(dry_run._HANDLERS, "PUT /imports", handler)
+    check = dry_run.DryRun(lambda: 0).check
+    if is_ignored:
+        assert check("PUT", "/imports", b"", None, 1000).refusal is None
+    else:
+        with pytest.raises(ImportError):
+            check("PUT", "/imports", b"", None, 1000)
