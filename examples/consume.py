@@ -16,9 +16,7 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 
 from examples.queues import define
-from raftq.client.client import AsyncClient
-from raftq.client.errors import OutcomeUnknown, Unavailable
-from raftq.client.models import LeasedMessage, Settled
+from raftq import AsyncClient, LeasedMessage, OutcomeUnknown, Settled, Unavailable
 
 Work = Callable[[LeasedMessage], Awaitable[None]]
 

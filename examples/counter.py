@@ -1,5 +1,7 @@
 """A counter that survives the loss of a machine: raftq's engine with another state machine, without queues and HTTP.
 
+It is for raftq's developers: the engine is not part of the public API.
+
 Start three processes, each in its terminal, and type numbers into any of them. Each prints the new total:
 
     python -m examples.counter data 1 7001 7002 7003

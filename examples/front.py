@@ -16,9 +16,7 @@ import msgspec
 from aiohttp import web
 
 from examples.queues import QUEUES, define
-from raftq.client.client import AsyncClient
-from raftq.client.errors import OutcomeUnknown, RaftqError, Refused, Unavailable
-from raftq.client.models import NewMessage
+from raftq import AsyncClient, NewMessage, OutcomeUnknown, RaftqError, Refused, Unavailable
 
 CLIENT = web.AppKey("client", AsyncClient)
 

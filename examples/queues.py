@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftq.client.client import AsyncClient
+from raftq import AsyncClient
 
 DEAD = "dead"
 QUEUES: dict[str, dict[str, Any]] = {

@@ -8,7 +8,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 
-from raftq.client.client import AsyncClient
+from raftq import AsyncClient
 
 #: Prefetch limit: the maximum number of pushed messages that are not acked yet.
 CREDIT = 100

@@ -10,9 +10,10 @@ import pkgutil
 import re
 import sys
 import textwrap
+from collections.abc import Mapping
 from functools import cache
 from pathlib import Path
-from typing import Any
+from typing import Any, is_typeddict
 
 import msgspec
 
@@ -44,6 +45,8 @@ def _item(name: str, value: Any) -> str:
         return f"- {link}: The blocking form of `{value.__orig_bases__[0].__args__[0].__name__}`."
     if inspect.isclass(value) and issubclass(value, Exception) and value.__base__ is not Exception:
         link += f" (a `{value.__bases__[0].__name__}`)"
+    if is_typeddict(value):
+        link += " (a `dict` with these keys)"
     stub = _class_stub(value) if inspect.isclass(value) else _definition(value.__name__, value)
     return f"- {link}: {_summary(value)}" + (textwrap.indent(f"\n\n```pyi\n{stub}\n```", "  ") if stub else "")
 
@@ -99,7 +102,7 @@ def _definition(name: str, function: Any) -> str:
 def _field(owner: Any, name: str) -> str:
     """Return the name and type of a field, and its default if programs create the struct themselves."""
     annotation = next(filter(None, (inspect.get_annotations(base).get(name) for base in owner.__mro__)), None)
-    text = f"{name}: {_type(annotation)}" if annotation else name
+    text = f"{name}: {_type(annotation, vars(sys.modules[owner.__module__]))}" if annotation else name
     if issubclass(owner, msgspec.Struct) and not hasattr(owner, "keys"):
         for field in _struct_fields(owner):
             if field.name == name and not field.required:
@@ -108,12 +111,16 @@ def _field(owner: Any, name: str) -> str:
     return text
 
 
-def _type(annotation: Any) -> str:
-    """Return the annotation as the source spells it, but without validation limits."""
+def _type(annotation: Any, names: Mapping[str, Any] = {}) -> str:
+    """Return the annotation as the source spells it, but without validation limits.
+
+    `names` are the globals of its module, in which a class may have the name of an alias.
+    """
+    aliases = {name: plain for name, plain in TYPE_ALIASES.items() if not inspect.isclass(names.get(name))}
     text = getattr(annotation, "__forward_arg__", annotation)
     assert isinstance(text, str), f"{annotation}: its module needs `from __future__ import annotations`"
     text = re.sub(r"Annotated\[(.*?), Meta\(.*?\)\]", r"\1", text)
-    return re.sub(r"(?<!')\b\w+", lambda word: TYPE_ALIASES.get(word[0]) or word[0], text)
+    return re.sub(r"(?<!')\b\w+", lambda word: aliases.get(word[0]) or word[0], text)
 
 
 class _Text(str):

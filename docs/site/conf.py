@@ -73,7 +73,7 @@ MENU = {
         "docs/halts",
     ),
     "Why does my message not arrive?": ("docs/problems", "docs/dashboard"),
-    "Is it safe, and fast?": ("docs/semantics", "docs/proof", "docs/benchmarks", "docs/non-goals"),
+    "Is it safe, and fast?": ("docs/semantics", "docs/proof", "docs/benchmarks", "docs/stability", "docs/non-goals"),
     "Where do I look up ...?": (
         "docs/words",
         "docs/python-api",
@@ -122,7 +122,9 @@ copybutton_prompt_text = "$ "  # in a block with prompts, copy only the commands
 default_role = "code"  # for backticks in docstrings
 add_module_names = False
 autodoc_preserve_defaults = True
-autodoc_type_aliases = python_api.TYPE_ALIASES
+autodoc_type_aliases = {
+    name: plain for name, plain in python_api.TYPE_ALIASES.items() if name != "Reason"
+}  # a model too
 python_maximum_signature_line_length = 80
 python_use_unqualified_type_names = True
 python_display_short_literal_types = True

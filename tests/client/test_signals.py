@@ -77,11 +77,15 @@ def test_the_approval_of_the_manual_pays_only_after_a_timely_yes(capsys, monkeyp
         question = ask()
         assert [shop.on_answer(question, text) for text in ("refused", "approved")] == [
             "Thank you.",
-            "Already answered.",
+            "This question is closed.",
         ]
         assert result() == "order 7: refused\n"
         question = ask()
-        assert [result(), shop.on_answer(question, "approved"), result()] == ["order 7: no answer\n", "Too late.", ""]
+        assert [result(), shop.on_answer(question, "approved"), result()] == [
+            "order 7: no answer\n",
+            "This question is closed.",
+            "",
+        ]
         shop.on_answer(ask(), "approved")
         assert result() == "order 7: refunded\n"
         shop.on_answer(ask(), "perhaps")

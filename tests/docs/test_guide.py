@@ -6,19 +6,20 @@ import os
 import re
 import subprocess
 import sys
+from itertools import dropwhile, takewhile
 from pathlib import Path
 
 import pytest
 
 from raftq.testing import Server
 from tests.docs.blocks import PROGRAM_PAGES, ROOT
-from tests.docs.programs import programs_of
+from tests.docs.programs import is_continuation, programs_of
 
 pytestmark = pytest.mark.cluster
 
 PROGRAMS = [program for page in PROGRAM_PAGES for program in programs_of(page)]
 #: Heading of a program that is a test file -> the number of its tests.
-TEST_FILES = {"Test without a cluster": 1, "Test with a real node": 2}
+TEST_FILES = {"Test without a cluster": 4, "Test with a real node": 2}
 
 
 def run(folder: Path, *arguments: str | Path) -> subprocess.CompletedProcess[str]:
@@ -55,8 +56,9 @@ def test_a_retry_of_a_debounced_job_does_not_overwrite_newer_text(tmp_path: Path
 
 @pytest.mark.parametrize(("heading", "passed"), TEST_FILES.items())
 def test_the_tests_pass(heading: str, passed: int, tmp_path: Path) -> None:
-    [program] = [each for each in PROGRAMS if each.heading == heading]
+    first, *later = dropwhile(lambda each: each.heading != heading, programs_of("docs/testing.md"))
+    continuations = takewhile(is_continuation, [each.text for each in later])
     file = tmp_path / "test_program.py"
-    file.write_text(program.text)
+    file.write_text("\n".join([first.text, *continuations]))
     ended = run(tmp_path, "-m", "pytest", "-q", "-p", "no:schemathesis", f"--rootdir={tmp_path}", file)
     assert f"{passed} passed" in ended.stdout, ended.stdout

@@ -76,3 +76,18 @@ def test_examples_are_valid_python() -> None:
     assert len(examples) > 20
     for example in examples:
         compile(example, "example", "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
+
+
+def test_the_reference_shows_models_and_dictionaries_as_what_they_are() -> None:
+    page = (ROOT / "docs/python-api.md").read_text(encoding="utf-8")
+    assert "reasons: list[Reason]" in page
+    assert re.search(r"Stats`\]\S+ \(a `dict`", page)
+
+
+def test_the_examples_import_only_public_names() -> None:
+    listed = set(re.findall(r"\[`(raftq[\w.]+)`\]", (ROOT / "docs/python-api.md").read_text(encoding="utf-8")))
+    modules = {name.rpartition(".")[0] for name in listed} | {"raftq.celery"}  # see docs/stability.md
+    files = {*ROOT.glob("examples/**/*.py"), *ROOT.glob("examples/*.md"), *ROOT.glob("docs/*.md")}
+    for file in files - {ROOT / "examples/counter.py"}:  # which says that it shows the internal engine
+        imported = re.findall(r"^ *from (raftq[\w.]*) import", file.read_text(encoding="utf-8"), re.MULTILINE)
+        assert set(imported) <= modules, file

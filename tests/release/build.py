@@ -34,10 +34,11 @@ def build(folder: Path) -> Path:
 
 
 def sources(folder: Path) -> tuple[str, str]:
-    """Return the last commit as a zip archive, whose links become text files, and as a git URL."""
+    """Return the last commit as a zip archive, whose links become text files, and as a shallow clone."""
     archive = f"{folder}/raftq.zip"
     subprocess.run(["git", "archive", "--prefix=raftq/", "--output", archive, "HEAD"], cwd=ROOT, check=True)
-    return archive, f"raftq @ git+{ROOT.as_uri()}"
+    subprocess.run(["git", "clone", "--quiet", "--depth=1", ROOT.as_uri(), f"{folder}/clone"], check=True)
+    return archive, f"{folder}/clone"
 
 
 def installed(source: str | Path) -> set[str]:
