@@ -7,7 +7,8 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
 from raftq import Rejected
-from tests.pairs.services import WAIT_SECONDS, wait_until
+from raftq.node.local.polling import wait_until
+from tests.pairs.services import WAIT_SECONDS
 
 if TYPE_CHECKING:
     from tests.pairs.scenario import Scenario
@@ -68,4 +69,4 @@ def drain(scenario: Scenario) -> None:
         return not scenario.depth(scenario.queue)
 
     with _connected(scenario) as (app, connection), app.amqp.TaskConsumer(connection, callbacks=[handle]):
-        wait_until("Celery's consumer has emptied the queue", is_empty)
+        wait_until(is_empty, WAIT_SECONDS, "Celery's consumer has emptied the queue")

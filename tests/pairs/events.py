@@ -11,9 +11,10 @@ import tomli_w
 from raftq import DeadLetter, Grant, NewMessage, Refused
 from raftq.cli.check.scan import check_workers
 from raftq.client.worker.isolation import record_lone_attempt
+from raftq.node.local.polling import wait_until
 from tests.pairs import waiting_poll
 from tests.pairs.program import NEVER_SECONDS
-from tests.pairs.services import wait_until
+from tests.pairs.services import WAIT_SECONDS
 
 if TYPE_CHECKING:
     from tests.pairs.scenario import Scenario
@@ -88,7 +89,7 @@ def compare_holds_with_lease(scenario: Scenario, queue: str) -> None:
     """A lease delivers no message whose history names a hold, and leaves no other message behind."""
     root, count = scenario.root, scenario.root.queue_settings(queue)["partitions"]
     if scenario.rows["option"] not in ("delay", "eta", "signal"):  # a short delay could end between two requests
-        wait_until("no message is delayed", lambda: not root.stats(queue)["delayed"])
+        wait_until(lambda: not root.stats(queue)["delayed"], WAIT_SECONDS, "no message is delayed")
     for name in [f"{queue}.{index}" for index in range(count or 0)] or [queue]:
         ids = {message.id for message in root.peek(name, state="any", limit=100).messages}
         free = {each for each in ids if not root.story(each).holds}
@@ -107,7 +108,7 @@ def run_alone_after_crash(scenario: Scenario, queue: str) -> None:
 
     def crash() -> None:
         expired.extend(scenario.admin.lease(queue, max=2, lease_seconds=0.1, wait_seconds=20))
-        wait_until("the leases expire", lambda: not scenario.root.stats(queue)["leased"])
+        wait_until(lambda: not scenario.root.stats(queue)["leased"], WAIT_SECONDS, "the leases expire")
 
     async def record(*arguments: Any) -> str:
         verdicts.append(await record_lone_attempt(*arguments))

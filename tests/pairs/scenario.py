@@ -25,6 +25,7 @@ from raftq import AsyncClient, Client, Grant, NewMessage, NotFound, RaftqError, 
 from raftq.cli.backups.restore_queue import open_backup
 from raftq.cli.main import run as run_command
 from raftq.client.sync import SyncConsumer, SyncDelivery
+from raftq.node.local.polling import wait_until
 from raftq.outbox.schema import TABLE
 from raftq.testing import Recorder
 from tests.pairs import celery_tasks, services, sqs_consumer
@@ -160,7 +161,7 @@ class Scenario(Program):
             return not count_rows()
 
         if not Recorder.running and not sends_all(self.sender_arguments):
-            services.wait_until("the outbox is empty", lambda: sends_all(self.handler_arguments))
+            wait_until(lambda: sends_all(self.handler_arguments), services.WAIT_SECONDS, "the outbox is empty")
 
     # Handling.
 
@@ -270,7 +271,7 @@ class Scenario(Program):
                 return False
             return True
 
-        services.wait_until("the node makes a backup", is_done)
+        wait_until(is_done, services.WAIT_SECONDS, "the node makes a backup")
 
     @property
     def has_fixed_settings(self) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import secrets
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from functools import cache
 from pathlib import Path
@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from raftq import Client, Unauthorized, outbox
 from raftq.bench import temporary_postgres
 from raftq.node.credentials import first_token
-from raftq.node.local import polling
+from raftq.node.local.polling import wait_until
 from raftq.testing import Server
 from tests.pairs.program import NEVER_SECONDS
 
@@ -30,10 +30,6 @@ class Services(NamedTuple):
     postgres_url: str | None
 
 
-def wait_until(what: str, condition: Callable[[], object]) -> None:
-    polling.wait_until(condition, WAIT_SECONDS, f"the condition: {what}")
-
-
 @contextmanager
 def running(*, with_postgres: bool) -> Iterator[Services]:
     with ExitStack() as stack:
@@ -46,7 +42,7 @@ def running(*, with_postgres: bool) -> Iterator[Services]:
         flags = "--tokens", f"--first-token-file={file}", f"--peer-secret-file={secret}", "--archive-seconds=1d"
         server = stack.enter_context(Server(*flags, f"--wait-seconds-max={NEVER_SECONDS}"))
         with Client(server.url, token=token) as client:
-            wait_until("the node accepts its first token", lambda: _is_authorized(client))
+            wait_until(lambda: _is_authorized(client), WAIT_SECONDS, "the node accepts its first token")
         postgres_url = stack.enter_context(temporary_postgres.running()).url if with_postgres else None
         yield Services(server.url, token, folder, postgres_url)
 

@@ -7,8 +7,9 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from raftq.node.local.polling import wait_until
 from tests.pairs.program import NEVER_SECONDS
-from tests.pairs.services import wait_until
+from tests.pairs.services import WAIT_SECONDS
 
 if TYPE_CHECKING:
     from tests.pairs.scenario import Scenario
@@ -21,7 +22,7 @@ def drain(scenario: Scenario) -> None:
                 return False
         return True
 
-    wait_until("the SQS consumer has emptied the queue", is_empty)
+    wait_until(is_empty, WAIT_SECONDS, "the SQS consumer has emptied the queue")
 
 
 def _receive(scenario: Scenario) -> bool:

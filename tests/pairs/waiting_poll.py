@@ -11,8 +11,9 @@ from http.client import HTTPConnection
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
+from raftq.node.local.polling import wait_until
 from tests.pairs.program import NEVER_SECONDS
-from tests.pairs.services import WAIT_SECONDS, wait_until
+from tests.pairs.services import WAIT_SECONDS
 
 if TYPE_CHECKING:
     from tests.pairs.scenario import Scenario
@@ -69,6 +70,6 @@ def _can_deliver(scenario: Scenario, queue: str) -> bool:
     if not scenario.exists(queue) or scenario.root.queue_settings(queue)["paused"]:
         return False
     if scenario.rows["queue"] == "timed":
-        wait_until("the queue's own delay has passed", has_only_long_delays)
+        wait_until(has_only_long_delays, WAIT_SECONDS, "the queue's own delay has passed")
     stats = scenario.root.stats(queue)
     return stats["ready"] + stats["leased"] > 0
