@@ -91,10 +91,13 @@ class Campaign:
 @click.option("--seed", default=1)
 @click.option("--size", default=200, help="The number of mutants in the sample.")
 @click.option("--only", default="", help="Run only the mutants of the sample whose FILE:LINE matches this pattern.")
-def main(marks: str, seed: int, size: int, only: str) -> None:
+@click.option("--areas", default=",".join(AREAS), help="The areas from which the sample is drawn.")
+def main(marks: str, seed: int, size: int, only: str, areas: str) -> None:
+    if not set(areas.split(",")) <= set(AREAS):
+        raise click.UsageError(f"choose areas from {','.join(AREAS)}")
     mutants = []
-    for name, area in AREAS.items():
-        for path in sorted(path for pattern in area.sources for path in PACKAGE.glob(pattern)):
+    for name in areas.split(","):
+        for path in sorted(path for pattern in AREAS[name].sources for path in PACKAGE.glob(pattern)):
             mutants += mutants_of(name, path)
     random.Random(seed).shuffle(mutants)
     sample = [mutant for mutant in mutants[:size] if re.search(only, mutant.name)]
