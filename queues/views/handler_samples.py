@@ -24,7 +24,7 @@ PROBES: Final = 48
 _PROBE_MESSAGES: Final = 5
 #: A sample ends early once it has read this much.
 _BYTES_MAX: Final = 2 * 1024 * 1024
-#: Django names its task in the body. A sample reads only this many large bodies, which stand for the others.
+#: Django names its task in the body. A sample reads at most this many large bodies, which stand for the others.
 _LARGE_BODIES_MAX: Final = 3
 #: Leases are drawn from this many of a queue's oldest.
 _LEASES_MAX: Final = 5_000
@@ -190,7 +190,9 @@ def _names(places: Sequence[tuple[Block, int]]) -> tuple[list[str | None], bool]
         names.append(handler_of(message))
         if names[-1] is None and isinstance(block, LargeBlock) and message.kind == message_format.JSON:
             large.append(len(names) - 1)
-    step = -(-len(large) // _LARGE_BODIES_MAX) or 1
+    largest_bytes = max((places[index][0].bytes for index in large), default=1)
+    bodies = min(_LARGE_BODIES_MAX, _BYTES_MAX // largest_bytes + 1)
+    step = -(-len(large) // bodies) or 1
     for start in range(0, len(large), step):
         neighbors = large[start : start + step]
         block, offset = places[neighbors[len(neighbors) // 2]]

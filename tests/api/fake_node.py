@@ -375,6 +375,7 @@ class LocalNode:
         bound = socket.socket()
         bound.bind(("127.0.0.1", 0))
         await self.api.start(bound, ssl)
+        await self.api.shared.lease_sampler.close()  # its rounds at random times would disturb tests that count work
         self.port = bound.getsockname()[1]
         self.url = f"{'http' if ssl is None else 'https'}://127.0.0.1:{self.port}"
         return self.url

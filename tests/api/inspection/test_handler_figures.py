@@ -10,11 +10,6 @@ from tests.api.token_helpers import bearer, guarded
 JOBS = "/v1/queues/jobs"
 
 
-@pytest.fixture(autouse=True)
-def only_explicit_samples(monkeypatch):
-    monkeypatch.setattr(lease_sampler, "_INTERVAL_SECONDS", 3600)
-
-
 async def send(client, *kinds):
     await client("POST", f"{JOBS}/messages", {"messages": [{"body": 1, "attributes": {"kind": k}} for k in kinds]})
 

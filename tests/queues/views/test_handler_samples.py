@@ -60,3 +60,11 @@ def test_only_a_few_large_bodies_are_read(driver):
     blocks = driver.machine.view()._state.blocks
     assert backlog(driver) == ({"video": 20, "shop.ship": 20}, 40, False)
     assert blocks.read_bytes < 4 * len(body)
+
+
+def test_only_one_huge_body_is_read(driver):
+    body = b'{"task":"shop.ship","args":"%s"}' % (b"x" * 2_200_000)
+    send(driver, [pack_message(body)] * 2, size=1)
+    driver.restart()
+    assert backlog(driver).handlers == {"shop.ship": 2}
+    assert driver.machine.view()._state.blocks.read_bytes < 2 * len(body)
