@@ -70,7 +70,7 @@ class LeaseSampler:
         self._node, self._scanner = node, scanner
         #: By queue number, so that a queue which is purged, or created again, starts without samples.
         self._queues: OrderedDict[int, _QueueUsage] = OrderedDict()
-        self._random = Random()  # noqa: S311
+        self._random = Random()  # noqa: S311 - a sample needs no secrecy
         self._cpu_seconds = 0.0
         self._task: asyncio.Task[None] | None = None
 

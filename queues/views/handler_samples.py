@@ -101,7 +101,7 @@ class HandlerReads(Reads):
             cuts = sorted({0, head.number, end - queue.ready // 2, end})
             spans += [self._probe(queue, head, low, high) for low, high in pairwise(cuts)]
         # Irregular cuts do not fall in step with a producer's pattern. The seed keeps an idle queue's figures steady.
-        random = Random(0)  # noqa: S311
+        random = Random(0)  # noqa: S311 - a sample needs no secrecy
         is_short = queue.ready <= probes * (_PROBE_MESSAGES - 1)
         for _ in range(probes):
             index = max(range(len(spans)), key=lambda index: spans[index].unread)
