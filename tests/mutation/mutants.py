@@ -24,13 +24,17 @@ _FUNCTION = ast.FunctionDef | ast.AsyncFunctionDef
 class Mutant:
     area: str
     path: Path
-    module: ModuleType
     tree: ast.Module
     mutation: Mutation
 
     @property
     def name(self) -> str:
         return f"{self.path.relative_to(PACKAGE)}:{self.mutation.source_span.start_line}"
+
+    @property
+    def module(self) -> ModuleType:
+        """Imported late, because Django's modules need the settings of their tests."""
+        return import_module(".".join(self.path.with_suffix("").parts[1:]).removesuffix(".__init__"))
 
     @property
     def lines(self) -> range:
@@ -92,7 +96,6 @@ def mutants_of(area: str, path: Path) -> Iterator[Mutant]:
     """Yield the mutants within the functions of a file, except for those in a call of a logger."""
     source = path.read_text()
     tree = ast.parse(source)
-    module = import_module(".".join(path.with_suffix("").parts[1:]).removesuffix(".__init__"))
     lines = source.splitlines()
     mutable = set(range(1, len(lines) + 1))
     for node in ast.walk(tree):
@@ -104,4 +107,4 @@ def mutants_of(area: str, path: Path) -> Iterator[Mutant]:
     _, mutations, _, _ = create_mutations(str(path), "\n".join(lines) + "\n", mutable)
     for mutation in mutations:
         if isinstance(mutation.contained_by_top_level_function, libcst.FunctionDef):
-            yield Mutant(area, path, module, tree, mutation)
+            yield Mutant(area, path, tree, mutation)
