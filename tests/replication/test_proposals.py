@@ -11,6 +11,7 @@ from raftq.replication.proposals import ForwardedProposal, Proposals
 from raftq.replication.replica import NothingReady, Overloaded, ReplicaError
 from raftq.replication.state_machine import NextEntry
 from tests.replication.helpers import OWN, enter, names, proposals
+from tests.support.waiting import until
 
 #: One of a follower's client.
 ASKED = ForwardedProposal("n2", 1, lambda *_: None)
@@ -155,7 +156,7 @@ async def test_lingering_commands_precede_the_next_command_in_its_entry() -> Non
     due = asyncio.Event()
     pending = proposals(lambda: 0.0, due.set)
     for name in "ab":
-        pending.add(command(name), 1, ASKED, name, None, 3600)
+        pending.add(command(name), 1, ASKED, "worker", None, 3600)
     assert (pending.is_entry_due, due.is_set()) == (False, False)
     pending.add(command("c"), 1, ASKED, "c")
     assert (pending.is_entry_due, due.is_set()) == (True, True)
@@ -180,3 +181,26 @@ async def test_a_lingering_command_that_has_left_delays_no_later_command(end) ->
     end(pending)
     pending.add(command("b"), 1, ASKED)
     assert pending.is_entry_due
+
+
+@pytest.mark.parametrize(("appended_at", "waited"), [(5, 0), (20, 0), (23, 3)])
+async def test_lingering_does_not_count_as_commit_latency(appended_at, waited) -> None:
+    now = 0
+    pending = proposals(lambda: now)
+    pending.add(command("a"), 1, ASKED, "", None, 20)
+    now = appended_at
+    enter(pending, 1)
+    now += 1
+    pending.on_committed(1)
+    assert (pending._stages.waited.sum, pending._stages.latency.sum) == (waited, waited + 1)
+
+
+async def test_no_later_command_overtakes_a_lingering_command() -> None:
+    """Otherwise an enqueue could be dropped as the duplicate of a unique job whose ack had already arrived."""
+    pending, log = proposals(), list[str]()
+    for index, (name, seconds) in enumerate([("a1", 3600), ("b1", 3600), ("a2", 0)], 1):
+        pending.add(command(name), 1, ASKED, name[0], None, seconds)
+        if pending.is_entry_due:
+            log += names(enter(pending, index))
+    await until(lambda: pending.is_entry_due or not pending.queued)
+    assert log + names(enter(pending, 4)) == ["a1", "b1", "a2"]
