@@ -54,6 +54,7 @@ SHAPES = {
     "total": "the workers have a total_concurrency",
     "late-queue": "the workers start before their queues exist",
     "trickle": "messages arrive five at a time",
+    "bursts": "requests reach the node together, so that those of two workers share a round",
     "batch": "the messages of each queue are a batch with a callback",
     "older-node": "at first, half of the lease requests with `ack` reach a node that refuses the field",
     "chain": "every third message has a follow-up message",
@@ -97,6 +98,7 @@ def features_of(seed):
         "stops": 0.5,
         "chunks": 0.5,
         "long": share / 3,
+        "bursts": 0.0,  # only on request, since it needs two workers that take single jobs
         "two-clusters": share / 2,
     }
     shares |= dict.fromkeys(("slow-start", "recycle", "child-dies", "failed-start"), 0.5)  # they need `processes`

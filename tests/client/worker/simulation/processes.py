@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import heapq
 import itertools
+import math
 import random
 import sys
 from collections import Counter
@@ -25,6 +26,8 @@ from tests.client.worker.simulation.child_processes import SimulatedChild
 OTHER_URL = "http://y"
 #: With the feature `older-node`, the time at which all nodes are upgraded.
 UPGRADE_SECONDS = 30.0
+#: With the feature `bursts`, requests arrive only at multiples of this time.
+BURST_SECONDS = 1 / 32
 
 
 class Process(NodeLoop):
@@ -92,6 +95,8 @@ class Network:
             await asyncio.sleep(0.001)
             return Response(self._process.random.choice([400, 404, 413]), {}, b"<html>")
         future, arrives_at = self._process.create_future(), world.now + world.latency()
+        if "bursts" in world.features:
+            arrives_at = math.ceil(arrives_at / BURST_SECONDS) * BURST_SECONDS
         if not self._is_silent(exchange):
             server.deliver(arrives_at, lambda: server.create_task(self._serve(exchange, connection, future)))
         try:
