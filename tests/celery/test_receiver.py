@@ -159,19 +159,23 @@ async def test_a_cancelled_consumer_releases_the_task_that_waits_for_room(client
         assert (await tasks(client, "ready", "other"), await tasks(client, "leased")) == ({"x": 0}, {"a": 0})
 
 
+@pytest.mark.parametrize("verb", ["ack", "reject"])
 @with_memory_node
-async def test_an_ack_during_an_outage_is_sent_after_it(client, monkeypatch):
+async def test_a_settlement_during_an_outage_is_sent_after_it(client, monkeypatch, verb):
     await send(client, "a")
     async with consuming(client) as celery:
         with monkeypatch.context() as patch:
             patch.setattr(MemoryNode, "send", refuse)
-            await celery.settle(0)
+            await celery.settle(0, verb, "KeyError")
             start = now()
             await celery.receiver.finish_settlements(3)
             assert round(now() - start) == 3
             await asyncio.sleep(65)
         await asyncio.sleep(15)
         assert (celery.names, await tasks(client, "any")) == ("a", {})
+        if verb == "reject":
+            [letter] = (await client.peek("dead")).messages
+            assert letter.dead_letter.reason == "rejected: KeyError"
 
 
 @pytest.mark.parametrize("max_failures", [2, 20])

@@ -3,12 +3,14 @@
 These tests run Celery's own request, tracer and pool `solo` in this process.
 """
 
+import asyncio
 import pickle
 from unittest.mock import Mock
 
 import pytest
 from celery import _state, chord, group
 from celery.app import trace
+from celery.concurrency import thread
 from celery.concurrency.solo import TaskPool
 from celery.exceptions import ChordError, Reject
 from celery.worker import state
@@ -31,10 +33,12 @@ class Shop:
         self.app = app = site.app(**{"task_acks_late": True, "result_backend": "cache+memory://"} | settings)
 
         @app.task(name="job", shared=False, bind=True)
-        def job(task, *_, retry=None, fails=False):
+        def job(task, *_, retry=None, fails=False, replace=None):
             self.runs.append(task.request.id)
             if retry:
                 raise task.retry(countdown=0, **FAULTS[retry])
+            if replace:
+                task.replace(job.s().set(**FAULTS[replace]))
             if fails:
                 raise ZeroDivisionError
 
@@ -45,7 +49,7 @@ class Shop:
         self.job, self.on_error = job, on_error.s()
         site.client.define_queue("celery", {"dead_letter_queue": "dead"})
 
-    def run_next_task(self, fault=None):
+    def run_next_task(self, fault=None, pool=TaskPool):
         """fault: the options to add to each signature that follows the task."""
         with self.app.connection() as connection:
             [message] = receive(connection, [self.app.amqp.default_queue], 1, prefetch_count=1)
@@ -68,7 +72,8 @@ class Shop:
                 decoded=True,
             )
             request._content_type = None  # the body is decoded
-            request.execute_using_pool(TaskPool(app=self.app))
+            request.execute_using_pool(running := pool(1, app=self.app))
+            running.stop()
 
     enabled = True
 
@@ -100,15 +105,15 @@ def make_shop(site, monkeypatch):
 
 @pytest.mark.parametrize("acks", ["late", "early"])
 @pytest.mark.parametrize("fault", FAULTS)
-@pytest.mark.parametrize("successor", ["retry", "step", "callback", "two callbacks"])
+@pytest.mark.parametrize("successor", ["retry", "replace", "step", "callback", "two callbacks"])
 def test_a_task_with_an_unsent_successor_is_requeued_or_fails(site, make_shop, successor, fault, acks):
     shop = make_shop(task_acks_late=acks == "late")
     job, on_error = shop.job, shop.on_error
     if successor == "step":
         last = (job.s() | job.s()).apply_async(link_error=on_error)
         results = [last.parent, last]
-    elif successor == "retry":
-        results = [job.s(retry=fault).apply_async(link_error=on_error)]
+    elif successor in ("retry", "replace"):
+        results = [job.s(**{successor: fault}).apply_async(link_error=on_error)]
     else:
         results = [job.s().apply_async(link=[job.s() for _ in successor.split()], link_error=on_error)]
     shop.run_next_task(fault)
@@ -271,3 +276,65 @@ def test_a_chain_without_a_result_backend_fails_too(site, make_shop):
     (shop.job.s() | shop.job.s()).delay()
     shop.run_next_task("no route")
     assert (shop.events.count("task-failed"), site.tasks("dead")) == (1, ["job"])
+
+
+def test_a_requeued_task_sends_each_part_of_its_chord_once(site, make_shop, monkeypatch, tmp_path):
+    shop = make_shop(result_backend=f"file://{tmp_path}")
+    monkeypatch.setattr(receiver, "BACKOFF_SECONDS", (0,) * 9)
+    first, second, body = (shop.job.s().set(queue=name) for name in ("first", "full", "body"))
+    (shop.job.s() | group(first, second) | body).delay()
+    shop.run_next_task()
+    shop.run_next_task()
+    monkeypatch.setattr(broker.AsyncClient, "enqueue", broker.AsyncClient.enqueue.__kwdefaults__["real"])
+    shop.run_next_task()
+    sent = [site.tasks(name) for name in ("celery", "first", "full", "body")]
+    assert sent == [[], ["job"], ["job"], ["celery.chord_unlock"]]
+
+
+def test_a_workflow_that_is_sent_again_with_the_same_ids_skips_nothing(site, make_shop, monkeypatch, tmp_path):
+    shop = make_shop(result_backend=f"file://{tmp_path}")
+    monkeypatch.setattr(receiver, "BACKOFF_SECONDS", (0,) * 9)
+    members = group([shop.job.s().set(queue=name) for name in ("first", "full")])
+    members.freeze()
+    for _ in range(2):
+        shop.job.apply_async(task_id="nightly", link=members)
+        with shop.app.connection() as connection:
+            receive(connection, [shop.app.amqp.default_queue], 1, prefetch_count=1)[0].requeue()
+        shop.run_next_task()
+        site.client.purge_queue("celery")
+    assert site.tasks("first") == ["job", "job"]
+
+
+def test_a_chord_that_gets_new_ids_in_each_attempt_is_sent_whole(site, make_shop, monkeypatch, tmp_path):
+    shop = make_shop(result_backend=f"file://{tmp_path}")
+    monkeypatch.setattr(receiver, "BACKOFF_SECONDS", (0,) * 9)
+    first, second, body = (shop.job.s().set(queue=name) for name in ("first", "full", "body"))
+    shop.job.apply_async(link=chord([first.set(task_id="first"), second], body.set(task_id="body")))
+    shop.run_next_task()
+    shop.run_next_task()
+    assert (site.tasks("first"), site.tasks("body")) == (["job"] * 2, ["celery.chord_unlock"] * 2)
+
+
+def test_a_half_sent_replacement_fails_instead_of_adding_a_polling_task_with_each_attempt(site, make_shop, tmp_path):
+    shop = make_shop(result_backend=f"file://{tmp_path}")
+
+    @shop.app.task(name="split", shared=False, bind=True)
+    def split(task):
+        task.replace(group(shop.job.s().set(queue=name) for name in ("first", "full")))
+
+    result = split.delay()
+    shop.run_next_task()
+    assert (result.state, site.tasks("dead")) == ("FAILURE", ["split"])
+
+
+@pytest.mark.parametrize("error", [OSError, asyncio.CancelledError])
+def test_a_task_that_the_pool_of_threads_drops_is_requeued_and_then_rejected(site, make_shop, monkeypatch, error):
+    shop = make_shop()
+    monkeypatch.setattr(receiver, "BACKOFF_SECONDS", (0,))
+    monkeypatch.setattr("celery.worker.request.trace_task_ret", Mock(side_effect=error))
+    shop.job.delay()
+    shop.run_next_task(pool=thread.TaskPool)
+    assert (site.tasks(), list(state.active_requests)) == (["job"], [])
+    shop.run_next_task(pool=thread.TaskPool)
+    [letter] = site.client.peek("dead").messages
+    assert error.__name__ in letter.dead_letter.reason
