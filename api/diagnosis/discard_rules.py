@@ -20,6 +20,8 @@ def find(view: View, now_ms: int, keys: Sequence[str], *, detailed: bool) -> Ite
         record = IncidentReads(view).discards().get(key)
         if not record or not record.count or now_ms - record.last_ms >= (SHOWN_MS if detailed else EPISODE_GAP_MS):
             continue
+        if not detailed and _has_dead_letter_queue(view, key):
+            continue
         late = view.late_discards().get(key)
         if late is not None and late.at_ms == record.since_ms and late.messages == record.count:
             continue  # `find_late` reports the same messages
@@ -44,16 +46,19 @@ def find(view: View, now_ms: int, keys: Sequence[str], *, detailed: bool) -> Ite
         )
 
 
+def _has_dead_letter_queue(view: View, key: str) -> bool:
+    return (settings := view.settings(key)) is not None and settings.dead_letter_queue is not None
+
+
 def _advice(view: View, key: str, record: QueueDiscards) -> str:
-    name, settings, mode = identifiers.queue_name(key), view.settings(key), view.archive_mode(key).mode
+    name, mode = identifiers.queue_name(key), view.archive_mode(key).mode
     advice = "The queue now has a dead-letter queue."
-    if settings is None or settings.dead_letter_queue is None:
+    if not _has_dead_letter_queue(view, key):
         advice = f"`raftq queues set {name} --dead-letter-queue {name}.dead` keeps such messages from now on."
     if mode == "off":
         return f"{advice} The queue's archive is off, so the producer must send them again."
-    outcomes = {"dropped": record.rejected + record.failed, "expired": record.expired}
-    options = "".join(f" --outcome {outcome}" for outcome, count in outcomes.items() if count)
-    selection = f"{name}{options} --since {_timestamp(record.since_ms)}"
+    # The filters never change during an incident: other filters would start a second replay of the same jobs.
+    selection = f"{name} --outcome dropped --outcome expired --since {_timestamp(record.since_ms)}"
     advice += f" While the archive has them, `raftq archive list {selection}` shows them."
     if mode == "no-bodies":
         return f"{advice} It has no bodies, so the producer must send them again."

@@ -87,6 +87,8 @@ def _merge(nodes: Iterable[NodeSends]) -> dict[str, dict[str, Sends]]:
         for item in node.producers:
             merged = by_queue.setdefault(item.queue, {}).setdefault(item.worker, item)
             if merged is not item:
+                if item.last_ms > merged.last_ms:
+                    merged.token = item.token
                 merged.since_ms, merged.last_ms = min(merged.since_ms, item.since_ms), max(merged.last_ms, item.last_ms)
                 merged.longest_gap_ms = max(merged.longest_gap_ms, item.longest_gap_ms)
                 merged.times = sorted(merged.times + item.times)[-SENDS_MAX:]
@@ -94,7 +96,8 @@ def _merge(nodes: Iterable[NodeSends]) -> dict[str, dict[str, Sends]]:
 
 
 def _is_idle_relay(sends: Sends, nodes: Iterable[NodeSends]) -> bool:
-    return any(node.heartbeats.get(sends.worker, 0) >= sends.last_ms + _IDLE_RELAY_MS for node in nodes)
+    relay = sends.worker, sends.token
+    return any(node.heartbeats.get(relay, 0) >= sends.last_ms + _IDLE_RELAY_MS for node in nodes)
 
 
 def _period_ms(gaps: Sequence[int]) -> int | None:

@@ -105,10 +105,8 @@ class WaitWatch:
     def _find_starved(
         self, view: View, queue: QueueDiagnostics, lowest: LowestPriority, now_ms: int, age_ms_min: int
     ) -> Finding | None:
-        if queue.blocked:  # the first message may wait for its group instead
+        if queue.blocked or lowest.higher is None:  # the first message may wait for its group, or is delivered next
             self._fronts.pop(queue.key, None)
-            return None
-        if lowest.higher is None:
             return None
         front, delivered = self._fronts.get(queue.key), view.counter_values(queue.key)["delivered"]
         if front is None or front.message != lowest.first:

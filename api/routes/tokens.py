@@ -86,7 +86,8 @@ async def list_all(ctx: RequestContext) -> Response:
 
 async def read_own(ctx: RequestContext) -> Response:
     """GET /v1/token: Read the details of the token that this request uses."""
-    ctx.shared.producers.record_heartbeat(ctx.worker, ctx.node.replica.wall_ms())
+    token_name = None if ctx.token is None else ctx.token.name
+    ctx.shared.producers.record_heartbeat(ctx.worker, token_name, ctx.node.replica.wall_ms())
     return ctx.respond(Rights(None if ctx.token is None else _to_response(ctx.token)))
 
 

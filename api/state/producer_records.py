@@ -42,6 +42,7 @@ class Sends(Struct, array_like=True, gc=False):
     longest_gap_ms: int = 0
     #: The latest sends, oldest first.
     times: list[int] = []
+    token: str | None = None
 
     @property
     def is_relay(self) -> bool:
@@ -52,8 +53,8 @@ class NodeSends(Struct, array_like=True):
     #: Every producer that has used the node since this time is listed.
     known_since_ms: int
     producers: list[Sends]
-    #: Name of an outbox relay -> time of its last heartbeat.
-    heartbeats: dict[str, int]
+    #: (name of an outbox relay, name of its token) -> time of its last heartbeat.
+    heartbeats: dict[tuple[str, str | None], int]
 
 
 class ProducerTracker:
@@ -62,7 +63,7 @@ class ProducerTracker:
         #: each producer's oldest minute, come first.
         self._sent: OrderedDict[Producer, tuple[dict[int, int], Sends]] = OrderedDict()
         self._known_since_ms = 0
-        self._heartbeats: dict[str, int] = {}
+        self._heartbeats: dict[tuple[str, str | None], int] = {}
 
     def record(self, producer: Producer, messages: int, wall_ms: int, is_delayed: bool = False) -> None:
         """Record that an enqueue of this many messages was committed at `wall_ms`.
@@ -71,7 +72,8 @@ class ProducerTracker:
         """
         record, minute = self._sent.get(producer), wall_ms // _MINUTE_MS
         if record is None:
-            record = self._sent[producer] = {}, Sends(producer.queue, producer.worker, wall_ms, wall_ms - _BURST_MS)
+            first = Sends(producer.queue, producer.worker, wall_ms, wall_ms - _BURST_MS, token=producer.token)
+            record = self._sent[producer] = {}, first
             self._known_since_ms = self._known_since_ms or wall_ms
             if len(self._sent) > _TRACKED_MAX:
                 _, (_, evicted) = self._sent.popitem(last=False)
@@ -88,10 +90,10 @@ class ProducerTracker:
             if sends.is_relay or (not is_delayed and messages < _BULK_MESSAGES):
                 sends.times = [*sends.times[1 - SENDS_MAX :], wall_ms]
 
-    def record_heartbeat(self, worker: str, wall_ms: int) -> None:
+    def record_heartbeat(self, worker: str, token: str | None, wall_ms: int) -> None:
         if worker.startswith(RELAY_PREFIX):
-            self._heartbeats.pop(worker, None)
-            self._heartbeats[worker] = wall_ms
+            self._heartbeats.pop((worker, token), None)
+            self._heartbeats[worker, token] = wall_ms
             if len(self._heartbeats) > _TRACKED_MAX:
                 del self._heartbeats[next(iter(self._heartbeats))]
 

@@ -133,7 +133,7 @@ class JobTimings:
         self.minute_end_ms = self._current.end_ms
         self.lease_weights, self.ack_weights = _Weights(), _Weights()
         #: Gets (wall time, queue key, run time in ms) for one job of each sampled ack.
-        self.on_run_time: Callable[[int, str, int], None] = lambda _now_ms, _key, _run_ms: None
+        self.on_run_time: Callable[[int, str, int, int], None] = lambda _now_ms, _key, _run_ms, _jobs: None
         self._has_logged_bug = False
 
     def _on_bug(self, error: Exception) -> None:
@@ -209,7 +209,8 @@ class JobTimings:
                 if held:
                     samples.append((queue.ids_number, meta.wall_ms - lease.since_ms, held.bit_count() * step * weight))
         if samples:
-            self.on_run_time(meta.wall_ms, queue.key, samples[meta.index % len(samples)][1])
+            _, run_ms, jobs = samples[meta.index % len(samples)]
+            self.on_run_time(meta.wall_ms, queue.key, run_ms, jobs * len(samples))
         return samples
 
     def after_ack(self, samples: list[Sample]) -> None:

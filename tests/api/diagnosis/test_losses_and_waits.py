@@ -215,3 +215,44 @@ async def test_a_silent_relay_is_reported_unless_its_heartbeats_continue(client:
     if is_alive:
         await client("GET", "/v1/token", headers={"Raftq-Worker": "outbox-relay@db:1"})
     assert list(await causes(client)) == ([] if is_alive else ["stopped-producer"])
+
+
+async def test_discards_leave_the_list_once_the_queue_has_a_dead_letter_queue(client: Client) -> None:
+    await send(client)
+    await settle(client, "reject")
+    assert "discarded-jobs" in await causes(client)
+    await client("PATCH", JOBS, {"dead_letter_queue": "jobs.dead"})
+    assert await causes(client) == {}
+    assert "archive replay" in (await causes(client, JOBS))["discarded-jobs"]["help"]
+
+
+async def test_the_advised_replay_keeps_its_filters_so_that_repeating_it_runs_no_job_twice(client: Client) -> None:
+    await send(client)
+    await settle(client, "reject")
+    advice = (await causes(client))["discarded-jobs"]["help"]
+    await send(client, expires_seconds=1)
+    wait(client, 5)
+    assert (await causes(client))["discarded-jobs"]["help"] == advice
+
+
+async def test_a_heartbeat_of_another_token_does_not_hide_a_stopped_relay(client: Client) -> None:
+    tracker, relay = client.node.api.shared.producers, "outbox-relay@db:1"
+    await send(client)
+    await settle(client)
+    for seconds in range(1, 20):
+        tracker.record(Producer("default/jobs", relay, "shop"), 1, client.replica.clock_ms)
+        wait(client, seconds)
+    wait(client, 240)
+    await client("GET", "/v1/token", headers={"Raftq-Worker": relay})
+    assert list(await causes(client)) == ["stopped-producer"]
+
+
+async def test_a_message_that_was_delivered_meanwhile_has_not_been_passed_over(client: Client) -> None:
+    await send(client)
+    for _ in range(3):
+        await send(client, 10, priority=5)
+        assert "starved-priority" not in await causes(client, JOBS)
+        await settle(client, count=10)
+        await settle(client, "release")
+        wait(client, 15)
+        await causes(client, JOBS)

@@ -121,6 +121,23 @@ async def test_a_span_names_the_failure_that_the_worker_finds_after_the_call(cli
     assert [span.attributes["error.type"] for span in exporter.get_finished_spans()] == [failure]
 
 
+@pytest.mark.parametrize("noticed_by", ["the extension", "the ack"])
+async def test_a_span_shows_a_lost_lease(client, exporter, noticed_by):
+    worker = Worker(client)
+
+    @worker.handler("jobs", retries=0, dead_letter_queue="dead")
+    async def charge(delivery: Delivery) -> None:
+        await client.reject("jobs", [delivery.receipt])
+        if noticed_by == "the extension":
+            await delivery._leases.extend([delivery._wrapped])
+            await asyncio.Event().wait()
+
+    await client.queue("jobs").enqueue(1)
+    await worker.run(signals=False, until_empty=True)
+    [span] = exporter.get_finished_spans()
+    assert (span.attributes["error.type"].rpartition(".")[2], span.status.is_ok) == ("LeaseLost", False)
+
+
 async def test_a_request_is_one_span_and_only_within_a_trace(
     client: AsyncClient, exporter: InMemorySpanExporter
 ) -> None:

@@ -35,6 +35,7 @@ _TWINS = (
     "priorities",
     "group retries",
     "restarted beat",
+    "restarted beat of instant jobs",
     "relay at dusk",
     "closing time",
     "scale-down",
@@ -91,13 +92,14 @@ class QuietRun(Simulation):
         self.after(5, partial(self._overload, factor))
 
     def _beat(self, period: float) -> None:
+        body = b"instant" if "instant" in self.event else b"good"
         if self.event == "heartbeats":  # the worker is shut down after a while
             if self.now < 2 * self._start:
                 self._send("worker", key=_EVENTS)
         elif self.now < self._start:
-            self._send("beat-1")
-        elif self.event == "restarted beat" and self.now > self._start + 60:
-            self._send("beat-2")
+            self._send("beat-1", body)
+        elif "restarted" in self.event and self.now > self._start + 60:
+            self._send("beat-2", body)
         self.after(period + self._rng.uniform(-0.2, 0.02), partial(self._beat, period))
 
     def _arrive(self) -> None:
@@ -118,7 +120,7 @@ class QuietRun(Simulation):
                 return
             self._free_slots -= 1
             body = bytes(message_format.unpack_message(leased.details[0].data).body)
-            seconds = self._duration * self._rng.uniform(0.5, 1.5)
+            seconds = 0 if body == b"instant" else self._duration * self._rng.uniform(0.5, 1.5)
             self.after(seconds, partial(self._finish, leased.reply, body))
 
     def _finish(self, leased: leases.Leased, body: bytes) -> None:
@@ -141,7 +143,7 @@ class QuietRun(Simulation):
             if second % 60 == 0:
                 await shared.history.sample_queues()
                 if self.event != "stopped relay" or second < self._start:
-                    shared.producers.record_heartbeat(_RELAY, self._replica.clock_ms)
+                    shared.producers.record_heartbeat(_RELAY, None, self._replica.clock_ms)
             shared.consumers.record_request(_JOBS, "worker", self._replica.clock_ms)
             self._node.forget_causes()
             self.causes = {finding.cause.type for finding in await shared.causes.find_all() if finding.key}

@@ -1,0 +1,16 @@
+"""A queue with quick and long jobs is slower only if some of its jobs are."""
+
+import pytest
+
+from raftq.queues.views.run_time_trends import Trend
+
+
+@pytest.mark.parametrize(
+    ("later_ms", "is_slower"), [([3000], False), ([30_000], True), ([3000] * 10, True), ([2] * 9 + [3000], False)]
+)
+def test_quick_jobs_that_stop_coming_are_no_slowdown(later_ms: list[int], is_slower: bool) -> None:
+    trend = Trend()
+    for second in range(1, 360):
+        for run_ms in [2] * 9 + [3000] if second < 300 else later_ms:
+            trend.add(second * 1000, run_ms, 1)
+    assert (trend.slowdown is not None) == is_slower
