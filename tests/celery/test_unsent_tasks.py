@@ -278,10 +278,16 @@ def test_a_chain_without_a_result_backend_fails_too(site, make_shop):
     assert (shop.events.count("task-failed"), site.tasks("dead")) == (1, ["job"])
 
 
-def test_a_requeued_task_sends_each_part_of_its_chord_once(site, make_shop, monkeypatch, tmp_path):
+@pytest.mark.parametrize("member", ["task", "chain", "chord", "chord and chain"])
+def test_a_requeued_task_sends_each_part_of_its_chord_once(site, make_shop, monkeypatch, tmp_path, member):
     shop = make_shop(result_backend=f"file://{tmp_path}")
     monkeypatch.setattr(receiver, "BACKOFF_SECONDS", (0,) * 9)
+    shop.app.conf.task_routes = {"celery.chain": {"queue": "inner"}}
     first, second, body = (shop.job.s().set(queue=name) for name in ("first", "full", "body"))
+    if "chord" in member:
+        first = chord([first], shop.job.s().set(queue="inner"))
+    if "chain" in member:
+        first |= shop.job.s().set(queue="inner")
     (shop.job.s() | group(first, second) | body).delay()
     shop.run_next_task()
     shop.run_next_task()
@@ -338,3 +344,17 @@ def test_a_task_that_the_pool_of_threads_drops_is_requeued_and_then_rejected(sit
     shop.run_next_task(pool=thread.TaskPool)
     [letter] = site.client.peek("dead").messages
     assert error.__name__ in letter.dead_letter.reason
+
+
+def test_a_task_that_raises_after_it_has_sent_its_retry_is_no_dead_letter(site, make_shop):
+    shop = make_shop(options={"reject_failures": True})
+
+    @shop.app.task(name="twofold", shared=False, bind=True, max_retries=1)
+    def twofold(task):
+        task.retry(countdown=0, throw=False)
+        raise KeyError
+
+    twofold.delay()
+    for waiting, dead in [(["twofold"], []), ([], ["twofold"])]:
+        shop.run_next_task()
+        assert (site.tasks(), site.tasks("dead")) == (waiting, dead)

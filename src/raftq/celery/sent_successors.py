@@ -12,10 +12,11 @@ from __future__ import annotations
 import functools
 import logging
 import uuid
+from collections.abc import Iterator
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
-from celery import Celery
+from celery import Celery, chord, current_app
 from celery.backends.base import DisabledBackend
 
 from raftq.celery.receiver import MESSAGE_ID
@@ -34,7 +35,8 @@ class _Successors:
         #: The keys of what earlier attempts have sent, and of what this attempt has sent.
         self.earlier: set[str] = set()
         self.sent: set[str] = set()
-        self.has_sent_unlock = False
+        self.task_id = request.id
+        self.has_sent_unlock = self.has_sent_retry = False
         if request.delivery_info.get("redelivered") and _can_resume(task.backend):
             try:
                 meta = task.backend.get_task_meta(_record_id(request), cache=False)
@@ -48,30 +50,72 @@ _by_request: WeakKeyDictionary[Any, _Successors] = WeakKeyDictionary()
 
 
 def install() -> None:
+    _hook_tasks()
+    _hook_chords()
+
+
+def _current(app: Any) -> _Successors | None:
+    """Return None outside a task, and for the tasks of other brokers."""
+    task = app.current_worker_task
+    if task is None or MESSAGE_ID not in (task.request.properties or {}):
+        return None
+    if task.request not in _by_request:
+        _by_request[task.request] = _Successors(task)
+    return _by_request[task.request]
+
+
+def _hook_tasks() -> None:
     celery_send = Celery.send_task
 
     @functools.wraps(celery_send)
     def send_task(app: Any, name: str, args: Any = None, kwargs: Any = None, *others: Any, **options: Any) -> Any:
-        task = app.current_worker_task
-        is_from_raftq = task is not None and MESSAGE_ID in (task.request.properties or {})
-        if not is_from_raftq or (key := _key(name, kwargs, options)) is None:
+        if (successors := _current(app)) is None:
             return celery_send(app, name, args, kwargs, *others, **options)
-        if (successors := _by_request.get(task.request)) is None:
-            successors = _by_request[task.request] = _Successors(task)
+        # The id of an unlock task is random, but that task lists the results of the header.
+        key = _digest(*_result_ids((kwargs or {}).get("result") or ())) if name == _UNLOCK else _member_key(options)
         if key in successors.earlier:
             return app.AsyncResult(options.get("task_id") or key)
         result = celery_send(app, name, args, kwargs, *others, **options)
         successors.has_sent_unlock |= name == _UNLOCK
-        successors.sent.add(key)
+        successors.has_sent_retry |= bool(options.get("retries")) and options.get("task_id") == successors.task_id
+        if key is not None:
+            successors.sent.add(key)
         return result
 
     Celery.send_task = send_task
 
 
-def _key(name: str, kwargs: Any, options: dict[str, Any]) -> str | None:
-    """Identify a part of a group or chord. A chord that gets new ids in each attempt must be sent whole each time."""
-    if name == _UNLOCK:  # its own id is random, but it lists the results of the header
-        return _digest((kwargs or {}).get("result"))
+def _hook_chords() -> None:
+    """A chord inside a group gives its header a new group id in each attempt, so it is skipped only as a whole."""
+    celery_run = chord.run
+
+    @functools.wraps(celery_run)
+    def run(signature: Any, header: Any, body: Any, *args: Any, **options: Any) -> Any:
+        successors = _current(current_app)
+        if successors is None or (member := _member_key(options | _last_step(body)["options"])) is None:
+            return celery_run(signature, header, body, *args, **options)
+        if (key := _digest("chord", member)) in successors.earlier:
+            return body.freeze()
+        result = celery_run(signature, header, body, *args, **options)
+        successors.sent.add(key)
+        return result
+
+    chord.run = run
+
+
+def _last_step(signature: Any) -> Any:
+    steps = signature["kwargs"]["tasks"] if signature.get("subtask_type") == "chain" else ()
+    return _last_step(steps[-1]) if steps else signature
+
+
+def _result_ids(results: Any) -> Iterator[str]:
+    """results: values of `AsyncResult.as_tuple`. Their parents and groups may get new ids in each attempt."""
+    for (task_id, _parent), members in results:
+        yield from _result_ids(members) if members else [task_id]
+
+
+def _member_key(options: dict[str, Any]) -> str | None:
+    """Identify a member of a group. A chord that gets new ids in each attempt must be sent whole each time."""
     # If a member is a chain, only its last step names the group.
     steps = [options, *(step.get("options") or {} for step in options.get("chain") or ())]
     groups = [step["group_id"] for step in steps if step.get("group_id")]
@@ -89,6 +133,10 @@ def save(task: Any, request: Any) -> None:
 
 def has_sent_unlock(request: Any) -> bool:
     return (successors := _by_request.get(request)) is not None and successors.has_sent_unlock
+
+
+def has_sent_retry(request: Any) -> bool:
+    return (successors := _by_request.get(request)) is not None and successors.has_sent_retry
 
 
 def _can_resume(backend: Any) -> bool:
