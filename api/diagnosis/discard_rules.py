@@ -53,7 +53,10 @@ def _has_dead_letter_queue(view: View, key: str) -> bool:
 def _advice(view: View, key: str, record: QueueDiscards) -> str:
     name, mode = identifiers.queue_name(key), view.archive_mode(key).mode
     advice = "The queue now has a dead-letter queue."
-    if not _has_dead_letter_queue(view, key):
+    if record.dead_letters == record.count:
+        advice = "These were dead letters. If their end is intended, no action is needed. Otherwise, redrive sooner, "
+        advice += f"or keep them longer with `raftq queues set {name} --retention-seconds SECONDS`."
+    elif not _has_dead_letter_queue(view, key):
         advice = f"`raftq queues set {name} --dead-letter-queue {name}.dead` keeps such messages from now on."
     if mode == "off":
         return f"{advice} The queue's archive is off, so the producer must send them again."

@@ -30,6 +30,8 @@ SLOW_MS_MIN: Final = 60_000
 _HANDLER_FACTOR: Final = 3
 #: Replaces `SLOW_MS_MIN` for a handler without a known run time, unless long jobs have stalled the whole queue.
 _NEW_HANDLER_MS_MIN: Final = 300_000
+#: Replaces `SLOW_MS_MIN` in the list of all queues while no message waits. The cause still precedes its alert.
+_HARMLESS_MS_MIN: Final = 240_000
 #: Replaces `SLOW_MS_MIN` in metrics, so that an ordinary job of a few minutes raises no alert.
 _ALERT_MS_MIN: Final = 300_000
 #: The report about a silent worker names the start of its lease, and the time of its last sign of life. If they are
@@ -165,6 +167,8 @@ def _pace(
     # only if the client queries this one queue (`detailed`).
     if workload.average_lease_ms is None and not detailed:
         return "normal"
+    if not (detailed or workload.waiting or item.waiting):  # the job delays nothing, and may be a rare large one
+        slow_ms_min = max(slow_ms_min, _HARMLESS_MS_MIN)
     slow_before_ms = now_ms - max(slow_ms_min, _SLOW_FACTOR * (workload.average_lease_ms or 0))
     progress = item.progress
     if item.lease.since_ms > slow_before_ms:

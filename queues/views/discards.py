@@ -34,6 +34,8 @@ class QueueDiscards(msgspec.Struct, gc=False):
     reason: str = ""
     #: True if the latest discarded message was an event or a command of Celery. These are not counted.
     is_celery_queue: bool = False
+    #: Number of the expired messages that were dead letters, judging by the last message of each command.
+    dead_letters: int = 0
 
     @property
     def count(self) -> int:
@@ -61,11 +63,13 @@ class Discards(QueueObserver[QueueDiscards]):
             return
         if not record.count or now_ms - record.last_ms >= EPISODE_GAP_MS:
             record.since_ms = now_ms
-            record.expired = record.rejected = record.failed = 0
+            record.expired = record.rejected = record.failed = record.dead_letters = 0
         count = sum([item.count for item in ranges])
         error = state.waiting.reasons.find(queue.number, last.priority, number) if last.failures else None
         if reason == RETENTION:
             record.expired += count
+            if message_format.extension_of(data).dead is not None:
+                record.dead_letters += count
         elif reason.startswith("rejected"):
             record.rejected += count
             error = reason.partition(": ")[2]

@@ -256,3 +256,13 @@ async def test_a_message_that_was_delivered_meanwhile_has_not_been_passed_over(c
         await settle(client, "release")
         wait(client, 15)
         await causes(client, JOBS)
+
+
+async def test_expired_dead_letters_need_a_longer_retention_and_no_dead_letter_queue(client: Client) -> None:
+    await client("PUT", "/v1/queues/dead", {"retention_seconds": 20})
+    await client("PUT", JOBS, {"dead_letter_queue": "dead"})
+    await send(client)
+    await settle(client, "reject")
+    wait(client, 30)
+    advice = (await causes(client))["discarded-jobs"]["help"]
+    assert ("set dead --retention-seconds" in advice, "dead.dead" in advice) == (True, False)
