@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from raftq.api.diagnosis.applications import Application
 from raftq.api.diagnosis.cause_types import (
+    EXPIRED_TASK_HELP,
     INVALID_BODY_HELP,
     SHORT_LEASE_HELP,
     CauseType,
@@ -31,7 +32,7 @@ from raftq.queues.views.failure_streaks import (
     QueueStreaks,
     Streak,
 )
-from raftq.requests import INVALID_BODY
+from raftq.requests import EXPIRED_TASK, INVALID_BODY
 
 #: A streak (a run of consecutive jobs without an ack) is reported once it includes this many messages that had never
 #: failed before.
@@ -151,6 +152,8 @@ def _make_finding(
     failed = "failed or been released" if streak.released else "failed"
     if streak.released == streak.jobs and not reason:
         failed = "been released"
+    if EXPIRED_TASK in reason:
+        advice = EXPIRED_TASK_HELP
     return make_finding(
         kind,
         facts.streaks.key,

@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 from raftq.api.diagnosis.applications import Application
 from raftq.api.diagnosis.cause_types import (
     DISCARDED_HELP,
+    EXPIRED_TASK_HELP,
     INVALID_BODY_HELP,
     SHORT_LEASE_HELP,
     CauseType,
@@ -27,7 +28,7 @@ from raftq.queues.views.failure_shares import QueueShares
 from raftq.queues.views.incidents import CrashLoop, IncidentReads
 from raftq.queues.views.run_time_trends import Slowdown
 from raftq.queues.views.wait_outcomes import QueueWaits
-from raftq.requests import INVALID_BODY
+from raftq.requests import EXPIRED_TASK, INVALID_BODY
 
 _OTHER_HANDLERS_MAX: Final = 3
 
@@ -90,6 +91,8 @@ def _failing_jobs(facts: IncidentFacts, shares: QueueShares, discards: QueueDisc
     late, advice = describe_late_acks(shares) if tally.expired else "", None
     if INVALID_BODY in tally.reason:
         advice = INVALID_BODY_HELP["failing-queue"]
+    elif EXPIRED_TASK in tally.reason:
+        advice = EXPIRED_TASK_HELP
     elif late:
         advice = SHORT_LEASE_HELP
     elif discards and discards.last_ms >= tally.since_ms and 2 * (discards.rejected + discards.failed) > tally.failed:

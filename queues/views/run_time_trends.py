@@ -90,6 +90,8 @@ class Trend:
             self.slow_since_ms = 0
             self.slowdown = None
         elif self.slow_since_ms:
+            # Repeat a short history, which the slow periods would outnumber within minutes.
+            self.periods *= _PERIODS_MAX // len(self.periods)
             until_ms = now_ms + linger_ms(span_ms)
             self.slowdown = Slowdown(self.slow_since_ms, until_ms, round(exp(mean)), round(exp(median(self.periods))))
         else:

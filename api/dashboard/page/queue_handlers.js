@@ -5,7 +5,7 @@ import { count } from "./format.js";
 import { get, path } from "./http.js";
 import { polled, scrollRegion } from "./polling.js";
 
-const COLUMNS = { Handler: "", Ready: "number", "Share of the backlog": "", "Share of workers' time": "" };
+const COLUMNS = { Handler: "", Ready: "number", "Share of the backlog": "", "Share of leased time": "" };
 
 const shareCell = (share) => {
   const text = share < 0.01 ? "< 1 %" : `${Math.round(share * 100)} %`;
@@ -15,7 +15,7 @@ const shareCell = (share) => {
 
 const describeSamples = ({ ready, ready_sampled: sampled, estimated, time_samples: samples }) => [
   ready > 0 && (estimated ? `The backlog is estimated from a sample of ${count(sampled)} messages, so a rare handler may be missing. ` : "Every ready message is counted. "),
-  samples ? `Workers' time is estimated from ${count(samples)} ${samples === 1 ? "sample" : "samples"} of leased messages in the last 5 minutes.` : "No sample of the last 5 minutes found a leased message.",
+  samples ? `Leased time is estimated from ${count(samples)} ${samples === 1 ? "sample" : "samples"} of leased messages in the last 5 minutes. It includes the wait of prefetched messages, so with prefetching, as in Celery, it overstates quick handlers.` : "No sample of the last 5 minutes found a leased message.",
 ];
 
 export const handlers = (queue) =>

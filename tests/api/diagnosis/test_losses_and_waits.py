@@ -11,6 +11,7 @@ from raftq.api.diagnosis import producer_rules
 from raftq.api.request.peer_client import PeerResponses
 from raftq.api.state.producer_records import Producer, ProducerTracker
 from raftq.queues.expiry import Expire
+from raftq.requests import EXPIRED_TASK
 from tests.api.conftest import Client, Serve
 from tests.api.diagnosis.helpers import causes_by_type as causes
 from tests.api.diagnosis.helpers import post, redacted
@@ -266,3 +267,16 @@ async def test_expired_dead_letters_need_a_longer_retention_and_no_dead_letter_q
     wait(client, 30)
     advice = (await causes(client))["discarded-jobs"]["help"]
     assert ("set dead --retention-seconds" in advice, "dead.dead" in advice) == (True, False)
+
+
+@pytest.mark.parametrize("cause", ["failing-jobs", "failing-queue"])
+async def test_expired_celery_tasks_need_more_workers_and_no_redrive(client: Client, cause: str) -> None:
+    await client("PUT", JOBS, {"dead_letter_queue": "dead"})
+    for _ in range(12):
+        wait(client, 5)
+        await send(client, 2)
+        await settle(client, "reject", reason=EXPIRED_TASK)
+        if cause == "failing-jobs":
+            await settle(client)
+    found = await causes(client)
+    assert all("raise `expires`" in found[kind]["help"] for kind in (cause, "dead-letters"))
