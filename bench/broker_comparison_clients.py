@@ -55,7 +55,8 @@ def build_result(rounds: int, results: Results, clients: list[str]) -> Benchmark
         f"With slow syncs, each sync of each system takes {brokers.SYNC_DELAY_MS} ms longer, as on a cloud disk. "
         "Python sends one confirmed enqueue after the other: with raftq's blocking `enqueue`, with pika, and with "
         "nats-py. The prefetching worker is one asyncio process with an empty handler: raftq's `Worker` with a "
-        "concurrency of 32, aio-pika with a prefetch of 100, and nats-py with fetches of 100. The clients are "
+        "concurrency of 32, aio-pika with a prefetch of 100, and nats-py with fetches of 100. raftq's worker sends its "
+        "acks in bulk and gets them confirmed, while the others send each ack without a confirmation. The clients are "
         f"{', '.join(clients)}. The other rows use the load generator in Go. {describe_rounds(rounds)}"
     )
     return BenchmarkResult((Table(head, rows), method), [], {"results": results})
