@@ -108,6 +108,7 @@ _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
         "version": _VERSION,
     },
     "crash-loop": {
+        "verdict": "may be crashing its workers",
         "message": "9-0-1",
         "of_handler": " of `resize`",
         "attempts": "3",
@@ -170,12 +171,11 @@ _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
     "failing-group": {"failures": "12 times", "last": ', last with "500 from partner"'},
     "long-wait": {
         "age": "4 min",
-        "acked": "2",
-        "length": "16 min",
-        "end": "The backlog will be gone in about 33 min",
+        "estimate": "At 2 acks a second, the last one starts in about 16 min. The backlog will be gone in about 33 min",
         "ahead": " In a sample, 92 % are for `Import`.",
         "advice": _MORE_WORKERS,
     },
+    "release-loop": {"count": "290"},
     "starved-priority": {
         "priority": "0",
         "higher": "5",

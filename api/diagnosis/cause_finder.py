@@ -30,6 +30,7 @@ from raftq.api.diagnosis import (
 from raftq.api.diagnosis.cause_types import Finding
 from raftq.api.diagnosis.consumer_activity import UNKNOWN_ACTIVITY, query_consumer_activity
 from raftq.api.diagnosis.dead_letter_reasons import DeadLetterReasons
+from raftq.api.diagnosis.incident_rules import describe_late_acks
 from raftq.api.diagnosis.job_progress import Progress, ProgressTracker
 from raftq.api.diagnosis.outcome_finder import OutcomeFinder
 from raftq.api.diagnosis.producer_rules import ProducerWatch
@@ -52,6 +53,7 @@ from raftq.queues.features.batches.part_reads import PendingPart
 from raftq.queues.features.quarantine.quarantines import HOLDING_SUFFIX
 from raftq.queues.replies import BatchState
 from raftq.queues.views.diagnostics import QueueDiagnostics
+from raftq.queues.views.incidents import IncidentReads
 from raftq.replication.replica import NotLeader
 
 #: How long the result of a search over all queues is reused.
@@ -286,6 +288,7 @@ class CauseFinder:
                     detailed,
                     view.largest_group(queue.key) if detailed else None,
                     partitioned_queue=identifiers.queue_name(names[-1]) if len(names) > 1 else None,
+                    has_short_lease=bool(queue.failing and describe_late_acks(IncidentReads(view).shares(names[-1]))),
                 )
                 findings += self._apply_rules(facts)
             return findings

@@ -15,10 +15,9 @@ from raftq.queues.views.view import View
 SHOWN_MS: Final = 86_400_000
 
 
-def find(view: View, now_ms: int, keys: Sequence[str], *, detailed: bool) -> Iterator[Finding]:
-    for key in keys:
-        record = IncidentReads(view).discards().get(key)
-        if not record or not record.count or now_ms - record.last_ms >= (SHOWN_MS if detailed else EPISODE_GAP_MS):
+def find(view: View, now_ms: int, records: Sequence[tuple[str, QueueDiscards]], *, detailed: bool) -> Iterator[Finding]:
+    for key, record in records:
+        if view.settings(key) is None or now_ms - record.last_ms >= (SHOWN_MS if detailed else EPISODE_GAP_MS):
             continue
         if not detailed and _has_dead_letter_queue(view, key):
             continue

@@ -126,6 +126,7 @@ def _crash_loop(facts: IncidentFacts, loops: Sequence[CrashLoop], late: str) -> 
         SHORT_LEASE_HELP if late else None,
         message=identifiers.message_id(*loop.position),
         of_handler=_of_handler(loop.handler or facts.application.only_handler),
+        verdict="seems to outlast its lease" if late else "may be crashing its workers",
         attempts=len(loop.attempts),
         workers=f", on {format_count(len(workers), 'worker', 'workers')}" if workers else "",
         others=late or others,

@@ -14,6 +14,7 @@ from raftq.api.diagnosis.applications import Application, query_applications
 from raftq.api.diagnosis.cause_types import Finding
 from raftq.api.diagnosis.failure_rules import FailureFacts
 from raftq.api.diagnosis.incident_rules import IncidentFacts
+from raftq.api.diagnosis.peer_discards import query_discards
 from raftq.api.interfaces import Node
 from raftq.api.state.consumer_records import ConsumerTracker
 from raftq.api.state.incremental_scans import Scanner
@@ -31,16 +32,16 @@ class OutcomeFinder:
         self._node, self._scanner, self._consumers = node, scanner, consumers
 
     async def find_all(self) -> list[Finding]:
-        discarding = list(IncidentReads(self._node.replica.stale()).discards())
-        return await self._find_discards(discarding, detailed=False) + await self._find_failures(self._suspect_queues())
+        return await self._find_discards(None, detailed=False) + await self._find_failures(self._suspect_queues())
 
     async def find_for_queues(self, keys: Sequence[str]) -> list[Finding]:
         return await self._find_discards(keys, detailed=True) + await self._find_failures(keys)
 
-    async def _find_discards(self, keys: Sequence[str], *, detailed: bool) -> list[Finding]:
-        replica = self._node.replica
+    async def _find_discards(self, keys: Sequence[str] | None, *, detailed: bool) -> list[Finding]:
+        replica, records = self._node.replica, await query_discards(self._node, keys)
         return await self._scanner.map_in_steps(
-            keys, lambda chunk: list(discard_rules.find(replica.stale(), replica.wall_ms(), chunk, detailed=detailed))
+            list(records.items()),
+            lambda chunk: list(discard_rules.find(replica.stale(), replica.wall_ms(), chunk, detailed=detailed)),
         )
 
     async def _find_failures(self, keys: Sequence[str]) -> list[Finding]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Container, Mapping
 from typing import Final, NamedTuple
 
+from raftq.api.diagnosis import release_rules
 from raftq.api.diagnosis.cause_types import Finding, format_duration, format_time, make_finding, shorten
 from raftq.api.diagnosis.queue_rules import format_rate, format_waiting, paused_count, throughput_advice
 from raftq.api.history.stats_history import MINUTE_MS, StatsHistory
@@ -61,6 +62,8 @@ class WaitWatch:
 
     def find(self, view: View, queue: QueueDiagnostics, now_ms: int, *, detailed: bool) -> Finding | None:
         """Call this for queues that have a backlog."""
+        if (loop := release_rules.find(view, queue, now_ms)) is not None:
+            return loop
         reads = BacklogOrderReads(view)
         if queue.oldest_ready_ms is None or (lowest := reads.lowest_priority(queue.key)) is None:
             return None
@@ -71,13 +74,17 @@ class WaitWatch:
         if age_ms < age_ms_min:
             return None
         flow = self._flow(view, queue, now_ms, age_ms)
-        if flow.acked <= max(flow.failed, 2):  # other rules report jobs that fail or hang
-            return None
+        bound_ms = None
+        if flow.acked <= max(flow.failed, 2):
+            # Other rules report jobs that fail. The bound is too uncertain for the list of all queues.
+            bound_ms = _ms_per_job_min(view, queue, now_ms) if detailed and not flow.failed else None
+            if bound_ms is None:
+                return None
         waiting = queue.ready - (paused_count(queue) if detailed else queue.blocked)
-        wait_ms = waiting * flow.ms // flow.acked
+        wait_ms = waiting * flow.ms // flow.acked if bound_ms is None else waiting * bound_ms
         is_fair = bool(view.options(queue.key).get("fair"))
         if detailed:
-            is_reported = wait_ms >= (MINUTE_MS if age_ms >= _LONG_MS else _LONG_MS)
+            is_reported = wait_ms >= (MINUTE_MS if age_ms >= _LONG_MS and bound_ms is None else _LONG_MS)
         else:
             is_throttled = any(name != "max_leased_per_group" for name in queue.limits)
             has_arrivals = lowest.last_enqueue_ms >= max(queue.oldest_ready_ms + MINUTE_MS, now_ms - _ARRIVAL_MS)
@@ -95,9 +102,7 @@ class WaitWatch:
             waiting=waiting,
             wait=format_waiting(waiting),
             age=format_duration(age_ms),
-            acked=format_rate(flow.acked * 1000 / flow.ms),
-            length=_format_estimate(wait_ms),
-            end=_describe_end(waiting, flow.acked - flow.enqueued, flow.ms),
+            estimate=_describe_wait(waiting, wait_ms, flow if bound_ms is None else None),
             ahead=ahead,
             advice=throughput_advice(queue) + remedy,
         )
@@ -140,6 +145,27 @@ class WaitWatch:
         enqueued, acked, failed = (sum(filter(None, values[name])) for name in ("enqueued", "acked", "failed"))
         known_ms = sum(count is not None for count in values["acked"]) * MINUTE_MS
         return _Flow(enqueued, acked, failed, known_ms) if acked > flow.acked else flow
+
+
+def _ms_per_job_min(view: View, queue: QueueDiagnostics, now_ms: int) -> int | None:
+    """Return the time between two acks if every running job completed now, or None if the workers have just begun."""
+    oldest = view.active_leases(queue.key, 1)
+    if not oldest:
+        return None
+    growth, ms = view.growth(queue.key, MINUTE_MS, now_ms)
+    jobs = growth["acked"] + queue.leased
+    if jobs <= growth["delivered"]:  # no job was running a minute ago, so the workers may have been absent
+        ms = min(ms, now_ms - oldest[0].since_ms)
+    return ms // jobs if ms >= _DETAILED_MS else None
+
+
+def _describe_wait(waiting: int, wait_ms: int, flow: _Flow | None) -> str:
+    """Without `flow`, `wait_ms` is a lower bound."""
+    length = _format_estimate(wait_ms)
+    if flow is None:
+        return f"If they take as long as the latest jobs, the last one waits at least another {length}"
+    rate, end = format_rate(flow.acked * 1000 / flow.ms), _describe_end(waiting, flow.acked - flow.enqueued, flow.ms)
+    return f"At {rate} acks a second, the last one starts in about {length}. {end}"
 
 
 def _describe_backlog(reads: BacklogOrderReads, key: str, *, is_fair: bool) -> tuple[str, str]:

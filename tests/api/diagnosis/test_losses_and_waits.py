@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock, patch
 
 import pytest
 
-from raftq.api.diagnosis import producer_rules
+from raftq.api.diagnosis import dead_letter_reasons, peer_discards, producer_rules
 from raftq.api.request.peer_client import PeerResponses
 from raftq.api.state.producer_records import Producer, ProducerTracker
 from raftq.queues.expiry import Expire
@@ -280,3 +280,91 @@ async def test_expired_celery_tasks_need_more_workers_and_no_redrive(client: Cli
             await settle(client)
     found = await causes(client)
     assert all("raise `expires`" in found[kind]["help"] for kind in (cause, "dead-letters"))
+
+
+@pytest.mark.parametrize("twin", [None, "delay", "ack", "long job", "restart", "pause"])
+@pytest.mark.parametrize("settings", [{}, {"partitions": 2}])
+async def test_only_steady_releases_without_any_work_are_a_loop(
+    client: Client, twin: str | None, settings: dict[str, int]
+) -> None:
+    await client("PUT", JOBS, {"lease_seconds": 600, **settings})
+    for _ in range(4):
+        await send(client, 25)
+    if twin == "long job":
+        await lease(client)
+    for step in range(8):
+        wait(client, 10)
+        if twin != "restart" or step == 7:
+            await settle(client, "release", 30, **({"delay_seconds": 1} if twin == "delay" else {}))
+        if twin == "ack":
+            await settle(client)
+    if twin == "pause":
+        await client("PATCH", JOBS, {"paused": True})
+    await lease(client)
+    for path in ("/v1", JOBS):
+        assert ("release-loop" in await causes(client, path)) == (twin is None)
+    if twin is None:
+        await settle(client)
+    assert "release-loop" not in await causes(client, JOBS)
+
+
+@pytest.mark.parametrize(("count", "is_long"), [(200, True), (5, False)])
+async def test_hours_of_slow_jobs_are_a_long_wait_before_and_after_the_first_ack(
+    client: Client, count: int, is_long: bool
+) -> None:
+    await client("PUT", JOBS, {"lease_seconds": 600})
+    await send(client, count)
+    wait(client, 100)
+    receipts = await lease(client)
+    wait(client, 5)
+    assert await causes(client, JOBS) == {}, "the worker has only just started"
+    for _ in range(2):
+        for _ in range(3):
+            wait(client, 30)
+            cause = (await causes(client, JOBS)).get("long-wait")
+            assert (cause is not None and "waits at least another" in cause["text"]) == is_long
+        await post(client, f"{JOBS}/ack", {"receipts": receipts})
+        receipts = await lease(client)
+        assert ("long-wait" in await causes(client, JOBS)) == is_long
+    assert await causes(client) == {}
+
+
+async def test_a_restarted_leader_reports_the_discards_that_other_nodes_remember(client: Client) -> None:
+    await send(client)
+    await settle(client, "reject")
+    before = (await causes(client))["discarded-jobs"]
+    data = await client.node.api.on_peer_request(peer_discards.PEER_CALL, b"\xc0")  # msgpack for None: all queues
+    restart(client)
+    assert await causes(client) == {}
+    with patch.object(peer_discards, "query_peers", AsyncMock(return_value=PeerResponses([data, data], ["n4"]))):
+        for path in ("/v1", JOBS):
+            assert (await causes(client, path))["discarded-jobs"] == before
+        for seconds, is_same_incident in ((60, True), (4000, False)):
+            wait(client, seconds)
+            await send(client)
+            await settle(client, "reject")
+            assert ((await causes(client))["discarded-jobs"]["help"] == before["help"]) == is_same_incident
+        await client("DELETE", JOBS)
+        assert await causes(client) == {}
+
+
+@pytest.mark.parametrize("is_acked_late", [True, False])
+async def test_a_job_that_only_outlasts_its_lease_is_not_to_be_cancelled(client: Client, is_acked_late: bool) -> None:
+    await send(client)
+    for _ in range(11):
+        receipts = await lease(client)
+        wait(client, 31)
+        if is_acked_late:
+            await client("POST", f"{JOBS}/ack", {"receipts": receipts})
+    found = await causes(client)
+    assert ("cancel" in found["failing-message"]["help"]) != is_acked_late
+    assert ("crashing" in found["crash-loop"]["text"]) != is_acked_late
+
+
+async def test_reasons_from_an_earlier_count_are_labelled(client: Client) -> None:
+    await client("PUT", JOBS, {"dead_letter_queue": "dead"})
+    for text in ("1 dead letter: 1 ", "2 dead letters. At the last count: 1 "):
+        await send(client)
+        await settle(client, "reject")
+        with patch.object(dead_letter_reasons, "monotonic", side_effect=[0, 0, 1]):  # the count takes a second
+            assert text in (await causes(client))["dead-letters"]["text"]

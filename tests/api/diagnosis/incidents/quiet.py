@@ -24,6 +24,7 @@ QUIET_INCIDENTS = {
     "flood": "long-wait",
     "starvation": "starved-priority",
     "blocked group": "failing-group",
+    "release loop": "release-loop",
     "stopped beat": "stopped-producer",
     "stopped relay": "stopped-producer",
 }
@@ -39,6 +40,7 @@ _TWINS = (
     "relay at dusk",
     "closing time",
     "scale-down",
+    "short release loop",
 )
 QUIET_EVENTS = (*QUIET_INCIDENTS, *_TWINS)
 _JOBS, _EVENTS = "default/jobs", "default/celeryev"
@@ -121,13 +123,21 @@ class QuietRun(Simulation):
             self._free_slots -= 1
             body = bytes(message_format.unpack_message(leased.details[0].data).body)
             seconds = 0 if body == b"instant" else self._duration * self._rng.uniform(0.5, 1.5)
+            if self._releases():
+                body, seconds = b"released", 1
             self.after(seconds, partial(self._finish, leased.reply, body))
+
+    def _releases(self) -> bool:
+        seconds = {"release loop": math.inf, "short release loop": 30}.get(self.event, 0)
+        return 0 < self.now - self._start < seconds
 
     def _finish(self, leased: leases.Leased, body: bytes) -> None:
         self._free_slots += 1
         receipts = _JOBS, leased.queue_number, [leases.Slots(leased.lease_id, [0])]
         if body == b"unknown":
             self.apply(leases.Reject(*receipts))
+        elif body == b"released":
+            self.apply(leases.Release(*receipts))
         elif body == b"bad" or (self.event == "group retries" and self._rng.random() < 0.02):
             self.apply(leases.Nack(*receipts, delay_ms=20_000))
         else:

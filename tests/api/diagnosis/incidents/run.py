@@ -20,7 +20,14 @@ from tests.api.fake_node import LocalNode
 _TICK_SECONDS = 0.25
 _ASK_SECONDS = 5
 _FAILURES = {"failing-message", "failing-queue", "failing-worker", "failing-jobs", "crash-loop"}
-_FALSE_REPORTS = _FAILURES | {"slower-jobs", "timed-out-waits", "discarded-jobs", "long-wait", "starved-priority"}
+_FALSE_REPORTS = _FAILURES | {
+    "release-loop",
+    "slower-jobs",
+    "timed-out-waits",
+    "discarded-jobs",
+    "long-wait",
+    "starved-priority",
+}
 
 
 class Result(NamedTuple):
