@@ -108,6 +108,8 @@ def list_messages(
         notes.append("there may be more: add --all, or narrow the time with --until")
     if page.mode == "off":
         notes.append(f"{queue} is not archived: {suggest('queues set', queue, archive='on')}")
+    if page.mode == "no-bodies" and query.get("text"):
+        notes.append(f"the archive keeps no bodies of {queue}, so the search can miss messages")
     echo("\n".join(notes + output.completeness_lines(page)), err=True)
 
 

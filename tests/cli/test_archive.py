@@ -175,3 +175,9 @@ async def test_forget_works_with_a_node_that_does_not_know_wait(raftq: Raftq, mo
     monkeypatch.setattr(schemas, "FORGET", request_schemas.EMPTY)
     monkeypatch.setattr(request_schemas.EmptyRequest, "wait", True, raising=False)
     assert (await raftq("archive", "forget", "mails", "--yes")).code == 0
+
+
+@pytest.mark.usefixtures("archived")
+async def test_a_search_says_if_the_archive_keeps_no_bodies(raftq: Raftq) -> None:
+    await raftq("queues", "set", "mails", "--archive", "no-bodies")
+    assert "keeps no bodies of mails" in (await raftq("archive", "list", "mails", "--text", "zoe")).error
