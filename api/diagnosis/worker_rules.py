@@ -32,6 +32,8 @@ _HANDLER_FACTOR: Final = 3
 _NEW_HANDLER_MS_MIN: Final = 300_000
 #: Replaces `SLOW_MS_MIN` in the list of all queues while no message waits. The cause still precedes its alert.
 _HARMLESS_MS_MIN: Final = 240_000
+#: A message that has been ready for less than this time may be on its way to a free worker.
+_BACKLOG_MS_MIN: Final = 10_000
 #: Replaces `SLOW_MS_MIN` in metrics, so that an ordinary job of a few minutes raises no alert.
 _ALERT_MS_MIN: Final = 300_000
 #: The report about a silent worker names the start of its lease, and the time of its last sign of life. If they are
@@ -167,7 +169,8 @@ def _pace(
     # only if the client queries this one queue (`detailed`).
     if workload.average_lease_ms is None and not detailed:
         return "normal"
-    if not (detailed or workload.waiting or item.waiting):  # the job delays nothing, and may be a rare large one
+    has_backlog = workload.waiting and now_ms - (workload.oldest_ms or 0) >= _BACKLOG_MS_MIN
+    if not (detailed or has_backlog or item.waiting):  # the job delays nothing, and may be a rare large one
         slow_ms_min = max(slow_ms_min, _HARMLESS_MS_MIN)
     slow_before_ms = now_ms - max(slow_ms_min, _SLOW_FACTOR * (workload.average_lease_ms or 0))
     progress = item.progress

@@ -368,3 +368,18 @@ async def test_reasons_from_an_earlier_count_are_labelled(client: Client) -> Non
         await settle(client, "reject")
         with patch.object(dead_letter_reasons, "monotonic", side_effect=[0, 0, 1]):  # the count takes a second
             assert text in (await causes(client))["dead-letters"]["text"]
+
+
+async def test_a_message_that_has_just_arrived_is_not_delayed_by_a_long_job(client: Client) -> None:
+    await client("PUT", JOBS, {"lease_seconds": 600})
+    await client.node.api.shared.history.sample_queues()
+    await send(client, 101)
+    await settle(client, count=100)
+    wait(client, 60)
+    await client.node.api.shared.history.sample_queues()
+    await lease(client)
+    wait(client, 70)
+    await send(client)
+    assert await causes(client) == {}
+    wait(client, 15)
+    assert "long-lease" in await causes(client)
