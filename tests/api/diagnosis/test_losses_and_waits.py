@@ -383,3 +383,13 @@ async def test_a_message_that_has_just_arrived_is_not_delayed_by_a_long_job(clie
     assert await causes(client) == {}
     wait(client, 15)
     assert "long-lease" in await causes(client)
+
+
+@pytest.mark.parametrize("second", [EXPIRED_TASK, "timeout"])
+async def test_the_advised_redrive_leaves_out_expired_tasks(client: Client, second: str) -> None:
+    await client("PUT", JOBS, {"dead_letter_queue": "dead"})
+    for reason in ("no mailbox", second):
+        await send(client)
+        await settle(client, "reject", reason=reason)
+    advice = (await causes(client))["dead-letters"]["help"]
+    assert ("redrive dead --reason" in advice) == ("raise `expires`" in advice) == (second == EXPIRED_TASK)
