@@ -26,12 +26,18 @@ class Endpoint:
     def __init__(self) -> None:
         self.responses: list[tuple[int, dict[str, str]]] = []
         self.requests: list[tuple[dict[str, str], bytes]] = []
+        #: Bytes to send once in place of a response, before the connection is closed.
+        self.raw_response = b""
 
     async def __call__(self, request: web.BaseRequest) -> web.Response:
         if await request.read() == b'"good"':
             return web.Response(status=204)
         self.requests.append((dict(request.headers), await request.read()))
         status, headers = self.responses.pop(0) if self.responses else (204, {})
+        if self.raw_response and request.transport:
+            request.transport.write(self.raw_response)
+            request.transport.close()
+            self.raw_response = b""
         if status == 0 and request.transport:
             request.transport.abort()
         return web.Response(status=status or 500, headers=headers, text=None if status == 204 else "no such order")
@@ -100,3 +106,24 @@ async def test_a_message_outlives_its_retries_while_no_other_message_succeeds(pr
     await program["push"].aenqueue("hello")
     await raftq_recorder.work(program["worker"], follow_failures=True)
     assert (len(endpoint.requests), raftq_recorder.enqueued("webhooks.dead")) == (13, [])
+
+
+@pytest.mark.parametrize(("status", "is_dead"), [(200, False), (422, True)])
+async def test_the_status_counts_even_if_the_body_is_unreadable(program, endpoint, raftq_recorder, status, is_dead):
+    endpoint.responses = [(status, {"Content-Encoding": "gzip"})]
+    await program["push"].aenqueue("hello")
+    await raftq_recorder.work(program["worker"], follow_failures=True)
+    assert (len(endpoint.requests), len(raftq_recorder.enqueued("webhooks.dead"))) == (1, is_dead)
+
+
+async def test_a_success_counts_even_if_its_body_is_cut_off(program, endpoint, raftq_recorder):
+    endpoint.raw_response = b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n"
+    await program["push"].aenqueue("hello")
+    await raftq_recorder.work(program["worker"], follow_failures=True)
+    assert len(endpoint.requests) == 1
+
+
+async def test_messages_with_an_empty_key_do_not_share_it(program, endpoint, raftq_recorder):
+    sent = await program["push"].aenqueue("hello", attributes={"key": ""})
+    await raftq_recorder.work(program["worker"])
+    assert [headers["Idempotency-Key"] for headers, _ in endpoint.requests] == [sent.id]
