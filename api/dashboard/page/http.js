@@ -56,8 +56,8 @@ const headers = () => {
 };
 
 /** Send a request and return the decoded response. Throws Problem. */
-export const request = async (method, path, body) => {
-  const options = { method, headers: headers(), cache: "no-store" };
+export const request = async (method, path, body, extraHeaders = {}) => {
+  const options = { method, headers: { ...headers(), ...extraHeaders }, cache: "no-store" };
   if (body !== undefined) {
     options.body = encode(body);
     options.headers["Content-Type"] = "application/json";
@@ -73,6 +73,21 @@ export const request = async (method, path, body) => {
   if (!response.ok) throw new Problem(response.status, json ? parse(text) : {});
   if (!json) return text;
   return HAS_MESSAGES.test(path) ? parseMessages(text) : parse(text);
+};
+
+/**
+ * Return a `send` function for one dialog, which gives equal requests the same request id. So a request takes effect once, even if the browser or the
+ * user repeats it after a lost response.
+ */
+export const idempotentSender = () => {
+  const ids = new Map();
+  return ({ method, path, body }) => {
+    const key = encode([path, body]);
+    // `crypto.randomUUID` is missing on pages without HTTPS.
+    if (!ids.has(key)) ids.set(key, crypto.getRandomValues(new Uint32Array(4)).join("-"));
+    const id = ids.get(key);
+    return method === "DELETE" ? request(method, path, body, { "Rq-Request-Id": id }) : request(method, path, { ...body, request_id: id });
+  };
 };
 
 /** Send a GET. If the cluster has no leader, fall back to a stale read, which may miss the latest changes. */

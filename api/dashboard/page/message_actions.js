@@ -110,9 +110,16 @@ export const runBulkAction = async (queue, action, { messages: listed, cursor, b
   };
   /** Return the ids that may still be changed. Retries keep running while the dialog is open. */
   const currentTargets = async (progress) => {
-    if (!onlyFailed) return new Set(targets);
+    const mayBeStale = onlyFailed || (ACTIONS[action].only && !autoSubmit);
+    if (!mayBeStale) return new Set(targets);
     progress.onProgress("Checking the messages again");
-    const found = await findMessages(queue, search, { limit: Infinity, onProgress: () => !progress.stopped });
+    const missing = new Set(targets);
+    let checked = 0;
+    const onProgress = (messages) => {
+      for (; checked < messages.length; checked += 1) missing.delete(messages[checked].id);
+      return missing.size > 0 && !progress.stopped;
+    };
+    const found = await findMessages(queue, search, { limit: Infinity, onProgress });
     return new Set(idsOf(found.messages));
   };
   const describe = () => {

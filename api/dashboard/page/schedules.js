@@ -3,7 +3,7 @@
 import { field, notice, requestDialog } from "./dialog.js";
 import { h, render, simpleTable } from "./dom.js";
 import { count, duration, time } from "./format.js";
-import { getAll, path } from "./http.js";
+import { getAll, idempotentSender, path } from "./http.js";
 import { queueLink, topicLink } from "./links.js";
 import { bodyFields, readBody } from "./message_form.js";
 import { may } from "./permissions.js";
@@ -32,6 +32,7 @@ export const schedules = () => {
     text: "Sends its message once more. The next scheduled run does not change.",
     button: "Run now",
     buildRequest: () => ({ method: "POST", path: path`v1/schedules/${schedule.name}/run` }),
+    send: idempotentSender(),
   });
   const pause = (schedule) => ({
     title: `${schedule.paused ? "Resume" : "Pause"} ${schedule.name}?`,
@@ -43,6 +44,7 @@ export const schedules = () => {
     button: "Delete the schedule",
     name: schedule.name,
     buildRequest: () => ({ method: "DELETE", path: path`v1/schedules/${schedule.name}` }),
+    send: idempotentSender(),
   });
   const create = () => ({
     title: "New schedule",

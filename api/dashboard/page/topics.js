@@ -3,7 +3,7 @@
 import { field, notice, requestDialog } from "./dialog.js";
 import { debounce, h, render, simpleTable } from "./dom.js";
 import { count, pluralize } from "./format.js";
-import { get, getAll, path } from "./http.js";
+import { get, getAll, idempotentSender, path } from "./http.js";
 import { queueLink, topicLink } from "./links.js";
 import { menu } from "./menu.js";
 import { messageFields, parseJsonField, readMessage } from "./message_form.js";
@@ -65,6 +65,7 @@ export const topic = (name) => {
       title: `Unsubscribe ${queue}?`,
       button: "Unsubscribe",
       buildRequest: () => ({ method: "DELETE", path: `${base}${path`/subscriptions/${queue}`}` }),
+      send: idempotentSender(),
     });
     load();
   };
@@ -83,6 +84,7 @@ export const topic = (name) => {
       button: "Publish",
       fields: messageFields(),
       buildRequest: (values) => ({ method: "POST", path: `${base}/messages`, body: readMessage(values) }),
+      send: idempotentSender(),
     });
     if (response) notice(`${pluralize(response.messages[0].queues, "queue")} got it.`);
   };
@@ -93,6 +95,7 @@ export const topic = (name) => {
       button: "Delete the topic",
       name,
       buildRequest: () => ({ method: "DELETE", path: base }),
+      send: idempotentSender(),
     });
     if (response) location.hash = urlOf("topics");
   };

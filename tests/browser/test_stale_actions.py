@@ -1,0 +1,112 @@
+"""An action changes only what its dialog has promised, even if a response is lost or the page is out of date."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from raftq import NewMessage, NextMessage
+from raftq.client.sync import Client
+from tests.browser.steps import choose, open_queue, press, see
+
+pytestmark = pytest.mark.browser
+
+
+def submit_and_lose_response(page: Any, method: str) -> None:
+    def lose(route: Any) -> None:
+        if route.request.method != method or "/archive" in route.request.url:
+            route.continue_()
+            return
+        route.fetch()
+        route.abort()
+
+    page.route("**/v1/queues/**", lose)
+    page.locator("dialog [type=submit]").click()
+    page.locator("dialog").get_by_text("does not respond").wait_for()
+    page.unroute_all(behavior="wait")
+
+
+def submit(page: Any) -> None:
+    page.locator("dialog [type=submit]").click()
+    page.locator("dialog").wait_for(state="detached")
+
+
+def ready_bodies(client: Client, queue: str) -> list[Any]:
+    """Return the bodies of the ready messages, and delete the queue."""
+    bodies = [message.body for message in client.peek(queue).messages]
+    client.delete_queue(queue)
+    return bodies
+
+
+@pytest.mark.parametrize(("second", "expected"), [(1, [1]), (2, [1, 2])])
+def test_a_retried_enqueue_is_stored_again_only_if_it_was_changed(
+    page: Any, url: str, client: Client, second: int, expected: list[int]
+) -> None:
+    client.define_queue("resent", {})
+    open_queue(page, url, "resent")
+    press(page, "Enqueue a message")
+    page.locator("#field-body").fill("1")
+    submit_and_lose_response(page, "POST")
+    page.locator("#field-body").fill(str(second))
+    submit(page)
+    assert ready_bodies(client, "resent") == expected
+
+
+@pytest.mark.parametrize(("action", "method"), [("Purge", "POST"), ("Delete", "DELETE")])
+def test_a_retried_deletion_keeps_newer_messages(page: Any, url: str, client: Client, action: str, method: str) -> None:
+    client.enqueue("refilled", [NewMessage(body="old")])
+    open_queue(page, url, "refilled")
+    choose(page, action)
+    page.locator("#field-typed-name").fill("refilled")
+    submit_and_lose_response(page, method)
+    client.enqueue("refilled", [NewMessage(body="new")])
+    submit(page)
+    assert ready_bodies(client, "refilled") == ["new"]
+
+
+def test_a_purge_does_not_follow_the_user_into_another_namespace(page: Any, url: str, client: Client) -> None:
+    client.define_queue("namesake", {})
+    open_queue(page, url, "namesake")
+    script = """async () => {
+      const { purgeQueue } = await import(new URL("queue_actions.js", document.querySelector("[type=module]").src));
+      const send = window.fetch;
+      const navigated = new Promise((resolve) => window.addEventListener("hashchange", resolve));
+      window.fetch = (...request) => navigated.then(() => send(...request));
+      purgeQueue("namesake").then(() => { window.isClosed = true; });
+      location.hash = "#other/queues";
+      while (!window.isClosed && !document.querySelector("dialog")) await new Promise(requestAnimationFrame);
+    }"""
+    page.evaluate(script)
+    client.delete_queue("namesake")
+    assert page.locator("dialog").count() == 0
+
+
+def test_retry_keeps_the_delay_of_a_job_that_was_released_after_it_was_listed(
+    page: Any, url: str, client: Client
+) -> None:
+    for body in ("failed", "released"):
+        client.enqueue("postponed", [NewMessage(body=body)])
+        [message] = client.lease("postponed")
+        client.nack("postponed", [message.receipt], delay_seconds=3600, reason="down")
+    page.goto(f"{url}/#/queues/postponed?state=delayed")
+    press(page, "Retry all found")
+    see(page, "Retry 2 messages?")
+    client.make_ready("postponed", [message.id])
+    client.release("postponed", [client.lease("postponed")[0].receipt], delay_seconds=3600)
+    submit(page)
+    assert ready_bodies(client, "postponed") == ["failed"]
+
+
+def test_a_second_undo_for_the_parts_does_not_repeat_the_other_messages(page: Any, url: str, client: Client) -> None:
+    failing = NewMessage(body="step", then=[NextMessage(queue="unparted.alarms", body=1, when="failed")])
+    client.enqueue("unparted", [NewMessage(body="plain"), failing])
+    client.purge_queue("unparted")
+    assert client.undelete_queue("unparted").left_out["part"].count == 1
+    page.goto(f"{url}/#/activity?text=unparted")
+    press(page, "Undo")
+    page.get_by_label("Also parts").check()
+    page.locator("dialog [type=submit]").click()
+    see(page, "are back")
+    client.delete_queue("unparted.alarms")
+    assert ready_bodies(client, "unparted") == ["plain", "step"]
