@@ -16,6 +16,7 @@ from raftq.api.sqs.shapes import Input, MessageAttributeValue
 _NAME_BYTES_MAX: Final = 256
 _NOT_IN_NAMES: Final = re.compile(r"[^A-Za-z0-9_.-]")
 _TYPE: Final = re.compile(r"(String|Number|Binary)(\..+)?", re.DOTALL)
+_INTEGER: Final = re.compile("[+-]?[0-9]{1,19}")
 _ARRAY: Final = "String.Array"
 
 
@@ -85,6 +86,11 @@ def _value_error(name: str, value: MessageAttributeValue) -> str | None:
     return None
 
 
+def _parse_number(text: str) -> int | float:
+    """Parse a Number. A 64-bit integer stays exact, because a float would round an id to another id."""
+    return int(text) if _INTEGER.fullmatch(text) and -(2**63) <= int(text) < 2**63 else float(text)
+
+
 def filter_values(attributes: Mapping[str, MessageAttributeValue], extras: message_codec.SqsExtras) -> bytes:
     """Return a JSON object of the attributes that are stored as strings, but that filters must see as arrays or
     numbers. Return b"" if there are none.
@@ -92,7 +98,7 @@ def filter_values(attributes: Mapping[str, MessageAttributeValue], extras: messa
     result: dict[str, Any] = {}
     for name, kind in extras.types.items():
         text = attributes[name].StringValue or ""
-        if kind == "Number" and isfinite(number := float(text)):
+        if kind == "Number" and isfinite(number := _parse_number(text)):
             result[name] = number
         elif kind == _ARRAY:
             try:

@@ -80,6 +80,8 @@ _Message = PublishInput | PublishBatchRequestEntry
 _ENTRIES_MAX: Final = 10
 _ID: Final = re.compile("[A-Za-z0-9_-]+")
 _ID_CHARACTERS_MAX: Final = 80
+#: A stored message has one byte for the length of its group key.
+_GROUP_BYTES_MAX: Final = 255
 #: Valid values of a topic's MaximumMessageSize attribute.
 _SIZE: Final = re.compile("[0-9]{1,7}")
 _SIZES: Final = range(1024, 1024 * 1024 + 1)
@@ -143,6 +145,8 @@ async def _publish(request: SqsRequest, topic: str, messages: Sequence[_Message]
             _message_text(item),
             message_attributes.validate(item.MessageAttributes, f"{entry}messageAttributes"),
         )
+        if len((item.MessageGroupId or "").encode()) > _GROUP_BYTES_MAX:
+            raise invalid_parameter(f"MessageGroupId Reason: it is longer than {_GROUP_BYTES_MAX} bytes")
         # Only a FIFO topic deduplicates. AWS refuses a dedup id for a standard topic, but raftq accepts the id and
         # never drops a message because of it.
         dedup_id = _dedup_id(item, metadata) if topic.endswith(FIFO_SUFFIX) else None
@@ -244,7 +248,7 @@ def _check_size(messages: Sequence[_Message], metadata: Metadata) -> None:
 
 def _dedup_id(message: _Message, metadata: Metadata) -> str:
     """Return the dedup id of a message for a FIFO topic. Raises SqsError."""
-    if message.MessageDeduplicationId is None and metadata.get(CONTENT_DEDUP) == "false":
+    if not message.MessageDeduplicationId and metadata.get(CONTENT_DEDUP) == "false":
         detail = "The topic should either have ContentBasedDeduplication enabled or MessageDeduplicationId provided"
         raise invalid_parameter(f"{detail} explicitly")
     return message.MessageDeduplicationId or message_codec.body_sha256(message.Message)

@@ -5,6 +5,7 @@ The state machine implements this in `queues/features/topics/`.
 
 from __future__ import annotations
 
+from hashlib import sha256
 from typing import Any
 
 import msgspec
@@ -22,7 +23,7 @@ from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import create_
 from raftq.chaos.simulation.reference.queue_model.queue_settings import merge_metadata
 from raftq.chaos.simulation.reference.queue_model.refusals import INVALID, TOO_EARLY
 from raftq.chaos.simulation.reference.queue_state import Partitioned, Queue, Topic
-from raftq.queues import commands, message_format, replies
+from raftq.queues import commands, message_format, replies, versions
 from raftq.queues.commands import DefineQueue, EnqueuePart, QueueSettings
 from raftq.queues.features.topics import filters, publishing
 from raftq.queues.features.unique_jobs import HELD_PREFIX
@@ -111,6 +112,13 @@ def _define_topic_with_metadata(
     return replies.TopicDefinedWithMetadata(metadata)
 
 
+def _scope_dedup_id(single: EnqueuePart, topic: str) -> EnqueuePart:
+    [dedup_id] = single.dedup_ids or [None]
+    if not dedup_id:
+        return single
+    return msgspec.structs.replace(single, dedup_ids=[sha256(f"{topic}\0{dedup_id}".encode()).hexdigest()])
+
+
 def publish(model: ModelState, meta: Meta, command: commands.Publish, topic: Topic) -> Reply:
     """Enqueue into each subscribed queue the messages that its filter matches, each message as a separate
     `EnqueuePart`.
@@ -133,6 +141,9 @@ def publish(model: ModelState, meta: Meta, command: commands.Publish, topic: Top
             matching = [
                 (position, queue_state.strip_attributes(part, command.attribute)) for position, part in matching
             ]
+        is_from_fifo_topic = isinstance(command, commands.PublishStripped) and command.metadata_name.endswith(".fifo")
+        if is_from_fifo_topic and not key.endswith(".fifo") and model.version >= versions.TOPIC_DEDUP_IDS:
+            matching = [(position, _scope_dedup_id(part, command.topic)) for position, part in matching]
         key = model.receiver(key)
         if not _exists(model, key):
             create_queue(model, meta, key, QueueSettings())

@@ -288,3 +288,29 @@ def test_a_topic_has_a_limit_of_subscriptions(served: Served, sqs: Any, sns: Any
         served.do(partial(served.node.replica.apply, Subscribe("default/news", f"default/{at}", b"{}")))
     with pytest.raises(sns.exceptions.SubscriptionLimitExceededException):
         subscribed(sqs, sns, topic, "jobs")
+
+
+def test_an_empty_dedup_id_is_refused_if_the_topic_does_not_deduplicate_by_content(sns: Any) -> None:
+    topic = sns.create_topic(Name="news.fifo", Attributes={"ContentBasedDeduplication": "false"})["TopicArn"]
+    assert refused(sns.publish, TopicArn=topic, Message="a", MessageDeduplicationId="") == "InvalidParameter"
+
+
+def test_a_group_id_that_cannot_be_stored_is_refused(sns: Any, topic: str) -> None:
+    sns.publish(TopicArn=topic, Message="a", MessageGroupId="g" * 255)
+    assert refused(sns.publish, TopicArn=topic, Message="a", MessageGroupId="é" * 128) == "InvalidParameter"
+
+
+@pytest.mark.parametrize(
+    ("version", "expected"), [(versions.TOPIC_DEDUP_IDS - 1, ["paid"]), (versions.TOPIC_DEDUP_IDS, ["paid", "sent"])]
+)
+def test_fifo_topics_do_not_share_dedup_ids_in_a_standard_queue(version: int, expected: list[str]) -> None:
+    served = Served(version)
+    try:
+        sqs, sns = served.client(), served.client("sns")
+        for name in ("paid", "sent", "paid"):
+            topic = sns.create_topic(Name=f"{name}.fifo")["TopicArn"]
+            queue, _ = subscribed(sqs, sns, topic, "audit", RawMessageDelivery="true")
+            sns.publish(TopicArn=topic, Message=name, MessageDeduplicationId="order-7")
+        assert bodies(receive(sqs, queue)) == expected
+    finally:
+        served.stop()

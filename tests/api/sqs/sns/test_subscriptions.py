@@ -33,6 +33,7 @@ def attribute(kind: str, text: str) -> dict[str, Any]:
         ("String.Array", "[]", {"a": [{"exists": False}]}),
         ("Number", "1e3", {"a": [{"numeric": ["=", 1000]}]}),
         ("Number", "+7", {"a": [7]}),
+        ("Number", "1234567890123456789", {"a": [1234567890123456789]}),
         ("String", "RED", {"a": [{"equals-ignore-case": "red"}]}),
         ("String", "10.0.0.7", {"a": [{"cidr": "10.0.0.0/24"}]}),
         ("String", "eu-west-1", {"a": [{"wildcard": "eu-*-1"}]}),
