@@ -131,7 +131,10 @@ class Coalescer:
 
     def is_busy(self) -> bool:
         """Return whether the next command may wait for others, instead of being proposed at once."""
-        return self._is_crowded or not (self._latest is None or self._latest.done())
+        return self._is_crowded or self.has_pending_command()
+
+    def has_pending_command(self) -> bool:
+        return self._latest is not None and not self._latest.done()
 
     def can_share(self, queue: str) -> bool:
         """Return whether all nodes know the shared command, and the local tables suggest that it will succeed."""
@@ -169,9 +172,10 @@ class Coalescer:
         first, ids = commands[0], [command.request.id if command.request else "" for command in commands]
         shared = self._kind.join(commands, ids, first.request.keep_ms if first.request else 0)
         attempts = list(filter(None, requests.attempts))
-        return self._submit(
+        self._latest = self._submit(
             Guarded(attempts, shared) if attempts else shared, requests.shared_client(), requests.tokens[0]
         )
+        return self._latest
 
     def split(self, requests: Round, shared: asyncio.Future[Committed]) -> list[Outcome]:
         """Return the outcome for each request, given the completed future of `propose_shared`."""
@@ -217,14 +221,13 @@ class Coalescer:
             waiting.gather(self._propose_round, _IDLE_ITERATIONS)  # the clients just served may be about to join
 
     def _deliver(self, requests: Round, outcomes: list[Outcome]) -> None:
-        for at, (future, outcome) in enumerate(zip(requests.futures, outcomes, strict=True)):
-            if outcome is None:
+        for at, future in enumerate(requests.futures):
+            if isinstance(outcome := outcomes[at], Committed):
+                if not future.done():  # the request's task may have been cancelled
+                    future.set_result(outcome)
+            elif outcome is None:
                 self._propose_own(requests, at).add_done_callback(partial(_copy_outcome, future))
-            elif future.done():  # the request's task was cancelled
-                pass
-            elif isinstance(outcome, Committed):
-                future.set_result(outcome)
-            else:
+            elif not future.done():
                 future.set_exception(outcome)
 
     def _propose_own(self, requests: Round, at: int) -> asyncio.Future[Committed]:

@@ -50,7 +50,7 @@ async def prepared(client, connect, bodies, settings=()):
     for at, token in enumerate(TOKENS):
         digest = token_format.digest(token.secret)
         client.replica.apply(commands.CreateToken(token.id, digest, f"w{at}", "*", [Grant("consume", "*")]))
-    client.node.tokens_required = True
+    client.node.tokens_required = client.node.api.shared.job_rounds.is_crowded = True
     return connections, held
 
 
@@ -167,3 +167,12 @@ async def test_only_the_message_of_a_worker_that_has_left_is_released(client, co
     assert {(await raw.answer()).status for raw in connections} == {200}
     await until(lambda: queue(client).ready == 1)
     assert (queue(client).acked, queue(client).leased) == (WORKERS, WORKERS - 1)
+
+
+async def test_rounds_end_for_a_lone_worker_and_begin_again_for_many(client, connect):
+    connections, held = await prepared(client, connect, range(3 * WORKERS))
+    for data in next_jobs(held)[:3]:
+        await connections[0].ask(data)
+    assert len(proposed(client, LeaseSingles)) == 1
+    await send_together(connections, next_jobs(held))
+    assert client.node.api.shared.job_rounds.is_crowded

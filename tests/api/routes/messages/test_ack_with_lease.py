@@ -6,11 +6,18 @@ import msgspec
 import pytest
 
 from raftq.api.interfaces import Limits
+from raftq.api.state.job_rounds import JobRounds
 from raftq.queues import commands, versions
 from raftq.replication.replica import OutcomeUnknown, Overloaded
 from tests.api.conftest import Client, Serve
 from tests.api.routes.messages.helpers import LEASE, proposed
 from tests.support.waiting import until
+
+
+@pytest.fixture(autouse=True, params=["alone", "in a round"])
+def path(request, monkeypatch):
+    if request.param == "in a round":
+        monkeypatch.setattr(JobRounds, "is_crowded", property(lambda _: True, lambda *_: None), raising=False)
 
 
 async def leased_receipts(client: Client, *bodies, count=1) -> list[str]:
