@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import socket
 import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -19,6 +20,18 @@ from raftq.cli.main import run
 from raftq.common.node_process import RAFTQ
 from raftq.node.exit_codes import Fatal
 from tests.client.fake_nodes import Node, running, without_delays
+
+
+@pytest.fixture(autouse=True)
+def no_lookup_of_fake_hosts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fake nodes advertise the host `x`. glibc's lookup can crash while another thread replaces the environment."""
+
+    def lookup(host: Any, *arguments: Any, real: Any = socket.getaddrinfo, **options: Any) -> Any:
+        if host == "x":
+            raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+        return real(host, *arguments, **options)
+
+    monkeypatch.setattr(socket, "getaddrinfo", lookup)
 
 
 class Ended(NamedTuple):
