@@ -65,6 +65,8 @@ class InstalledNode(msgspec.Struct, kw_only=True):
     replaced_clusters: dict[str, bool] = {}
     #: False if the node is known to have never stored a committed entry.
     has_been_member: bool = True
+    #: Whether the node's bootstrap record is known to list its cluster.
+    has_recorded_cluster: bool = False
     #: The content of the installed settings file, and the URLs in it.
     settings: bytes = b""
     api_urls: list[str] = []
@@ -124,7 +126,7 @@ def _inspect(source: Path, machine: Machine) -> InstalledNode | None:
     node.settings, node.api_urls = (etc / SETTINGS).read_bytes(), config.public_url.split(",")
     with suppress(ValueError):
         if config.bootstrap_record_file == str(etc / RECORD):
-            node.has_been_member = config.cluster_id in bootstrap_record.read(etc / RECORD)
+            node.has_been_member = node.has_recorded_cluster = config.cluster_id in bootstrap_record.read(etc / RECORD)
     recoveries = records.read_recoveries(machine.path(config.data), config.cluster_id)
     node.replaced_clusters = {item.old_cluster_id: item.stops_old_site for item in recoveries}
     certificate = etc / node_folder.certificate_name(config.node_id)

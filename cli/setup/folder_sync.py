@@ -47,11 +47,16 @@ def plan(folder: ClusterFolder, cluster: Cluster) -> list[Step]:
         if (name in folder.nodes or member in adopted) and member.standby != folder.is_standby(name):
             description = f"note that {name} is {'a' if member.standby else 'no longer a'} standby"
             steps.append(Step(description, partial(folder.set_standby, name, member.standby)))
-    records = [folder.path / name / RECORD for name in folder.nodes if name not in former]
-    if any(cluster.cluster_id not in bootstrap_record.read(file) for file in records):
-        description = f"note that the cluster {cluster.cluster_id} exists, so that a rebuilt machine never creates it"
-        steps.append(Step(description, partial(_record_cluster, records, cluster.cluster_id)))
-    return steps
+    return steps + record_steps(folder, cluster.cluster_id, [name for name in folder.nodes if name not in former])
+
+
+def record_steps(folder: ClusterFolder, cluster_id: str, nodes: list[str]) -> list[Step]:
+    """Return the steps that add a cluster to the bootstrap records of these nodes."""
+    records = [folder.path / name / RECORD for name in nodes]
+    if all(cluster_id in bootstrap_record.read(file) for file in records):
+        return []
+    description = f"note that the cluster {cluster_id} exists, so that a rebuilt machine never creates it"
+    return [Step(description, partial(_record_cluster, records, cluster_id))]
 
 
 def former_nodes(folder: ClusterFolder, cluster: Cluster) -> list[str]:

@@ -31,6 +31,8 @@ class Sites:
         self.changes, self.old_aws_keys, self.token = [], [], None
         #: The hosts whose nodes serve no clients, because a recovery has replaced their cluster.
         self.replaced = set()
+        #: Cluster id -> the recoveries from which that cluster descends.
+        self.recoveries = {}
         self.computer = FakeMachine(root / "computer")
         #: The names of the files that each host was sent.
         self.received = {}
@@ -133,7 +135,9 @@ class Sites:
             | {"voter": not is_standby, "standby": is_standby, "reachable": node in up, "lag_seconds": 0}
             for node, (host, is_standby) in members.items()
         ]
-        return {"cluster_id": cluster_id, "leader": next((v for v in voters if v in up), None), "nodes": nodes}
+        leader = next((v for v in voters if v in up), None)
+        recoveries = [msgspec.structs.asdict(item) for item in self.recoveries.get(cluster_id, [])]
+        return {"cluster_id": cluster_id, "leader": leader, "nodes": nodes, "recoveries": recoveries}
 
 
 @functools.cache
