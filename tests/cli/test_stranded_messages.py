@@ -125,3 +125,34 @@ async def test_add_warns_that_it_does_not_recognize_the_messages_of_another_back
     for warns in (True, False):
         ended = await raftq("restore", str(BACKUP), "--queue", "jobs", "--add")
         assert (ended.code, "may run twice" in ended.error) == (0, warns)
+
+
+@pytest.mark.parametrize("fields", [{"delay_seconds": 600}, {"wait_for": "paid", "delay_seconds": 600}, {"group": "a"}])
+async def test_a_queue_without_ready_messages_is_brought_over(scene, raftq, monkeypatch, fields) -> None:  # noqa: F811
+    recorded = recovery(raftq.node.replica.clock_ms, raftq.node.replica.clock_ms + 2000)
+    raftq.node.replica.later(1)
+    await scene.enqueue(NewMessage(body=1, **fields), NewMessage(body=2, **fields))
+    await scene.client.lease("jobs")
+    await scene.lose()
+    monkeypatch.setattr(stranded_messages, "open_backup", restore_queue.open_backup)
+    raftq.node.api.shared.members.own = lambda: MemberReport(recoveries=[recorded])
+    assert (await raftq("restore", str(BACKUP), "--stranded", "--json")).json["queues"] == {"jobs": 2}
+
+
+async def test_a_dead_letter_of_a_job_that_both_sites_had_is_a_possible_duplicate(scene, raftq, monkeypatch) -> None:  # noqa: F811
+    replica, client = raftq.node.replica, scene.client
+    await client.define_queue("jobs", {"dead_letter_queue": "dead"})
+    await scene.enqueue(NewMessage(body="at both sites"))
+    recorded = recovery(replica.clock_ms, replica.clock_ms + 2000)
+    replica.later(3)
+    await scene.enqueue(NewMessage(body="stranded"))
+    await client.reject("jobs", [message.receipt for message in await client.lease("jobs", max=2)])
+    scene.back_up()
+    await client.define_queue("jobs", {"dead_letter_queue": None})
+    await client.delete_queue("dead")
+    monkeypatch.setattr(stranded_messages, "open_backup", restore_queue.open_backup)
+    raftq.node.api.shared.members.own = lambda: MemberReport(recoveries=[recorded])
+    output = (await raftq("restore", str(BACKUP), "--stranded")).out
+    assert "dead: 2 added" in output
+    assert "1 of them may also have reached this cluster" in output
+    assert "moved or redriven" in output
