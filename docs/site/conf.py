@@ -50,6 +50,7 @@ MENU = {
     "How do I deploy my program?": ("docs/deploy", "docs/apply"),
     "How do I move to it?": ("docs/celery", "docs/celery-equivalents", "docs/rabbitmq", "docs/sqs", "docs/sns"),
     "How do I run it?": (
+        "docs/one-node",
         "docs/machines",
         "docs/docker",
         "docs/kubernetes",

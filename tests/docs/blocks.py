@@ -90,6 +90,7 @@ PARSED = (
     "docs/halts.md",
     "docs/kubernetes-recovery.md",
     "docs/old-site.md",
+    "docs/one-node.md",
     "docs/operations.md",
     "docs/problems.md",
     "docs/runbooks.md",
