@@ -9,12 +9,12 @@ import pytest
 from kombu import Queue, binding
 from kombu.exceptions import OperationalError
 
-from raftq.bench.cluster import wait_until
 from raftq.celery import declare, routing, temporary_queues
 from raftq.celery.broker import broker_for
 from raftq.celery.settings import read_settings
 from raftq.client.client import AsyncClient
 from raftq.client.errors import Unavailable
+from raftq.node.local.polling import wait_until
 from tests.celery.helpers import SHOP, receive
 
 
@@ -168,7 +168,7 @@ def test_a_consumer_restores_a_queue_that_its_predecessor_has_just_deleted(site,
     with site.app().connection() as connection, connection.Consumer([temporary()], callbacks=[print]):
         [topic] = [each["name"] for each in site.client.topics()]
         site.client.delete_queue("listener")
-        wait_until(lambda: site.client.subscriptions(topic), "the queue is bound again")
+        wait_until(lambda: site.client.subscriptions(topic), 120, "the queue is bound again")
         assert run(connection, routing.route, "shop", "order.new") == ["listener"]
 
 
@@ -201,7 +201,7 @@ def test_a_sweep_removes_only_the_queues_whose_consumers_have_expired(site, monk
         monkeypatch.setattr(temporary_queues, "ABSENCE_SECONDS", 0.001)
         monkeypatch.setattr(temporary_queues.TemporaryQueue, "_renew_forever", lambda queue: queue.client.queues())
         connection.Consumer([temporary("killed")], callbacks=[print]).consume()
-        wait_until(lambda: site.tasks(temporary_queues.register_of("killed"), "ready"), "the token expires")
+        wait_until(lambda: site.tasks(temporary_queues.register_of("killed"), "ready"), 120, "the token expires")
         run(connection, temporary_queues.sweep)
         assert run(connection, routing.route, "shop", "order.new") == ["alive", "starting"]
         assert "killed" not in names(site)
@@ -213,7 +213,7 @@ def test_a_sweep_removes_an_exclusive_queue_whose_owner_died_before_it_consumed(
         for name, seconds in (("alive", 3600), ("killed", 0.001)):
             monkeypatch.setattr(temporary_queues, "ABSENCE_SECONDS", seconds)
             Queue(name, SHOP, "order.*", exclusive=True)(connection).declare()
-        wait_until(lambda: site.tasks(temporary_queues.register_of("killed"), "ready"), "the token expires")
+        wait_until(lambda: site.tasks(temporary_queues.register_of("killed"), "ready"), 120, "the token expires")
         run(connection, temporary_queues.sweep)
         assert run(connection, routing.route, "shop", "order.new") == ["alive"]
     assert names(site) == []

@@ -11,9 +11,9 @@ import pytest
 from celery.signals import worker_process_shutdown
 from kombu import Queue
 
-from raftq.bench.cluster import wait_until
 from raftq.celery import declare
 from raftq.celery.broadcasts import Broadcasts
+from raftq.node.local.polling import wait_until
 from tests.celery.helpers import receive
 
 
@@ -59,7 +59,7 @@ def test_a_task_that_arrives_for_a_cancelled_consumer_is_kept(site):
     app.send_task("job")
     with app.connection() as connection:
         with connection.Consumer([Queue("celery")], on_message=messages.append):
-            wait_until(lambda: connection.transport.inbox.wait(0), "the task is in the inbox")
+            wait_until(lambda: connection.transport.inbox.wait(0), 120, "the task is in the inbox")
         with pytest.raises(TimeoutError):
             connection.drain_events(timeout=0)
     assert (messages, site.tasks()) == ([], ["job"])

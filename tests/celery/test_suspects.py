@@ -9,8 +9,8 @@ import pytest
 from celery.worker import state
 from kombu import Queue
 
-from raftq.bench.cluster import wait_until
 from raftq.celery.broadcasts import Broadcasts
+from raftq.node.local.polling import wait_until
 from raftq.requests import DIED_ALONE
 
 
@@ -22,7 +22,7 @@ def app(site):
         app.send_task(name)
     site.client.change_queue("celery", {"dead_letter_queue": "dead", "max_failures": 2})
     site.client.lease("celery", max=2, lease_seconds=0.001)
-    wait_until(lambda: len(site.tasks(state="ready")) == 2, "the leases expire")
+    wait_until(lambda: len(site.tasks(state="ready")) == 2, 120, "the leases expire")
     return app
 
 
@@ -44,7 +44,7 @@ def test_only_the_task_that_crashes_its_worker_alone_becomes_a_dead_letter(site,
         poison = take(connection, held)
         assert site.tasks(state="leased") == ["poison"]
         site.client.extend("celery", [poison.delivery_tag], lease_seconds=0.001)  # as if the worker had crashed
-        wait_until(lambda: site.tasks("dead"), "the lease expires")
+        wait_until(lambda: site.tasks("dead"), 120, "the lease expires")
         poison.ack()
         good = take(connection, held)
         assert site.tasks(state="leased") == ["good"]
@@ -86,10 +86,10 @@ def test_a_suspect_waits_in_the_cluster_until_the_tasks_of_other_queues_have_fin
         if acks == "early":
             monkeypatch.setattr(state, "active_requests", {"running"})
             running.ack()
-            wait_until(lambda: not site.tasks("other"), "the task is acked")
+            wait_until(lambda: not site.tasks("other"), 120, "the task is acked")
         consumer.add_queue(Queue("celery"))
         consumer.consume()
-        wait_until(lambda: deliveries() == [2, 2], "both suspects are released")
+        wait_until(lambda: deliveries() == [2, 2], 120, "both suspects are released")
         app.send_task("later", queue="other")
         with suppress(TimeoutError):
             connection.drain_events(timeout=0.1)
@@ -110,12 +110,14 @@ def test_a_task_that_was_leased_just_before_the_turn_of_a_suspect_does_not_start
     app.send_task("early", queue="other")
     calls, held = [], []
     with app.connection() as connection, connection.Consumer([Queue("other")], on_message=held.append) as consumer:
-        wait_until(lambda: calls, "the task is about to start")
+        wait_until(lambda: calls, 120, "the task is about to start")
         consumer.add_queue(Queue("celery"))
         consumer.consume()
         while not held:
             connection.drain_events(timeout=120)
-        wait_until(lambda: site.tasks("other", "ready") or connection.transport.inbox.deliver_next(), "it is released")
+        wait_until(
+            lambda: site.tasks("other", "ready") or connection.transport.inbox.deliver_next(), 120, "it is released"
+        )
         assert [message.headers["task"] for message in held] == ["poison"]
 
 

@@ -17,9 +17,9 @@ from kombu.common import Broadcast
 from kombu.exceptions import OperationalError
 
 from raftq import AsyncClient, Busy, NewMessage, OutcomeUnknown, Refused
-from raftq.bench.cluster import wait_until
 from raftq.celery import declare, envelope, large_replies, routing
 from raftq.celery.broker import close_brokers
+from raftq.node.local.polling import wait_until
 from tests.celery.helpers import SHOP, receive
 
 ROUTED = [Queue("one", SHOP, "a.*"), Queue("many", [binding(SHOP, "a.#"), binding(SHOP, "b")])]
@@ -128,7 +128,7 @@ def test_a_full_cluster_fails_a_command_and_does_not_block_a_reply(site, monkeyp
         app.control.revoke("unwanted")
     with app.connection() as connection:
         app.control.mailbox.Node("worker", channel=connection.channel()).reply("pong", "reply.celery.pidbox", "a", "1")
-    wait_until(lambda: len(refused) == 2, "the reply is being sent")
+    wait_until(lambda: len(refused) == 2, 120, "the reply is being sent")
 
 
 @pytest.mark.parametrize(("reverse", "order"), [(False, "950"), (True, "059")])
@@ -303,7 +303,7 @@ def test_a_purge_is_archived_and_control_messages_are_not(site):
     declare(app := site.app())
     app.send_task("job")
     assert app.control.purge() == 1
-    wait_until(lambda: site.client.archived_purges("celery").purges, "the purge is archived")
+    wait_until(lambda: site.client.archived_purges("celery").purges, 120, "the purge is archived")
     modes = {queue["name"]: site.client.archive_settings(queue["name"]).mode for queue in site.client.queues()}
     assert modes == {"celery": "on", "celery.pidbox": "off", "reply.celery.pidbox": "off", "celeryev": "off"}
 

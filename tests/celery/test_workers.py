@@ -10,8 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from raftq.bench.cluster import LOG_FILE, running_process, wait_until
+from raftq.bench.cluster import LOG_FILE, running_process
 from raftq.celery import declare
+from raftq.node.local.polling import wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
@@ -34,7 +35,8 @@ def start(site, tmp_path):
 
 
 def runs(folder):
-    return sorted((folder / "runs").read_text().split())
+    path = folder / "runs"
+    return sorted(path.read_text().split()) if path.exists() else []
 
 
 @pytest.mark.parametrize("pool", ["prefork", "threads", "solo", "gevent"])
@@ -50,13 +52,13 @@ def test_a_pool_runs_tasks_obeys_commands_and_sends_events(site, start, tmp_path
         with consumer:  # at once, because events expire
             while "task-received" not in events:
                 monitor.drain_events(timeout=120)
-        wait_until(lambda: not site.tasks(), "all tasks are acked")
-        assert wait_until(lambda: app.control.ping(limit=1, timeout=5), "the worker responds")
-        stats = wait_until(lambda: app.control.inspect(limit=1, timeout=5).stats(), "the worker sends its stats")
+        wait_until(lambda: not site.tasks(), 120, "all tasks are acked")
+        assert wait_until(lambda: app.control.ping(limit=1, timeout=5), 120, "the worker responds")
+        stats = wait_until(lambda: app.control.inspect(limit=1, timeout=5).stats(), 120, "the worker sends its stats")
         assert ("raftqs://" in str(stats), "rq_" in str(stats)) == (True, False)
         app.control.revoke("unwanted", reply=pool == "gevent", limit=1, timeout=120)
         app.send_task("job", ["revoked"], task_id="unwanted")
-        wait_until(lambda: not site.tasks(), "the revoked task is acked")
+        wait_until(lambda: not site.tasks(), 120, "the revoked task is acked")
         worker.terminate()
     assert runs(tmp_path) == list("00123456789")
 
@@ -79,7 +81,7 @@ def test_only_final_failures_become_dead_letters_and_each_has_its_reason(site, s
     reasons |= {"unknown": "NotRegistered", "expired": "expired: ", "pickled": "ContentDisallowed"}
     reasons |= {"no task": "not a Celery task", "broken": "DecodeError"}
     start("--pool", pool, "--without-mingle", REJECT_FAILURES="1")
-    wait_until(lambda: not site.tasks(), "all tasks are settled")
+    wait_until(lambda: not site.tasks(), 120, "all tasks are settled")
     letters = site.client.peek("dead", limit=100).messages
     assert sorted(letter.body["headers"]["id"] for letter in letters) == sorted(reasons)
     for letter in letters:
@@ -94,11 +96,11 @@ def test_a_restart_hides_no_task_and_repeats_none(site, start, tmp_path):
 
     app, worker = site.app("produce:celery", *CONTROL), start("--without-mingle")
     app.send_task("job", ["slow", "go"])
-    wait_until(lambda: runs(tmp_path), "the task runs")
+    wait_until(lambda: runs(tmp_path), 120, "the task runs")
     # At shutdown, Celery's pool forgets a task whose start it has not noticed yet, and never acks it.
-    wait_until(is_active, "Celery's main process knows that the task runs")
+    wait_until(is_active, 120, "Celery's main process knows that the task runs")
     worker.terminate()
-    wait_until(lambda: "Warm shutdown" in (tmp_path / LOG_FILE).read_text(), "the worker stops")
+    wait_until(lambda: "Warm shutdown" in (tmp_path / LOG_FILE).read_text(), 120, "the worker stops")
     for number in range(3):
         app.send_task("job", [number])
     (tmp_path / "go").touch()
@@ -116,10 +118,10 @@ def test_a_lease_is_extended_until_the_worker_is_killed_even_if_a_task_holds_the
     def survives(lease_seconds):
         count = len(runs(tmp_path))
         worker = start("--without-mingle", "--pool", pool, lease_seconds=lease_seconds)
-        wait_until(lambda: len(runs(tmp_path)) > count, "the task runs")
-        outcome = wait_until(lambda: is_extended(lease_seconds) or site.tasks(state="ready"), "the lease changes")
+        wait_until(lambda: len(runs(tmp_path)) > count, 120, "the task runs")
+        outcome = wait_until(lambda: is_extended(lease_seconds) or site.tasks(state="ready"), 120, "the lease changes")
         os.killpg(worker.pid, signal.SIGKILL)
-        wait_until(lambda: site.tasks(state="ready"), "the task returns")
+        wait_until(lambda: site.tasks(state="ready"), 120, "the task returns")
         return outcome is True
 
     (tmp_path / "runs").touch()
@@ -130,13 +132,13 @@ def test_a_lease_is_extended_until_the_worker_is_killed_even_if_a_task_holds_the
 def test_a_worker_whose_enqueues_are_refused_starts_and_keeps_a_task_that_retries(site, start, tmp_path):
     site.app().send_task("job", ["again"], {"retries": 1})
     worker = start(grants=("consume:celery", "read:*"), BACKOFF_SECONDS="0.2")  # like a full disk, it refuses enqueues
-    wait_until(lambda: worker.poll() or not site.tasks() or len(runs(tmp_path)) >= 2, "the task has run twice")
+    wait_until(lambda: worker.poll() or not site.tasks() or len(runs(tmp_path)) >= 2, 120, "the task has run twice")
     assert (worker.poll(), site.tasks()) == (None, ["job"])
 
 
 def test_beat_and_replaced_processes_work_after_their_forks(start, tmp_path):
     start("--without-mingle", "--beat", "--max-tasks-per-child=1")
-    wait_until(lambda: len(runs(tmp_path)) >= 2, "the periodic task has run twice")
+    wait_until(lambda: len(runs(tmp_path)) >= 2, 120, "the periodic task has run twice")
 
 
 @pytest.mark.parametrize("pool", ["prefork", "threads"])
@@ -156,12 +158,12 @@ def test_a_task_is_kept_until_its_next_step_or_callback_is_sent(site, start, tmp
     app.send_task("send", ["other"], link_error=on_error)
     app.send_task("large", link=app.signature("job"), link_error=on_error)
     worker = start("--without-mingle", "--pool", pool, "-c", "2", grants=(*WORKER, "read:*"), BACKOFF_SECONDS="0.2")
-    wait_until(lambda: not site.tasks() or have_run_twice(), "the tasks return")
-    wait_until(lambda: set(site.tasks()) <= {"job"}, "the other tasks have failed")
+    wait_until(lambda: not site.tasks() or have_run_twice(), 120, "the tasks return")
+    wait_until(lambda: set(site.tasks()) <= {"job"}, 120, "the other tasks have failed")
     assert site.tasks() == ["job", "job"]
     worker.terminate()
     worker.wait(120)
     start("--without-mingle", "--pool", pool, grants=(*WORKER, "read:*", "produce:other"))
-    wait_until(lambda: not site.tasks(), "the tasks are acked")
+    wait_until(lambda: not site.tasks(), 120, "the tasks are acked")
     assert site.tasks("other") == ["job", "job"]
     assert [run for run in runs(tmp_path) if run not in ("chain", "link")] == ["OperationalError"] * 2
