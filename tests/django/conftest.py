@@ -21,6 +21,9 @@ Run = Callable[..., None]
 
 @pytest.fixture(scope="session", autouse=True)
 def _database() -> Iterator[None]:
+    # The forked runs of `make mutants` share this path, and a run that is killed leaves its rows behind.
+    for path in project.DATABASE.parent.glob(f"{project.DATABASE.name}*"):
+        path.unlink()
     call_command("migrate", verbosity=0)
     yield
     connection.close()

@@ -48,6 +48,7 @@ def notices(test: pytest.Item, plant: Callable[[], object], plant_original: Call
     """
     control = run([test], plant_original, lambda _: 600)
     if control.failed:
+        print(f"UNRELIABLE {test.nodeid}: without the mutant, it {control.reason}", flush=True)
         return False
     return run([test], plant, lambda _: 2 + 10 * control.seconds[test]).failed is not None
 
