@@ -44,15 +44,15 @@ Outcome = Committed | BaseException | None
 class Round:
     """Concurrent requests, whose commands differ only in their message, dedup id, worker, receipt and request id."""
 
-    __slots__ = ("attempts", "bytes", "clients", "commands", "deadline", "futures", "key", "timer", "tokens")
+    __slots__ = ("attempts", "bytes", "clients", "commands", "deadline", "futures", "key", "loop", "timer", "tokens")
 
     #: Proposes the round when it has gathered for long enough.
     timer: asyncio.Handle
 
-    def __init__(self, key: Hashable) -> None:
-        self.key = key
+    def __init__(self, key: Hashable, loop: asyncio.AbstractEventLoop) -> None:
+        self.key, self.loop = key, loop
         #: Event loop time after which the round waits for nothing.
-        self.deadline = asyncio.get_running_loop().time() + _WAIT_SECONDS_MAX
+        self.deadline = loop.time() + _WAIT_SECONDS_MAX
         self.commands: list[Any] = []
         self.attempts: list[Attempt | None] = []
         self.clients: list[str] = []
@@ -71,7 +71,7 @@ class Round:
 
     def gather(self, propose: Callable[[Self], None], idle_max: int, seen: int = -1, idle: int = 0) -> None:
         """Call `propose` once the round has not grown for `idle_max` iterations of the event loop."""
-        loop, count = asyncio.get_running_loop(), len(self.commands)
+        loop, count = self.loop, len(self.commands)
         idle = idle + 1 if count == seen else 0
         if idle < idle_max and loop.time() < self.deadline:
             self.timer = loop.call_soon(self.gather, propose, idle_max, count, idle)
@@ -146,7 +146,7 @@ class Coalescer:
         return view.version >= self._kind.since and is_plain and self._kind.suits(view, queue)
 
     def _open_round(self, key: Hashable) -> Round:
-        requests = self._rounds[key] = Round(key)
+        requests = self._rounds[key] = Round(key, self._loop)
         if self._kind.awaits_outcome and self._in_flight[key] >= _CROWD:
             requests.timer = self._loop.call_later(_WAIT_SECONDS_MAX, self._propose_round, requests)
         else:

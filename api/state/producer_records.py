@@ -57,6 +57,11 @@ class NodeSends(Struct, array_like=True):
     heartbeats: dict[tuple[str, str | None], int]
 
 
+def _is_timed(producer: Producer, messages: int, is_delayed: bool) -> bool:
+    """Return whether the time of this send belongs into `Sends.times`."""
+    return (not is_delayed and messages < _BULK_MESSAGES) or producer.worker.startswith(RELAY_PREFIX)
+
+
 class ProducerTracker:
     def __init__(self) -> None:
         #: Producer -> (minute since 1970 -> number of messages, its sends). The least recently active producer, and
@@ -72,14 +77,15 @@ class ProducerTracker:
         """
         record, minute = self._sent.get(producer), wall_ms // _MINUTE_MS
         if record is None:
-            first = Sends(producer.queue, producer.worker, wall_ms, wall_ms - _BURST_MS, token=producer.token)
-            record = self._sent[producer] = {}, first
+            times = [wall_ms] if _is_timed(producer, messages, is_delayed) else []
+            first = Sends(producer.queue, producer.worker, wall_ms, wall_ms, _BURST_MS, times, producer.token)
+            self._sent[producer] = {minute: messages}, first
             self._known_since_ms = self._known_since_ms or wall_ms
             if len(self._sent) > _TRACKED_MAX:
                 _, (_, evicted) = self._sent.popitem(last=False)
                 self._known_since_ms = evicted.last_ms
-        else:
-            self._sent.move_to_end(producer)
+            return
+        self._sent.move_to_end(producer)
         minutes, sends = record
         if minute not in minutes and len(minutes) >= _MINUTES:
             del minutes[next(iter(minutes))]
@@ -87,7 +93,7 @@ class ProducerTracker:
         if wall_ms - sends.last_ms >= _BURST_MS:
             sends.longest_gap_ms = max(sends.longest_gap_ms, wall_ms - sends.last_ms)
             sends.last_ms = wall_ms
-            if sends.is_relay or (not is_delayed and messages < _BULK_MESSAGES):
+            if _is_timed(producer, messages, is_delayed):
                 sends.times = [*sends.times[1 - SENDS_MAX :], wall_ms]
 
     def record_heartbeat(self, worker: str, token: str | None, wall_ms: int) -> None:
