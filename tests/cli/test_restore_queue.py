@@ -24,7 +24,8 @@ def shown(info: QueueInfo) -> Any:
 
 
 def content(found: Sequence[PeekedMessage]) -> list[Any]:
-    """Return what a message keeps. The time until a delayed one is ready counts by the clock of the client."""
+    """Return what the messages keep, in the order of delivery. A delay counts by the clock of the client."""
+    found = sorted(found, key=lambda one: -one.priority)
     return [(one.priority, message_format.unpack_message(one.data)[:4], one.due_ms is None) for one in found]
 
 
