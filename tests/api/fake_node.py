@@ -14,6 +14,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from ssl import SSLContext
 from typing import Any
+from unittest.mock import patch
 
 from raftq.api.app import Api
 from raftq.api.interfaces import BackupRefused, Limits, NodeMetric, SecretState
@@ -374,8 +375,8 @@ class LocalNode:
     async def start(self, ssl: SSLContext | None = None) -> str:
         bound = socket.socket()
         bound.bind(("127.0.0.1", 0))
-        await self.api.start(bound, ssl)
-        await self.api.shared.lease_sampler.close()  # its rounds at random times would disturb tests that count work
+        with patch.object(self.api.shared.lease_sampler, "start"):  # it would disturb tests that count work
+            await self.api.start(bound, ssl)
         self.port = bound.getsockname()[1]
         self.url = f"{'http' if ssl is None else 'https'}://127.0.0.1:{self.port}"
         return self.url
