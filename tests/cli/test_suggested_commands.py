@@ -101,9 +101,14 @@ async def test_the_commands_of_every_cause_change_only_the_users_namespace_and_c
         out = (await raftq("why", "--namespace", "shop", "--url", url)).out
         assert all(f"({kind})" in out for kind in TEMPLATES)
         placeholders = {"ID...": facts["message"], "NUMBER": "5", "NEW": "new", "QUEUE": "jobs"}
-        unattended = {("leases", "end"): ["--yes"], ("queues", "redrive"): ["--no-wait"]}
+        unattended = {
+            ("leases", "end"): ["--yes"],
+            ("queues", "redrive"): ["--no-wait"],
+            ("messages", "cancel"): ["--yes"],
+        }
         printed = dict.fromkeys(re.findall("`raftq ([^`]+)`", out))
-        for command in sorted(printed, key=lambda line: line.startswith("move")):  # a move empties the queue
+        # A cancellation removes the message, and a move empties the queue.
+        for command in sorted(printed, key=lambda line: (line.startswith("move"), line.startswith("messages cancel"))):
             words = [placeholders.get(word, word) for word in shlex.split(command)]
             if words[:2] == ["messages", "redrive"]:
                 words[-1] = facts["dead_letter"]
