@@ -1,6 +1,6 @@
 """Draws the manual's chart of raftq's throughput relative to RabbitMQ and NATS, as SVG.
 
-Three benchmarks contribute rows, and each can run alone. So the chart is drawn from the tables that they have written
+Four benchmarks contribute rows, and each can run alone. So the chart is drawn from the tables that they have written
 to `bench/DESIGN.md`, and always shows the same figures as that page.
 """
 
@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 FILE: Final = Path("docs/pictures/peers.svg")
 #: The benchmarks whose tables the chart shows.
-SECTIONS: Final = ("peers", "peers-jobs", "peers-json")
+SECTIONS: Final = ("peers", "peers-jobs", "peers-json", "peers-clients")
 #: The first cell of a table's row -> its label in the chart, in the chart's order.
 LABELS: Final = {
     "1 connection, 1 in flight": "Single enqueues, 1 connection",
@@ -29,6 +29,14 @@ LABELS: Final = {
     "2 KiB, enqueue, deliver, ack, 100 per request": "The same with 2 KiB, 100 per request",
     "20 KiB, enqueue, deliver, ack, 12 per request": "The same with 20 KiB, 12 per request",
     "250 KiB, enqueue, deliver, ack, 1 per request": "The same with 250 KiB, 1 per request",
+    "250 KiB, raftq with `--archive no-bodies`": "The same, raftq with --archive no-bodies",
+    "Python, single enqueues": "Python: single enqueues",
+    "Python, prefetching worker": "Python: prefetching worker",
+    "Python, single enqueues, slow syncs": "Syncs of 2 ms, Python: single enqueues",
+    "Python, prefetching worker, slow syncs": "Syncs of 2 ms, Python: prefetching worker",
+    "1 connection, slow syncs": "Syncs of 2 ms: 1 connection",
+    "32 connections, slow syncs": "Syncs of 2 ms: 32 connections",
+    "32 workers, one job at a time, slow syncs": "Syncs of 2 ms: 32 workers, one job at a time",
 }
 #: In the order of the tables' columns.
 _PEERS: Final = (("RabbitMQ", "#e08214"), ("NATS", "#2166ac"))
