@@ -231,7 +231,7 @@ class Node(Protocol):
 
 
 class ClientIdentity(Protocol):
-    """Who has sent a request."""
+    """The sender of a request."""
 
     #: IP address of the client, or its /64 network for IPv6.
     address: str

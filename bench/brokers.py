@@ -22,7 +22,7 @@ from raftq.bench.connection import BenchmarkError
 from raftq.bench.report import print_progress
 from raftq.common.free_ports import free_port_range
 
-#: What `with_slow_syncs` adds to each sync.
+#: The delay that `with_slow_syncs` adds to each sync.
 SYNC_DELAY_MS: Final = 2
 _NODES: Final = 3
 _TRIES: Final = 3
@@ -71,7 +71,7 @@ class Load(NamedTuple):
     slow_syncs: bool = False
 
     def run(self, command: Sequence[str], queue: str, checkout: Path = CHECKOUT) -> Result:
-        """`command` comes from `warm_up`. raftq's Python client is that of `checkout`."""
+        """`command` comes from `warm_up`. raftq's Python client is imported from `checkout`."""
         if not self.in_python:
             return run_load([*command, *self.arguments, "-ids"], queue, json_kib=self.json_kib)
         variables = _python_variables(checkout)

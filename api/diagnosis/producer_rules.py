@@ -25,7 +25,7 @@ PEER_CALL: Final = "producer-sends"
 _REFRESH_MS: Final = 10_000
 _PRODUCERS_PER_STEP: Final = 20
 _LIFE_MS_MIN: Final = 110_000
-#: A timer has at least this many equal gaps of at least this length. Shorter gaps are those of a paced bulk job.
+#: A timer has at least this many equal gaps of at least this length. Shorter gaps indicate a paced bulk job.
 _PERIODS_MIN, _PERIOD_MS_MIN = 4, 1_800
 #: The silence that is reported, in periods of a timer, and in average gaps of a relay.
 _MISSED_PERIODS, _MISSED_GAPS = 3, 12

@@ -29,7 +29,7 @@ _PROBES: Final = 12
 
 
 class _Flow(NamedTuple):
-    """What has happened in a queue within `ms`."""
+    """The activity of a queue within `ms`."""
 
     enqueued: int
     acked: int

@@ -36,8 +36,8 @@ _IDLE_ITERATIONS: Final = 3
 _LONE_ROUNDS_MAX: Final = 8
 
 
-#: What a shared command has done for one request: its reply, an error that leaves its effect unknown, or None if it has
-#: had no effect.
+#: The outcome of a shared command for one request: its reply, an error that leaves its effect unknown, or None if it
+#: has had no effect.
 Outcome = Committed | BaseException | None
 
 
