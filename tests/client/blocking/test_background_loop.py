@@ -218,3 +218,28 @@ def test_a_stop_that_the_ending_loop_cancels_still_waits_for_the_thread(loop: Ba
     loop.call(answer())
     loop.stop(cancelled)
     assert loop not in background_loop._running
+
+
+def test_a_loop_that_is_ending_begins_no_further_call(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A program may exit just after it has dropped its client. A task that began so late would never finish."""
+    loop, late = BackgroundLoop(90, at_exit=nothing), background_loop._Call(answer())
+
+    async def last_step_of_the_loop(*_arguments: object) -> None:
+        loop._add(late)
+
+    monkeypatch.setattr(asyncio.BaseEventLoop, "shutdown_default_executor", last_step_of_the_loop)
+    loop.call(nothing())
+    loop.stop(nothing)
+    assert late.is_done(0)
+    assert inspect.getcoroutinestate(late.coroutine) == inspect.CORO_CLOSED
+    with pytest.raises(RuntimeError, match="closed"):
+        late.result()
+
+
+def test_a_client_can_be_dropped_while_its_loop_closes(monkeypatch: pytest.MonkeyPatch) -> None:
+    loop = BackgroundLoop(90, at_exit=nothing)
+    loop.call(nothing())
+    loop.stop(nothing)
+    monkeypatch.setattr(BackgroundLoop, "_is_running", True)  # the loop closed just after this check
+    loop.stop_soon(nothing)
+    assert not loop._calls
