@@ -55,6 +55,7 @@ async def stranger(request):
     ("stranger", "kind", "words"),
     [
         ((404, {"Server": "nginx"}), Refused, "is not a raftq node: nginx answered 404"),
+        ((413, {"Server": "nginx"}), Refused, "nginx answered 413. If it is a proxy, raise its limit"),
         ((301, {"Location": "https://a/"}), Refused, "answered 301 with a redirect to https://a/"),
         ((502, {"Server": "nginx"}), RaftqError, r"answered 502: a proxy \(nginx\) got no answer from a node"),
         ((200, {}), OutcomeUnknown, "check that the URL is that of a node"),
