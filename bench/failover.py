@@ -90,8 +90,10 @@ def build_table(pauses: dict[str, list[dict[str, float]]]) -> BenchmarkResult:
         rows.append([FAULTS[name].description, *cells])
         worst = min(max(longest), OBSERVED_SECONDS_MAX)
         thresholds.append(at_most(f"longest pause, {name}", worst, FAULTS[name].seconds_max, "s"))
+    count = max(map(len, pauses.values()))
+    scope = "one run" if count == 1 else f"{count} runs"
     text = (
-        "Each value is the longest time without a success in any run. Each program enqueues or handles one "
+        f"Each value is the longest time without a success in {scope}. Each program enqueues or handles one "
         f"message about every {STEP_SECONDS * 1e3:.0f} ms, with the default settings. A stream that ends is opened "
         'again. "cluster" is measured with plain HTTP requests to a follower. Proxies cut the network by holding back '
         "all data, and disks are slowed by delaying the syncs of the log. The idle worker gets no message before the "
@@ -139,7 +141,8 @@ def build_result(milliseconds: list[float]) -> BenchmarkResult:
         at_most(f"worst of {len(ordered)}", worst, 1500, "ms"),
     ]
     text = (
-        f"After the leader is killed with SIGKILL, enqueues succeed again within {format_number(median)} ms (median of "
+        "The pause after a kill is too short for the table's resolution. "
+        f"Measured more finely, enqueues succeed again within {format_number(median)} ms (median of "
         f"{len(ordered)} rounds). The p90 is {format_number(p90)} ms, and the maximum is {format_number(worst)} "
         f"ms. One client sends enqueues to another node, and retries every {RETRY_SECONDS * 1e3:.0f} ms."
     )
