@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
+INVALID = "InvalidParameterValue"
 ATTRIBUTES = {
     "text": {"DataType": "String", "StringValue": "é"},
     "größe": {"DataType": "String", "StringValue": "x"},
@@ -24,9 +25,18 @@ def bodies(found: list[Any]) -> list[str]:
     return [one["Body"] for one in found]
 
 
-def refused(call: Any, **options: Any) -> str:
-    """The code of the error that the call ends with."""
-    with pytest.raises(ClientError) as refused:
+def error_of(call: Any, **options: Any) -> tuple[str, str]:
+    """The code and the message of the error that the call ends with."""
+    with pytest.raises(ClientError) as raised:
         call(**options)
-    assert refused.value.response["ResponseMetadata"]["HTTPStatusCode"] < 500
-    return str(refused.value.response["Error"]["Code"])
+    assert raised.value.response["ResponseMetadata"]["HTTPStatusCode"] < 500
+    error = raised.value.response["Error"]
+    return error["Code"], error["Message"]
+
+
+def refused(call: Any, **options: Any) -> str:
+    return error_of(call, **options)[0]
+
+
+def invalid(name: str, value: object, reason: str) -> tuple[str, str]:
+    return INVALID, f"Value {value} for parameter {name} is invalid. Reason: {reason}"

@@ -123,3 +123,23 @@ def test_a_page_of_another_site_cannot_change_queues_without_tokens(served: Serv
         assert urllib3.request("GET", made_up, headers=headers).status == 403
     assert sqs.list_queues()["QueueUrls"] == [queue]
     assert urllib3.request("GET", made_up).status == 200
+
+
+@pytest.mark.parametrize("scope", ["produce", "consume"])
+def test_each_operation_on_messages_needs_exactly_its_scope(guarded: Served, scope: str) -> None:
+    admin, client = guarded.client(keys=keys(guarded, *ALL)), guarded.client(keys=keys(guarded, f"{scope}:jobs"))
+    queue = admin.create_queue(QueueName="jobs")["QueueUrl"]
+    admin.send_message(QueueUrl=queue, MessageBody="a")
+    handle = {"ReceiptHandle": admin.receive_message(QueueUrl=queue)["Messages"][0]["ReceiptHandle"]}
+    calls = [("receive_message", {})]
+    for name, fields in (
+        ("send_message", {"MessageBody": "a"}),
+        ("change_message_visibility", handle | {"VisibilityTimeout": 60}),
+        ("delete_message", handle),
+    ):
+        calls += [(name, fields), (f"{name}_batch", {"Entries": [{"Id": "a", **fields}]})]
+    for name, fields in calls:
+        if name.startswith("send") == (scope == "produce"):
+            assert "Failed" not in getattr(client, name)(QueueUrl=queue, **fields)
+        else:
+            assert refused(getattr(client, name), QueueUrl=queue, **fields) == "AccessDenied"
