@@ -149,7 +149,9 @@ class Archive(Protocol):
         """Answer a query about log entries that this node covers. The work is bounded, and runs in a thread."""
         ...
 
-    def rebuild(self, key: str, events: Sequence[Cleared], remains: Iterable[Messages | Leftover]) -> QueueCopy:
+    def rebuild(
+        self, key: str, events: Sequence[Cleared], remains: Iterable[Messages | Leftover], *, is_complete: bool
+    ) -> QueueCopy:
         """Return a queue as it was at the time of its purge. This blocks, so call it in a thread."""
 
     async def usage(self) -> ArchiveUsage: ...

@@ -80,13 +80,13 @@ class PurgedQueue:
         #: Replace key of the purge -> partition -> enqueue time of the newest message with it that has finished since.
         self._finished: dict[str, dict[int | None, int]] = {}
         self._finished_index = purge.events[0].index
-        self.source = reader.rebuild(purge, remains)
         #: Number of the purge's messages that the archive lacks.
         self.missing = purge.messages - sum(
             item.count - records.decode_bits(item.removed).bit_count() for item in remains if isinstance(item, Messages)
         )
         #: True if a gap may also hide delays, chains or cancellations of the other messages.
-        self.has_gap = False
+        self.has_gap = reader.has_gap(purge.events[0].index, purge.last_index)
+        self.source = reader.rebuild(purge, remains, is_complete=not (self.has_gap or self.missing))
         #: By the `start_index` of the run, and the number of the target.
         self.signal_progress: dict[tuple[int, int], SignalProgress] = {}
         messages: Iterator[MessageCopy] = self.source.messages if remains else iter(())
@@ -205,7 +205,6 @@ async def _load(reader: ArchiveReader, purge: Purge, after: tuple[int, int]) -> 
             remains.append(record)
     queue = await asyncio.to_thread(PurgedQueue, reader, purge, remains, places, after)
     await queue.update_finished_keys(reader)
-    queue.has_gap = reader.has_gap(purge.events[0].index, purge.last_index)
     return queue
 
 

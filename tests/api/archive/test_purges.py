@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import threading
+from itertools import combinations_with_replacement
 from typing import Any
 from unittest.mock import patch
 
 import pytest
 
+from raftq.api.archive.reader import ArchiveReader
+from raftq.queues.archive.purged_queue import rebuild
+from raftq.queues.archive.records import Messages
 from raftq.queues.commands import Expire, MoveMessages, PurgeQueue
 from raftq.queues.features import queue_moves
 from raftq.queues.features.queue_export import QueueCopy
@@ -68,6 +72,33 @@ async def test_a_purge_with_a_gap_is_incomplete(cluster: Cluster) -> None:
     await cluster.flush()
     cluster.expire()
     assert await states(cluster) == ["incomplete"]
+
+
+@pytest.mark.parametrize("settings", [{}, {"max_leased_per_group": 1}, {"fair": True}, {"partitions": 3}], ids=str)
+async def test_whatever_a_gap_hides_the_messages_outside_it_are_rebuilt_in_order(
+    cluster: Cluster, settings: Any
+) -> None:
+    client = await cluster.start()
+    await fill(cluster, settings)
+    await client("DELETE", PATH)
+    cluster.expire()
+    [member] = cluster.members
+    reader = ArchiveReader(client.node, member.archive, member.machine.view(), JOBS)
+    [purge] = await reader.purges(10)
+    remains = [record async for _, record in reader.remains(purge)]
+    whole = list(rebuild(JOBS, purge.events, remains, 0).messages)
+
+    def fields(copies: Any) -> list[Any]:
+        return [copy._replace(message=(copy.message.data, copy.message.due_ms)) for copy in copies]
+
+    assert fields(rebuild(JOBS, purge.events, remains, 0, is_complete=False).messages) == fields(whole)
+    for first, last in combinations_with_replacement(range(len(remains)), 2):
+        kept = remains[:first] + remains[last + 1 :]
+        blocks = [record for record in kept if isinstance(record, Messages)]
+        numbers = {(block.queue_number, block.first + offset) for block in blocks for offset in range(block.count)}
+        found = rebuild(JOBS, purge.events, kept, 0, is_complete=False).messages
+        expected = [copy.message.data for copy in whole if (copy.queue_number, copy.message.number) in numbers]
+        assert [copy.message.data for copy in found] == expected, (first, last)
 
 
 async def test_a_purge_over_the_budget_is_marked_and_evicts_no_other(cluster: Cluster) -> None:

@@ -1,0 +1,78 @@
+"""A restore reports what the nodes or the token cannot take. Any other refusal stops it."""
+
+# ruff: noqa: F811 - imported fixtures
+
+import pytest
+
+from raftq import AsyncClient, NewMessage
+from raftq.cli.backups.queue_copy import QueueCopier
+from raftq.client.errors import error_for_refusal
+from tests.api.token_helpers import bearer
+from tests.cli.queue_copy_helpers import scene  # noqa: F401 - fixtures
+
+
+def refuse_once(monkeypatch, method, status):
+    original = getattr(AsyncClient, method)
+
+    async def refuse(*_arguments, **_options):
+        monkeypatch.setattr(AsyncClient, method, original)
+        raise error_for_refusal(status, {"detail": "not here"})
+
+    monkeypatch.setattr(AsyncClient, method, refuse)
+
+
+@pytest.fixture
+async def lost(scene):
+    await scene.enqueue(NewMessage(body=1))
+    await scene.client.pause("jobs", seconds=60)
+    await scene.client.initialize_notes("jobs", {"ReceiveMessageWaitTimeSeconds": "5"})
+    await scene.client.define_topic("sales")
+    await scene.client.subscribe("sales", "jobs")
+    await scene.client.signal("jobs", "paid", 1)
+    await scene.lose()
+    return scene
+
+
+@pytest.mark.parametrize(
+    ("method", "status", "left_out"),
+    [
+        ("pause", 409, {"pause_end": 1}),
+        ("pause", 422, {"pause_end": 1}),
+        ("initialize_notes", 404, {"note": ["they need version 0.5.0 on the nodes"]}),
+        ("subscribe", 403, {"subscription": ["sales: not here"]}),
+        ("copy_signals", 403, {"signal": ["not here"]}),
+    ],
+)
+async def test_a_known_refusal_is_reported_and_the_rest_is_restored(lost, monkeypatch, method, status, left_out):
+    refuse_once(monkeypatch, method, status)
+    assert await lost.restore("--partial") == left_out
+    assert (lost.bodies(), lost.copy().info.settings.paused) == ([b"1"], True)
+
+
+@pytest.mark.parametrize("method", ["pause", "initialize_notes", "subscribe", "copy_signals", "enqueue_copies"])
+async def test_another_refusal_stops_the_restore(lost, monkeypatch, method):
+    refuse_once(monkeypatch, method, 507)
+    ended = await lost.run("--partial")
+    assert ended.code != 0
+    assert "not here" in ended.error
+
+
+async def test_an_existing_queue_keeps_its_archive_mode(scene):
+    await scene.enqueue(NewMessage(body=1))
+    await scene.client.set_archive_mode("jobs", "no-bodies")
+    scene.back_up()
+    await scene.client.define_queue("other", {})
+    assert await scene.restore("--as", "other", "--add") == {"setting": ["archive was no-bodies"]}
+    assert await scene.restore("--add") == {}
+
+
+async def test_a_token_that_may_only_produce_counts_what_it_has_added(scene, raftq):
+    await scene.enqueue(NewMessage(body=1), NewMessage(body=2))
+    await scene.client.enqueue("other", [NewMessage(body=3)])
+    token = bearer(raftq.node, "produce:other")["Authorization"].removeprefix("Bearer ")
+    raftq.node.tokens_required = True
+    async with AsyncClient(raftq.node.url, token=token) as client:
+        for expected in (2, 0), (0, 2):
+            copier = QueueCopier(client, scene.copy(), "other", "backup")
+            await copier.add()
+            assert (copier.report.messages, copier.report.restored_before) == expected
