@@ -72,7 +72,8 @@ def test_a_request_that_is_too_large_for_a_proxy_is_split(client, db, proxy, pro
     assert [body[0] for body in bodies(client)] == list("01234567")
 
 
-def test_only_other_groups_pass_a_row_that_a_proxy_keeps_refusing(client, db, proxy, proxied, monkeypatch):
+@pytest.mark.parametrize("status", [400, 406])
+def test_only_other_groups_pass_a_row_that_a_proxy_keeps_refusing(client, db, proxy, proxied, monkeypatch, status):
     for body, options in (
         ("before", {"group": "ada"}),
         ("blocked", {"group": "ada"}),
@@ -83,7 +84,7 @@ def test_only_other_groups_pass_a_row_that_a_proxy_keeps_refusing(client, db, pr
     ):
         outbox.enqueue(db, "jobs", body, **options)
     db.commit()
-    proxy.answer = lambda _method, _path, body: 400 if b"blocked" in body else None
+    proxy.answer = lambda _method, _path, body: status if b"blocked" in body else None
     monkeypatch.setattr(queue_sender, "PASS_SECONDS", 86_400)
     proxied.send_waiting()
     assert bodies(client) == ["before"]
@@ -200,3 +201,39 @@ def test_the_watchdog_ends_a_silent_call_and_gives_the_next_one_more_time(monkey
                 assert ours.recv(1), "a driver raises at the end of the stream"
             for_each.append(str(raised.value).split()[-2])
     assert for_each == ["0.01", "0.02", "0.04", "0.04"]
+
+
+@pytest.fixture
+def without_retries(proxy, file):
+    patience = Patience(timeout_seconds=0, attempt_seconds=60)
+    with (
+        Client(proxy.url, patience=patience) as client,
+        closing(table_discovery.open_outbox(f"sqlite:///{file}")) as tables,
+    ):
+        yield Relay(tables, client)
+
+
+def test_rows_arrive_in_smaller_requests_if_large_ones_get_no_response(client, db, proxy, without_retries):
+    for number in range(8):
+        outbox.enqueue(db, "jobs", str(number) * 1000)
+    db.commit()
+    proxy.answer = lambda _method, _path, body: 504 if len(body) > 3000 else None
+    for _ in range(9):
+        without_retries.send_waiting()
+    assert rows(db) == 0
+    assert [body[0] for body in bodies(client)] == list("01234567")
+
+
+def test_rows_that_never_get_a_response_stop_no_other_queue(client, db, proxy, without_retries):
+    for queue in "first", "invoices":
+        outbox.enqueue(db, queue, "dropped")
+    for number in range(600):
+        outbox.enqueue(db, "jobs", number)
+    db.commit()
+    proxy.answer = lambda _method, _path, body: 500 if b"dropped" in body else None
+    for _ in range(4):
+        without_retries.send_waiting()
+    assert rows(db) == 2
+    proxy.answer = lambda *_: None
+    without_retries.send_waiting()
+    assert (bodies(client, "first"), rows(db)) == (["dropped"], 0)
