@@ -159,6 +159,10 @@ class FileReader:
             self._on_step("saved")
         if (state.queue, state.cluster_id) != (self._qualified_queue, cluster_id):
             other = f"{self._path} has lines of {state.queue} in the cluster {state.cluster_id}"
+            if state.spooled is not None:
+                lines = f"the {len(state.spooled.receipts):,} lines in {self._spool}"
+                doubt = f"{other}, and may lack {lines}, which may have been acked"
+                raise FileRefused(f"{doubt}: continue with that queue, or keep these lines and choose another file")
             raise FileRefused(f"{other}: continue with that queue, or choose another file")
         if state.json_lines != self._json_lines:
             if state.offset or state.spooled:
