@@ -5,10 +5,12 @@ The client has no storage layer, so this module decodes the head of the format i
 
 from __future__ import annotations
 
+import errno
 import os
 import shutil
 import struct
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from itertools import count
 from pathlib import Path
 from typing import Final
@@ -59,6 +61,31 @@ def replace_backup(new: Path, target: Path) -> str | None:
     new.replace(target)
     _try_sync_folder(target.parent)
     return warning
+
+
+@contextmanager
+def lock_backup(file: Path) -> Iterator[None]:
+    """Keep other backups from writing the temporary file of `file`. Raises BlockingIOError if one already does."""
+    try:
+        import fcntl
+    except ImportError:  # Windows: continue unlocked
+        yield
+        return
+    lock_file = file.with_name(f"{file.name}.raftq-lock")
+    with lock_file.open("wb") as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            if not os.path.samestat(os.fstat(lock.fileno()), lock_file.stat()):
+                # the previous backup deleted this lock file, and another backup created a new one
+                raise BlockingIOError
+        except (BlockingIOError, FileNotFoundError) as error:
+            raise BlockingIOError(errno.EAGAIN, "another backup writes this file", str(file)) from error
+        except OSError:  # a network file system without locks: continue unlocked
+            pass
+        try:
+            yield
+        finally:
+            lock_file.unlink(missing_ok=True)
 
 
 def copy_mode(replaced: Path, new: Path) -> None:

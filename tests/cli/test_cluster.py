@@ -295,7 +295,7 @@ async def test_a_backup_of_a_node_that_is_cut_off_warns(raftq: Raftq, node: Node
 async def test_a_backup_does_not_rely_on_a_lock_that_the_last_one_deleted(
     raftq: Raftq, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftq.cli.backups.commands.fcntl.flock", lambda lock, _how: Path(lock.name).unlink())
+    monkeypatch.setattr("fcntl.flock", lambda lock, _how: Path(lock.name).unlink())
     ended = await raftq("backup", "b")
     assert (ended.code, (raftq.folder / "b").exists()) == (Exit.FILE_REFUSED, False), ended
 

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import gzip
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from raftq import AsyncClient
 from raftq.client.operations.backup_files import _read_head, replace_backup
+from raftq.client.operations.backups import save_backup
 from raftq.replication.raft.membership import Configuration, Member, Memberships
 from raftq.replication.raft.metadata_keys import CLOCKS, MEMBERSHIP
 from raftq.storage import snapshot
@@ -96,3 +98,16 @@ async def test_the_client_prefers_a_node_with_a_leader_and_keeps_a_newer_file(fo
         healthy.backups = 1  # it refuses a second backup
         assert (await client.backup(folder / "1")).url == stale.url
     assert ((folder / "1.kept-1").read_bytes(), "1.kept-1" in caplog.text) == (healthy.backup_body, True)
+
+
+async def test_a_second_backup_to_the_same_path_leaves_no_mixed_file(folder):
+    async def download(write, byte=b"a"):
+        await write(byte * 500_000)
+        if byte == b"a":
+            with suppress(BlockingIOError):
+                await save_backup(folder / "1", lambda write: download(write, b"b"))
+        await write(byte * 500_000)
+        return "http://n1", SimpleNamespace(headers={"Content-Length": "1000000", "Raftq-Index": "7"})
+
+    await save_backup(folder / "1", download)
+    assert {file.name: set(file.read_bytes()) for file in folder.iterdir()} == {"1": set(b"a")}
