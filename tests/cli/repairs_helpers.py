@@ -11,6 +11,7 @@ from structlog.testing import capture_logs
 from raftq import AsyncClient, NewMessage
 from raftq.api.state.member_reports import MemberReport
 from raftq.cli.backups import restore_queue, stranded_messages
+from raftq.client.connection.loop_lag import LoopLag
 from raftq.queues.features.queue_export import QueueCopy
 from raftq.queues.machine import Machine
 from tests.api.archive.conftest import Cluster
@@ -70,6 +71,8 @@ class Site:
 
 @pytest.fixture
 async def site(cluster, tmp_path, monkeypatch) -> AsyncIterator[Site]:
+    # If this process stalls until an attempt times out, a command reports a later refusal as an unknown outcome.
+    monkeypatch.setattr(LoopLag, "allowance_seconds", lambda _self: 600.0)
     with capture_logs():
         node = (await cluster.start()).node
         node.replica.clock_ms = 1_800_000_000_000
