@@ -156,3 +156,118 @@ async def test_a_dead_letter_of_a_job_that_both_sites_had_is_a_possible_duplicat
     assert "dead: 2 added" in output
     assert "1 of them may also have reached this cluster" in output
     assert "moved or redriven" in output
+
+
+@pytest.fixture
+def lose_standby(scene, raftq, monkeypatch):  # noqa: F811
+    def lose() -> None:
+        recorded = recovery(raftq.node.replica.clock_ms, raftq.node.replica.clock_ms + 2000)
+        raftq.node.api.shared.members.own = lambda: MemberReport(recoveries=[recorded])
+        raftq.node.replica.later(3)
+
+    monkeypatch.setattr(stranded_messages, "open_backup", lambda file: restore_queue.open_backup(file))
+    return lose
+
+
+async def reject_all(client) -> None:
+    await client.reject("jobs", [message.receipt for message in await client.lease("jobs", max=9)])
+
+
+@pytest.mark.parametrize("event", [None, "discarded", "deleted", "restored at the old site"])
+async def test_a_dead_letter_is_left_out_only_if_its_job_is_safe_here(scene, raftq, lose_standby, event) -> None:  # noqa: F811
+    client = scene.client
+    await client.define_queue("jobs", {"dead_letter_queue": "dead"})
+    await scene.enqueue(NewMessage(body="at both sites"))
+    lose_standby()
+    await scene.enqueue(NewMessage(body="stranded"))
+    await reject_all(client)
+    scene.back_up()
+    await client.purge_queue("dead")
+    if event == "discarded":
+        await client.change_queue("jobs", {"dead_letter_queue": None})
+        await scene.enqueue(NewMessage(body="at both sites"))
+        await reject_all(client)
+        await client.change_queue("jobs", {"dead_letter_queue": "dead"})
+    elif event == "deleted":
+        await client.delete_queue("jobs")
+    elif event is not None:
+        raftq.node.replica.later(1)
+        await raftq("restore", str(BACKUP), "--queue", "dead", "--add")
+        scene.back_up()
+        await client.purge_queue("dead")
+    for _ in range(2):
+        ended = await raftq("restore", str(BACKUP), "--stranded")
+        bodies = [message.body for message in (await client.peek("dead")).messages]
+        assert (ended.code, bodies) == (0, ["at both sites", "stranded"] if event else ["stranded"])
+        assert ("dead letters of jobs that this cluster has too" in ended.out) == (event is None)
+
+
+async def test_a_redriven_job_is_copied_as_a_possible_duplicate(scene, raftq, lose_standby) -> None:  # noqa: F811
+    await scene.client.define_queue("jobs", {"dead_letter_queue": "dead"})
+    await scene.enqueue(NewMessage(body=1))
+    await reject_all(scene.client)
+    lose_standby()
+    await raftq("queues", "redrive", "dead", "--origin", "jobs")
+    await scene.lose()
+    result = (await raftq("restore", str(BACKUP), "--stranded", "--json")).json
+    assert (result["queues"], result["possible_duplicates"]) == ({"jobs": 1}, 1)
+
+
+async def test_a_backup_from_before_the_loss_of_the_site_is_refused(scene, raftq, lose_standby) -> None:  # noqa: F811
+    await scene.enqueue(NewMessage(body=1))
+    scene.back_up()
+    raftq.node.replica.later(3600)
+    lose_standby()
+    ended = await raftq("restore", str(BACKUP), "--stranded")
+    assert (ended.code, "older than the recovered data" in ended.error) == (Exit.REFUSED, True)
+
+
+async def test_a_stranded_signal_that_has_expired_is_reported(scene, raftq, lose_standby, monkeypatch) -> None:  # noqa: F811
+    await scene.enqueue(NewMessage(body=1, wait_for="paid", delay_seconds=86_400))
+    lose_standby()
+    await scene.client.signal("jobs", "paid", 7, keep_seconds=60)
+    scene.back_up()
+    raftq.node.replica.later(3600)
+    monkeypatch.setattr("time.time_ns", lambda: raftq.node.replica.clock_ms * 10**6)
+    assert "jobs: paid, with the value 7" in (await raftq("restore", str(BACKUP), "--stranded")).out
+
+
+@pytest.mark.parametrize("partitions", [None, 2])
+async def test_a_refill_after_a_purge_includes_messages_with_dedup_ids(scene, raftq, lose_standby, partitions) -> None:  # noqa: F811
+    await scene.client.define_queue("jobs", {"partitions": partitions})
+    lose_standby()
+    await scene.enqueue(*[NewMessage(body=number, dedup_id=str(number)) for number in range(3)])
+    await scene.lose()
+    await raftq("restore", str(BACKUP), "--stranded")
+    await scene.client.purge_queue("jobs")
+    await scene.enqueue(NewMessage(body=3))
+    for added in (3, 0):
+        ended = await raftq("restore", str(BACKUP), "--stranded", "--json")
+        assert (ended.code, ended.json["queues"]) == (0, {"jobs": added})
+        assert sorted(scene.bodies()) == [b"0", b"1", b"2", b"3"]
+
+
+async def test_the_copy_from_an_earlier_backup_does_not_replace_a_newer_message(scene, raftq, lose_standby) -> None:  # noqa: F811
+    lose_standby()
+    older = {"body": "1", "encoding": "json", "replace_key": "a", "enqueued_at_ms": raftq.node.replica.clock_ms - 1}
+    await scene.enqueue(NewMessage(body=2, replace_key="a"))
+    await scene.lose()
+    raftq.node.replica.later(60)
+    await scene.client.define_queue("jobs", {})
+    await scene.client.enqueue_copies("jobs", [older])
+    await raftq("restore", str(BACKUP), "--stranded", "--again")
+    assert scene.bodies() == [b"1", b"2"]
+
+
+async def test_leaving_out_a_dead_letter_in_the_second_run_doubles_no_other(scene, raftq, lose_standby) -> None:  # noqa: F811
+    await scene.client.define_queue("jobs", {"dead_letter_queue": "dead"})
+    await scene.enqueue(NewMessage(body="at both sites"))
+    lose_standby()
+    await scene.enqueue(NewMessage(body="stranded"))
+    await reject_all(scene.client)
+    scene.back_up()
+    await scene.client.purge_queue("dead")
+    for target in None, "dead":
+        await scene.client.change_queue("jobs", {"dead_letter_queue": target})
+        ended = await raftq("restore", str(BACKUP), "--stranded")
+        assert (ended.code, (await scene.client.stats("dead"))["ready"]) == (0, 2)
