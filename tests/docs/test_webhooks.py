@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import runpy
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -64,9 +65,10 @@ async def test_the_endpoint_gets_the_body_the_secret_and_a_key(
     sent = await program["push"].aenqueue({"order": 7})
     await program["push"].aenqueue(b"\xff", attributes={"key": "order-8"})
     await raftq_recorder.work(program["worker"])
+    assert (key := endpoint.requests[0][0]["Idempotency-Key"]).startswith(f"{sent.id}-")
     names = ("Authorization", "Idempotency-Key", "Content-Type")
     assert [(*map(headers.get, names), body) for headers, body in endpoint.requests] == [
-        ("Bearer secret", sent.id, "application/json", b'{"order":7}'),
+        ("Bearer secret", key, "application/json", b'{"order":7}'),
         ("Bearer secret", "order-8", "application/octet-stream", b"\xff"),
     ]
 
@@ -94,10 +96,11 @@ async def test_the_status_decides_what_happens_to_the_message(
     is_dead: bool,
 ) -> None:
     endpoint.responses = [(status, headers)] * 10
-    sent = await program["push"].aenqueue("hello")
+    await program["push"].aenqueue("hello")
     await program["push"].aenqueue("good")
     await raftq_recorder.work(program["worker"], follow_failures=True)
-    assert [headers["Idempotency-Key"] for headers, _ in endpoint.requests] == [sent.id] * attempts
+    keys = [headers["Idempotency-Key"] for headers, _ in endpoint.requests]
+    assert keys == [keys[0]] * attempts
     assert len(raftq_recorder.enqueued("webhooks.dead")) == is_dead
 
 
@@ -123,7 +126,19 @@ async def test_a_success_counts_even_if_its_body_is_cut_off(program, endpoint, r
     assert len(endpoint.requests) == 1
 
 
-async def test_messages_with_an_empty_key_do_not_share_it(program, endpoint, raftq_recorder):
-    sent = await program["push"].aenqueue("hello", attributes={"key": ""})
+@pytest.mark.parametrize("headers", [{"Link": "x" * 12_000}, {f"X-{at}": "1" for at in range(150)}])
+async def test_a_success_counts_even_with_large_headers(program, endpoint, raftq_recorder, headers):
+    endpoint.responses = [(200, headers)]
+    await program["push"].aenqueue("hello")
+    await raftq_recorder.work(program["worker"], follow_failures=True)
+    assert len(endpoint.requests) == 1
+
+
+@pytest.mark.parametrize("key", ["", " "])
+async def test_a_message_with_an_empty_key_gets_one_that_no_other_cluster_repeats(
+    program, endpoint, raftq_recorder, key
+):
+    sent = await program["push"].aenqueue("hello", attributes={"key": key})
     await raftq_recorder.work(program["worker"])
-    assert [headers["Idempotency-Key"] for headers, _ in endpoint.requests] == [sent.id]
+    [(headers, _)] = endpoint.requests
+    assert re.fullmatch(rf"{sent.id}-\d+", headers["Idempotency-Key"])
