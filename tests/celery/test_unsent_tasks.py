@@ -17,7 +17,7 @@ from celery.worker import state
 from celery.worker.request import Request
 from kombu.exceptions import OperationalError
 
-from raftq import Busy
+from raftq import Busy, OutcomeUnknown
 from raftq.celery import broker, receiver
 from raftq.celery.routing import NoRoute
 from tests.celery.helpers import receive
@@ -95,7 +95,7 @@ def make_shop(site, monkeypatch):
     monkeypatch.setattr("celery.app.backends.load_extension_class_names", lambda _: ())  # it reads every package
 
     def make(**settings):
-        shop = Shop(site, task_publish_retry=False, **settings)
+        shop = Shop(site, **{"task_publish_retry": False} | settings)
         monkeypatch.setattr(_state._tls, "current_app", shop.app)
         return shop
 
@@ -278,7 +278,7 @@ def test_a_chain_without_a_result_backend_fails_too(site, make_shop):
     assert (shop.events.count("task-failed"), site.tasks("dead")) == (1, ["job"])
 
 
-@pytest.mark.parametrize("member", ["task", "chain", "chord", "chord and chain"])
+@pytest.mark.parametrize("member", ["task", "chain", "chord", "chord and chain", "ends in a body", "two bodies"])
 def test_a_requeued_task_sends_each_part_of_its_chord_once(site, make_shop, monkeypatch, tmp_path, member):
     shop = make_shop(result_backend=f"file://{tmp_path}")
     monkeypatch.setattr(receiver, "BACKOFF_SECONDS", (0,) * 9)
@@ -288,6 +288,10 @@ def test_a_requeued_task_sends_each_part_of_its_chord_once(site, make_shop, monk
         first = chord([first], shop.job.s().set(queue="inner"))
     if "chain" in member:
         first |= shop.job.s().set(queue="inner")
+    if member == "two bodies":
+        first = chord([first], chord([shop.job.s(), shop.job.s()], shop.job.s()).set(queue="inner"))
+    if member == "ends in a body":
+        first |= chord([shop.job.s(), shop.job.s()], shop.job.s())
     (shop.job.s() | group(first, second) | body).delay()
     shop.run_next_task()
     shop.run_next_task()
@@ -295,6 +299,63 @@ def test_a_requeued_task_sends_each_part_of_its_chord_once(site, make_shop, monk
     shop.run_next_task()
     sent = [site.tasks(name) for name in ("celery", "first", "full", "body")]
     assert sent == [[], ["job"], ["job"], ["celery.chord_unlock"]]
+
+
+def lose_first_response(monkeypatch, queue):
+    publish, losses = broker.Broker.publish, [OutcomeUnknown("no response")]
+
+    def lossy_publish(sender, content, exchange, routing_key):
+        publish(sender, content, exchange, routing_key)
+        if routing_key == queue and losses:
+            raise losses.pop()
+
+    monkeypatch.setattr(broker.Broker, "publish", lossy_publish)
+    monkeypatch.setattr(receiver, "BACKOFF_SECONDS", (0,) * 9)
+
+
+@pytest.mark.parametrize("lost", ["first", "body", "step"])
+def test_a_successor_whose_response_is_lost_is_stored_once(site, make_shop, monkeypatch, tmp_path, lost):
+    shop = make_shop(result_backend=f"file://{tmp_path}")
+    lose_first_response(monkeypatch, lost)
+    first, second, body, step = (shop.job.s().set(queue=name) for name in ("first", "second", "body", "step"))
+    (shop.job.s() | step if lost == "step" else shop.job.s() | group(first, second) | body).delay()
+    shop.run_next_task()
+    shop.run_next_task()
+    assert (site.tasks(), len(site.tasks(lost))) == ([], 1)
+
+
+def test_a_body_whose_publish_celery_retries_is_stored_once(site, make_shop, monkeypatch):
+    shop = make_shop(task_publish_retry=True)
+    lose_first_response(monkeypatch, "body")
+    chord([shop.job.s()])(shop.job.s().set(queue="body"))
+    shop.run_next_task()
+    assert site.tasks("body") == ["job"]
+
+
+def test_what_an_application_repeats_on_purpose_is_sent_again(site, make_shop):
+    shop = make_shop(result_backend=None)
+
+    @shop.app.task(name="sender", shared=False, bind=True)
+    def sender(task):
+        shop.job.apply_async(task_id="fixed", queue="own")
+        if not task.request.delivery_info["redelivered"]:
+            raise Reject(requeue=True)
+
+    sender.apply_async(link=[shop.job.s(at).set(task_id="same", queue="linked") for at in range(2)])
+    shop.run_next_task()
+    shop.run_next_task()
+    assert site.tasks("own") == site.tasks("linked") == ["job", "job"]
+
+
+def test_a_half_sent_chord_that_cannot_be_resumed_is_sent_whole_with_warnings(site, make_shop, monkeypatch, caplog):
+    shop = make_shop()
+    monkeypatch.setattr(receiver, "BACKOFF_SECONDS", (0,))
+    (shop.job.s() | group([shop.job.s().set(queue=name) for name in ("first", "full")]) | shop.job.s()).delay()
+    shop.run_next_task()
+    assert "members run twice" in caplog.text
+    shop.run_next_task()
+    assert site.tasks("first") == ["job", "job"]
+    assert "a redrive would repeat" in site.client.peek("dead").messages[0].dead_letter.reason
 
 
 def test_a_workflow_that_is_sent_again_with_the_same_ids_skips_nothing(site, make_shop, monkeypatch, tmp_path):

@@ -1,28 +1,39 @@
 """Keeps a requeued task from sending a part of its next group or chord a second time.
 
-Redis counts the distinct results of a chord's header, so a repeated member starts the body early, with wrong results.
-With a database, each repeated `celery.chord_unlock` runs the body once more.
+With Redis, Celery 5.6 counts the distinct results of a chord's header, so a repeated member starts the body early, with
+wrong results. With a database, each repeated `celery.chord_unlock` runs the body once more.
 
 What an attempt has sent is stored in the result backend, because the cluster may be unreachable. The record belongs to
 one message, so a redriven task, or a workflow that is sent again with the same ids, starts without it.
+
+The record lacks what was sent before a crash, or without a response. So successors also get a dedup id.
 """
 
 from __future__ import annotations
 
 import functools
+import inspect
 import logging
+import traceback
 import uuid
 from collections.abc import Iterator
+from itertools import pairwise
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from celery import Celery, chord, current_app
 from celery.backends.base import DisabledBackend
 
+from raftq.celery.broker import CONNECTION_ERRORS
+from raftq.celery.channel import FAILED_ATTEMPT
+from raftq.celery.envelope import DEDUP_ID
 from raftq.celery.receiver import MESSAGE_ID
 
 _logger = logging.getLogger(__name__)
 
+#: What the tracer calls to send callbacks and steps. Early releases of 5.6 call `apply_async` directly.
+SENDERS: Final = (("celery.app.trace", "_dispatch_callbacks_and_chain"), ("celery.canvas", "apply_async"))
+_TRACER: Final = "celery.app.trace", "trace_task"
 _STATE: Final = "SUCCESSORS_SENT"
 _UNLOCK: Final = "celery.chord_unlock"
 
@@ -35,14 +46,25 @@ class _Successors:
         #: The keys of what earlier attempts have sent, and of what this attempt has sent.
         self.earlier: set[str] = set()
         self.sent: set[str] = set()
-        self.task_id = request.id
+        self.app, self.task_id, self.record_id = task.app, request.id, _record_id(request)
+        self._dedup_ids: set[str] = set()
         self.has_sent_unlock = self.has_sent_retry = False
         if request.delivery_info.get("redelivered") and _can_resume(task.backend):
             try:
-                meta = task.backend.get_task_meta(_record_id(request), cache=False)
+                meta = task.backend.get_task_meta(self.record_id, cache=False)
                 self.earlier.update(meta["result"] if meta["status"] == _STATE else ())
             except Exception as error:
                 _logger.warning("Cannot read what the task %s has sent, so it sends all again: %r", request.id, error)
+
+    def dedup_id(self, task_id: str | None, key: str | None) -> str | None:
+        """Return the id that each attempt gives this successor. The task's own code may repeat a task on purpose."""
+        is_successor = task_id == self.task_id or _is_sent_by_tracer()  # retries and replacements keep the task's id
+        if not is_successor or not (key or task_id) or _resets_chords(self.app.backend):
+            return None
+        if (dedup_id := _digest(self.record_id, key or task_id)) in self._dedup_ids:
+            return None
+        self._dedup_ids.add(dedup_id)
+        return dedup_id
 
 
 #: Not an attribute of the request, which applications serialize.
@@ -75,6 +97,10 @@ def _hook_tasks() -> None:
         key = _digest(*_result_ids((kwargs or {}).get("result") or ())) if name == _UNLOCK else _member_key(options)
         if key in successors.earlier:
             return app.AsyncResult(options.get("task_id") or key)
+        if app is successors.app:
+            options[FAILED_ATTEMPT] = {}  # Celery 5.7 copies the properties for each attempt to publish a successor
+            if dedup_id := successors.dedup_id(options.get("task_id"), key):
+                options[DEDUP_ID] = dedup_id
         result = celery_send(app, name, args, kwargs, *others, **options)
         successors.has_sent_unlock |= name == _UNLOCK
         successors.has_sent_retry |= bool(options.get("retries")) and options.get("task_id") == successors.task_id
@@ -83,6 +109,12 @@ def _hook_tasks() -> None:
         return result
 
     Celery.send_task = send_task
+
+
+def _is_sent_by_tracer() -> bool:
+    frames = traceback.walk_stack(inspect.currentframe())
+    calls = ((frame.f_globals.get("__name__"), frame.f_code.co_name) for frame, _ in frames)
+    return next((callee in SENDERS for callee, caller in pairwise(calls) if caller == _TRACER), False)
 
 
 def _hook_chords() -> None:
@@ -104,6 +136,8 @@ def _hook_chords() -> None:
 
 
 def _last_step(signature: Any) -> Any:
+    if signature.get("subtask_type") == "chord" and signature["kwargs"].get("body"):
+        return _last_step(signature["kwargs"]["body"])
     steps = signature["kwargs"]["tasks"] if signature.get("subtask_type") == "chain" else ()
     return _last_step(steps[-1]) if steps else signature
 
@@ -116,19 +150,44 @@ def _result_ids(results: Any) -> Iterator[str]:
 
 def _member_key(options: dict[str, Any]) -> str | None:
     """Identify a member of a group. A chord that gets new ids in each attempt must be sent whole each time."""
-    # If a member is a chain, only its last step names the group.
-    steps = [options, *(step.get("options") or {} for step in options.get("chain") or ())]
-    groups = [step["group_id"] for step in steps if step.get("group_id")]
+    groups = list(_group_ids([{"options": options}, *(options.get("chain") or ())]))
     return _digest(options["task_id"], groups) if groups and options.get("task_id") else None
+
+
+def _group_ids(signatures: Any) -> Iterator[str]:
+    """If a member is a chain, only its last step names the group. If that step is a chord, only its body does."""
+    for signature in filter(None, signatures):
+        if group_id := (signature.get("options") or {}).get("group_id"):
+            yield group_id
+        elif signature.get("subtask_type") == "chord":
+            yield from _group_ids([signature["kwargs"].get("body")])
+        elif signature.get("subtask_type") == "chain":
+            yield from _group_ids(signature["kwargs"]["tasks"])
 
 
 def save(task: Any, request: Any) -> None:
     """Call this before the task is requeued."""
     if (successors := _by_request.get(request)) is not None and successors.sent and _can_resume(task.backend):
         try:
-            task.backend.store_result(_record_id(request), sorted(successors.earlier | successors.sent), _STATE)
+            task.backend.store_result(successors.record_id, sorted(successors.earlier | successors.sent), _STATE)
         except Exception as error:
             _logger.warning("Cannot store what the task %s has sent, so it will send all again: %r", request.id, error)
+
+
+def warn_of_repeats(task: Any, request: Any, error: Exception) -> None:
+    """Call this before the task is requeued."""
+    if has_sent_members(request) and _resets_chords(task.backend):
+        _logger.warning(
+            "The task %s will send its half-sent group again, so members run twice, and a chord can fail: "
+            "use Redis or a database as the result backend",
+            request.id,
+        )
+    elif isinstance(error.__cause__, CONNECTION_ERRORS):
+        _logger.warning("The task after %s may have been stored, so it can run twice: check its workflow", request.id)
+
+
+def has_sent_members(request: Any) -> bool:
+    return (successors := _by_request.get(request)) is not None and bool(successors.earlier or successors.sent)
 
 
 def has_sent_unlock(request: Any) -> bool:
@@ -140,8 +199,12 @@ def has_sent_retry(request: Any) -> bool:
 
 
 def _can_resume(backend: Any) -> bool:
+    return not isinstance(backend, DisabledBackend) and not _resets_chords(backend)
+
+
+def _resets_chords(backend: Any) -> bool:
     """A backend with `implements_incr`, such as memcached, resets a chord's counter whenever the chord is sent."""
-    return not isinstance(backend, DisabledBackend) and not getattr(backend, "implements_incr", False)
+    return bool(getattr(backend, "implements_incr", False))
 
 
 def _record_id(request: Any) -> str:
