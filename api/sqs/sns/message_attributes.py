@@ -12,6 +12,7 @@ import msgspec
 from raftq.api.sqs import message_codec
 from raftq.api.sqs.errors import SqsError
 from raftq.api.sqs.shapes import Input, MessageAttributeValue
+from raftq.queues.features.topics.filters import replace_lone_surrogates
 
 _NAME_BYTES_MAX: Final = 256
 _NOT_IN_NAMES: Final = re.compile(r"[^A-Za-z0-9_.-]")
@@ -102,7 +103,8 @@ def filter_values(attributes: Mapping[str, MessageAttributeValue], extras: messa
             result[name] = number
         elif kind == _ARRAY:
             try:
-                result[name] = msgspec.json.decode(text, type=list[str | int | float | bool | None])
+                array = replace_lone_surrogates(text.encode())
+                result[name] = msgspec.json.decode(array, type=list[str | int | float | bool | None])
             except msgspec.MsgspecError:
                 continue
     return msgspec.json.encode(result) if result else b""

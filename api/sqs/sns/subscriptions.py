@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 import msgspec
+import structlog
 
 from raftq.api.http import identifiers
 from raftq.api.http.problems import Problem
@@ -29,7 +30,7 @@ from raftq.api.sqs.sns.arns import (
     resolve_topic,
     subscription_arn,
 )
-from raftq.api.sqs.sns.topics import AttributesResponse
+from raftq.api.sqs.sns.topics import THROUGHPUT_SCOPE, AttributesResponse
 from raftq.queues import commands, replies
 from raftq.queues.commands import (
     DEAD_LETTERS,
@@ -41,6 +42,8 @@ from raftq.queues.commands import (
 )
 from raftq.queues.features.metadata import METADATA_BYTES_MAX
 from raftq.queues.views.view import View
+
+_log = structlog.get_logger("raftq.api")
 
 _PAGE_SIZE: Final = 100
 _RAW: Final = "RawMessageDelivery"
@@ -139,7 +142,23 @@ async def subscribe(request: SqsRequest, params: SubscribeInput) -> SubscribeRes
             raise invalid_parameter(f"{error_prefix}Subscription already exists with different attributes")
         if any(map(_normalize, not_stored.values())):
             await _put_subscription(request, view, SubscriptionKey(topic, queue), not_stored, error_prefix)
+    _warn_of_ignored_dedup_scope(view, topic, queue)
     return SubscribeResponse(subscription_arn(request.region, await request.linearizable_view(), topic, queue))
+
+
+def _warn_of_ignored_dedup_scope(view: View, topic: TopicKey, queue: QueueKey) -> None:
+    """On AWS, the topic and the queue each deduplicate. Here a message has one dedup id, with the topic's scope."""
+    if (
+        topic.endswith(FIFO_SUFFIX)
+        and view.metadata(queue).get("DeduplicationScope") == "messageGroup"
+        and view.topic_metadata(topic).get(THROUGHPUT_SCOPE) != "MessageGroup"
+    ):
+        _log.warning(
+            "the queue drops a message of this topic if another topic has used its deduplication id, in any group",
+            topic=topic,
+            queue=queue,
+            advice=f"set the topic's {THROUGHPUT_SCOPE} to MessageGroup",
+        )
 
 
 def _parse_endpoint(endpoint: str) -> str:

@@ -28,6 +28,7 @@ Numbers are compared by exact value: 1 equals 1.0. true and false are not number
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from typing import Any, Final
 
@@ -52,6 +53,10 @@ FILTER_DEPTH_MAX, BODY_DEPTH_MAX = 16, 100
 _OR, _BODY = "$or", "$body"
 _NOT_STRUCTURE: Final = bytes(set(range(256)) - set(b'[]{}"'))
 _BRACES_TO_BRACKETS: Final = bytes.maketrans(b"{}", b"[]")
+#: The JSON escape of a high surrogate without its low half, or the reverse.
+_LONE_SURROGATE: Final = re.compile(
+    rb"\\u[dD](?:[89abAB][0-9a-fA-F]{2}(?!\\u[dD][c-fC-F])|(?<!\\u[dD][89abAB]..\\u[dD])[c-fC-F][0-9a-fA-F]{2})"
+)
 
 _decode = msgspec.json.Decoder().decode
 _decode_attributes = msgspec.json.Decoder(dict[str, Any]).decode
@@ -139,19 +144,36 @@ def parse_attributes(attributes: bytes) -> dict[str, Any]:
         return {}
 
 
-def parse_body(body: bytes) -> Level | None:
+def parse_body(body: bytes, version: int = versions.VERSION_MAX) -> Level | None:
     """Parse a message body that is a JSON object, or a JSON string that contains one. Return None for any other body.
 
     Pass the same result to all filters, so that they share its indexes.
     """
     try:
-        found = _decode(body) if _is_within_depth_limit(body) else None
+        found = _decode_body(body, version)
         if isinstance(found, str):
-            inner = found.encode()
-            found = _decode(inner) if _is_within_depth_limit(inner) else None
+            found = _decode_body(found.encode(), version)
     except (msgspec.DecodeError, UnicodeError):
         return None
     return Level([found]) if isinstance(found, dict) else None
+
+
+def _decode_body(text: bytes, version: int) -> Any:
+    try:
+        return _decode(text) if _is_within_depth_limit(text) else None
+    except msgspec.DecodeError:
+        if version < versions.LONE_SURROGATES:
+            raise
+        return _decode(replace_lone_surrogates(text))
+
+
+def replace_lone_surrogates(text: bytes) -> bytes:
+    """Return the JSON text with U+FFFD for each lone surrogate, which msgspec refuses.
+
+    JavaScript and Java write one if a string was cut inside an emoji.
+    """
+    # After this replacement, each backslash begins an escape.
+    return _LONE_SURROGATE.sub("\ufffd".encode(), text.replace(rb"\\", rb"\u005c"))
 
 
 def _is_within_depth_limit(text: bytes) -> bool:

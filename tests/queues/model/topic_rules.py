@@ -4,8 +4,19 @@ from __future__ import annotations
 
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, precondition, rule
+from msgspec.structs import replace
 
-from raftq.queues.commands import DEAD_LETTERS, EnqueuePart, PublishWithOptions, SubscribeDurable
+from raftq.queues.commands import (
+    DEAD_LETTERS,
+    DefineTopic,
+    EnqueuePart,
+    PublishStripped,
+    PublishWithOptions,
+    Subscribe,
+    SubscribeDurable,
+)
+from raftq.queues.enqueue import count_packed
+from raftq.queues.versions import TOPIC_DEDUP_IDS
 from tests.queues.model.strategies import FILTERS, QUEUES, TOPICS, parts
 
 #: Notes of a subscription: `x` is also the note for which `publish_seen` removes attributes.
@@ -40,3 +51,12 @@ class TopicRules(RuleBasedStateMachine):
     @rule(topic=TOPICS, given=parts(), seen=st.dictionaries(st.integers(0, 3), st.sampled_from([b'{"c":["red","b"]}'])))
     def publish_seen(self, topic: str, given: list[EnqueuePart], seen: dict[int, bytes]) -> None:
         self.do(PublishWithOptions(topic, given, metadata_name="x", attribute="c", filter_attributes=seen))
+
+    @precondition(lambda self: self.model.version >= TOPIC_DEDUP_IDS - 1)
+    @rule(queue=st.one_of(QUEUES, st.just("default/a.fifo")), given=parts())
+    def publish_from_fifo_topics(self, queue: str, given: list[EnqueuePart]) -> None:
+        given = [replace(part, dedup_ids=part.dedup_ids or ["same"] * count_packed(part)) for part in given]
+        for topic in ("default/t", "default/u", "default/t"):
+            self.do(DefineTopic(topic))
+            self.do(Subscribe(topic, queue, b"{}"))
+            self.do(PublishStripped(topic, given, metadata_name="sns.t.fifo", attribute="c"))

@@ -354,6 +354,8 @@ class Story:
         await self._do(PublishStripped(EVENTS, both, RequestKey("publish-2", 60 * MINUTE_MS), "tag.team", "color"))
         with_ids = [msgspec.structs.replace(part, dedup_ids=[f"event-{at}"]) for at, part in enumerate(both)]
         await self._do(PublishStripped(EVENTS, with_ids, None, "sns.events.fifo", "color"))
+        await self._do(Subscribe(EVENTS, JOBS, b'{"$or":[{"color":["blue"]},{"$body":{"text":[{"prefix":"cut"}]}}]}'))
+        await self._do(Publish(EVENTS, [_part(r'{"text":"cut \ud83d"}')]))
 
     async def _transacted(self) -> None:
         await self._do(Enqueue(ORDERS, [_part("order 1", "order 2", "order 3")]))

@@ -134,7 +134,9 @@ def publish(model: ModelState, meta: Meta, command: commands.Publish, topic: Top
             key = metadata.get(commands.DEAD_LETTERS, "")
             if not _exists(model, key):
                 continue
-        matching = [(position, part) for position, part in singles if _matches(message_filter, command, position, part)]
+        matching = [
+            (position, part) for position, part in singles if _matches(model, message_filter, command, position, part)
+        ]
         if isinstance(command, commands.PublishStripped) and command.metadata_name in metadata | model.metadata.get(
             key, {}
         ):
@@ -184,12 +186,14 @@ def publish(model: ModelState, meta: Meta, command: commands.Publish, topic: Top
     return replies.Published(stored, duplicates if any(duplicates) else [])
 
 
-def _matches(message_filter: filters.Filter, command: commands.Publish, position: int, part: EnqueuePart) -> bool:
+def _matches(
+    model: ModelState, message_filter: filters.Filter, command: commands.Publish, position: int, part: EnqueuePart
+) -> bool:
     message = message_format.unpack_message(message_format.unpack(part.blob)[0])
     attributes = filters.parse_attributes(message.attributes)
     if isinstance(command, commands.PublishWithOptions):
         attributes |= filters.parse_attributes(command.filter_attributes.get(position, b""))
-    return message_filter.matches_parsed(attributes, filters.parse_body(message.body))
+    return message_filter.matches_parsed(attributes, filters.parse_body(message.body, model.version))
 
 
 def filter_needs_newer_version(model: ModelState, message_filter: bytes) -> bool:

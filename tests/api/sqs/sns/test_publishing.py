@@ -9,6 +9,7 @@ from urllib.parse import urlencode
 
 import pytest
 import urllib3
+from structlog.testing import capture_logs
 
 from raftq.queues import versions
 from raftq.queues.commands import DefineTopic, Subscribe
@@ -314,3 +315,32 @@ def test_fifo_topics_do_not_share_dedup_ids_in_a_standard_queue(version: int, ex
         assert bodies(receive(sqs, queue)) == expected
     finally:
         served.stop()
+
+
+@pytest.mark.parametrize(("version", "count"), [(versions.LONE_SURROGATES - 1, 0), (versions.LONE_SURROGATES, 1)])
+def test_half_an_emoji_does_not_hide_a_message_from_filters(version: int, count: int) -> None:
+    served = Served(version)
+    try:
+        sqs, sns = served.client(), served.client("sns")
+        topic, policy = sns.create_topic(Name="news")["TopicArn"], json.dumps({"tags": ["😀\\ud83d"]})
+        by_body, _ = subscribed(sqs, sns, topic, "body", FilterPolicy=policy, FilterPolicyScope="MessageBody")
+        by_array, _ = subscribed(sqs, sns, topic, "array", FilterPolicy=policy)
+        tags = ["😀\\ud83d", "cut \ud83d", "\ude00 cut", "\\ud83d\ude00", "\ud83d😀\ude00"]
+        attributes = {"tags": {"DataType": "String.Array", "StringValue": json.dumps(tags)}}
+        sns.publish(TopicArn=topic, Message=json.dumps({"tags": tags}), MessageAttributes=attributes)
+        assert (len(receive(sqs, by_body)), len(receive(sqs, by_array))) == (count, 1)
+    finally:
+        served.stop()
+
+
+@pytest.mark.parametrize(("scope", "count", "warnings"), [("Topic", 1, 2), ("MessageGroup", 2, 0)])
+def test_a_node_warns_if_a_topic_overrides_the_dedup_scope_of_a_queue(sqs, sns, scope, count, warnings) -> None:
+    attributes = {"FifoQueue": "true", "DeduplicationScope": "messageGroup"}
+    queue = sqs.create_queue(QueueName="audit.fifo", Attributes=attributes)["QueueUrl"]
+    arn = sqs.get_queue_attributes(QueueUrl=queue, AttributeNames=["QueueArn"])["Attributes"]["QueueArn"]
+    with capture_logs() as logs:
+        for name in ("paid", "sent"):
+            topic = sns.create_topic(Name=f"{name}.fifo", Attributes={"FifoThroughputScope": scope})["TopicArn"]
+            sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=arn)
+            sns.publish(TopicArn=topic, Message=name, MessageGroupId=name, MessageDeduplicationId="order-7")
+    assert (len(receive(sqs, queue)), str(logs).count("FifoThroughputScope to")) == (count, warnings)
