@@ -375,7 +375,7 @@ def test_a_new_queue_or_schedule_replaces_no_other(page: Any, url: str, client: 
         see(page, "known")
         press(page, f"New {kind}")
         for label in ("Name", "Cron", "Queue", "Body") if kind == "schedule" else ("Name",):
-            page.get_by_label(label, exact=True).fill("known")
+            page.get_by_label(label, exact=True).fill("1" if label == "Body" else "known")
         press(page, "Create")
         page.get_by_role("alert").get_by_text(f"There is a {kind} known already").wait_for()
         press(page, "Cancel")

@@ -48,6 +48,8 @@ export class Problem extends Error {
 /** Paths whose responses contain messages, and so need lossless JSON parsing. */
 const HAS_MESSAGES = /^v1\/(queues\/[^/]+\/(archive\/)?messages|messages|schedules)\b/;
 
+const UNKNOWN_OUTCOME = "The request may have had an effect: check before you repeat it.";
+
 const headers = () => {
   const result = { "Raftq-Forward": "proxy" };
   if (token()) result.Authorization = `Bearer ${token()}`;
@@ -63,13 +65,18 @@ export const request = async (method, path, body, extraHeaders = {}) => {
     options.headers["Content-Type"] = "application/json";
   }
   let response;
+  let text;
   try {
     response = await fetch(path, options);
+    text = await response.text();
   } catch {
-    throw new Problem(0, { detail: "The node does not respond. The request may have had an effect: check before you repeat it." });
+    throw new Problem(0, { detail: `The node does not respond. ${UNKNOWN_OUTCOME}` });
   }
-  const text = await response.text();
   const json = (response.headers.get("Content-Type") ?? "").includes("json");
+  // A node responds to a change with JSON or with 204. A proxy may send its sign-in page, or time out after it has passed the request on.
+  if (method !== "GET" && !json && (response.status === 200 || response.status >= 500)) {
+    throw new Problem(0, { detail: `A proxy responded with status ${response.status} instead of the node. ${UNKNOWN_OUTCOME}` });
+  }
   if (!response.ok) throw new Problem(response.status, json ? parse(text) : {});
   if (!json) return text;
   return HAS_MESSAGES.test(path) ? parseMessages(text) : parse(text);
@@ -88,6 +95,16 @@ export const idempotentSender = () => {
     const id = ids.get(key);
     return method === "DELETE" ? request(method, path, body, { "Rq-Request-Id": id }) : request(method, path, { ...body, request_id: id });
   };
+};
+
+/**
+ * Send a dialog's PUT that must not replace anything. If the resource exists, it throws an Error with the text `describe(resource)`. It
+ * queries the leader, because the page's own list may be out of date.
+ */
+export const putIfMissing = async ({ path, body }, progress, describe) => {
+  const existing = await request("GET", path).catch((error) => (error.fields?.status === 404 ? null : Promise.reject(error)));
+  if (existing) throw new Error(describe(existing));
+  return progress.stopped ? null : request("PUT", path, body); // the user may have left for another namespace
 };
 
 /** Send a GET. If the cluster has no leader, fall back to a stale read, which may miss the latest changes. */

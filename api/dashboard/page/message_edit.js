@@ -1,6 +1,6 @@
 // The dialog that corrects a dead letter or a waiting message, and sends it again in one atomic request.
 
-import { notice, requestDialog } from "./dialog.js";
+import { checkbox, notice, requestDialog } from "./dialog.js";
 import { h, isolated } from "./dom.js";
 import { bodyText, time } from "./format.js";
 import { get, path, request } from "./http.js";
@@ -19,8 +19,6 @@ const isEncrypted = (message) => (message.encoding === "base64" ? bodyText(messa
 
 /** Return whether the message can be edited now, with this token. */
 export const mayEdit = (queue, message) => ["ready", "delayed"].includes(message.state) && may("admin", queue) && may("produce", originOf(message) || queue);
-
-const checkbox = (name, label) => h("label", { class: "checkbox" }, h("input", { type: "checkbox", name }), label);
 
 /** Show what earlier attempts have saved, and offer to drop it. */
 const savedWork = (message) => {

@@ -3,7 +3,7 @@
 import { notice } from "./dialog.js";
 import { h, render } from "./dom.js";
 import { count, pluralize } from "./format.js";
-import { get, path, request } from "./http.js";
+import { get, idempotentSender, path } from "./http.js";
 import { live } from "./live_state.js";
 import { may } from "./permissions.js";
 
@@ -17,7 +17,7 @@ export const redriveProgress = (name) => {
     if (state?.state !== "running") return render(element);
     const total = state.moved + state.skipped + state.left;
     const cancel = () =>
-      request("DELETE", path`v1/queues/${name}/redrive`)
+      idempotentSender()({ method: "DELETE", path: path`v1/queues/${name}/redrive` })
         .then(draw)
         .catch((error) => notice(error.message));
     render(

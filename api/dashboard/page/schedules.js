@@ -3,7 +3,7 @@
 import { field, notice, requestDialog } from "./dialog.js";
 import { h, render, simpleTable } from "./dom.js";
 import { count, duration, time } from "./format.js";
-import { getAll, idempotentSender, path } from "./http.js";
+import { getAll, idempotentSender, path, putIfMissing } from "./http.js";
 import { queueLink, topicLink } from "./links.js";
 import { bodyFields, readBody } from "./message_form.js";
 import { may } from "./permissions.js";
@@ -56,14 +56,12 @@ export const schedules = () => {
       field("Queue", "queue", { required: true }),
       ...bodyFields(),
     ],
-    buildRequest: (values) => {
-      if (items.some((schedule) => schedule.name === values.name)) throw new Error(`There is a schedule ${values.name} already: choose another name.`);
-      return {
-        method: "PUT",
-        path: path`v1/schedules/${values.name || "NAME"}`,
-        body: { cron: values.cron, time_zone: values.time_zone, queue: values.queue, message: readBody(values) },
-      };
-    },
+    buildRequest: (values) => ({
+      method: "PUT",
+      path: path`v1/schedules/${values.name || "NAME"}`,
+      body: { cron: values.cron, time_zone: values.time_zone, queue: values.queue, message: readBody(values) },
+    }),
+    send: (built, progress) => putIfMissing(built, progress, ({ name }) => `There is a schedule ${name} already. Check it in the list before you create another.`),
   });
   const row = (schedule) =>
     h(

@@ -2,7 +2,7 @@
 
 import { field, notice, requestDialog } from "./dialog.js";
 import { h, isolated } from "./dom.js";
-import { path } from "./http.js";
+import { idempotentSender, path } from "./http.js";
 import { parseJsonField } from "./message_form.js";
 import { may } from "./permissions.js";
 
@@ -20,13 +20,13 @@ const valueOf = (text) => {
 /** Return the button, if the token may send the signal `name` to the queue. `changed` is called after it was sent. */
 export const signalButton = (queue, name, changed) => {
   const send = async () => {
-    const requestId = `${Date.now()}-${Math.random()}`;
     const response = await requestDialog({
       title: "Send the signal?",
       text: isolated`Every message of ${queue} that waits for ${name} runs with this value. The first signal wins, so a later one from your application is ignored.`,
       button: "Send the signal",
       fields: [field("Value, as JSON", "value", { required: true, autocomplete: "off" })],
-      buildRequest: (values) => ({ method: "POST", path: path`v1/queues/${queue}/signals`, body: { name, value: valueOf(values.value), request_id: requestId } }),
+      buildRequest: (values) => ({ method: "POST", path: path`v1/queues/${queue}/signals`, body: { name, value: valueOf(values.value) } }),
+      send: idempotentSender(),
     });
     if (!response) return;
     notice(OUTCOMES[response.outcome]);

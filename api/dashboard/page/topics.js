@@ -1,9 +1,9 @@
 // The views of topics: the list, and one topic's page with its subscriptions and a preview of which queues would get a message.
 
-import { field, notice, requestDialog } from "./dialog.js";
+import { checkbox, field, notice, requestDialog } from "./dialog.js";
 import { debounce, h, render, simpleTable } from "./dom.js";
 import { count, pluralize } from "./format.js";
-import { get, getAll, idempotentSender, path } from "./http.js";
+import { get, getAll, idempotentSender, path, putIfMissing, request } from "./http.js";
 import { queueLink, topicLink } from "./links.js";
 import { menu } from "./menu.js";
 import { messageFields, parseJsonField, readMessage } from "./message_form.js";
@@ -70,11 +70,15 @@ export const topic = (name) => {
     load();
   };
   const subscribe = async () => {
+    const replace = checkbox("replace", "Replace an existing subscription");
+    const describe = ({ queue, filter }) =>
+      `${queue} already gets ${Object.keys(filter).length ? JSON.stringify(filter) : "every message"}. A queue has one filter for each topic: combine both filters, and choose to replace the subscription.`;
     await requestDialog({
       title: `Subscribe a queue to ${name}`,
       button: "Subscribe",
-      fields: [field("Queue", "queue", { required: true }), field("Filter", "filter", { value: "{}" }, "JSON, such as {\"color\": [\"red\"]}. {} takes every message.")],
+      fields: [field("Queue", "queue", { required: true }), field("Filter", "filter", { value: "{}" }, "JSON, such as {\"color\": [\"red\"]}. {} takes every message."), replace],
       buildRequest: (values) => ({ method: "PUT", path: `${base}${path`/subscriptions/${values.queue || "QUEUE"}`}`, body: { filter: parseJsonField("Filter", values.filter) } }),
+      send: (built, progress) => (replace.control.checked ? request(built.method, built.path, built.body) : putIfMissing(built, progress, describe)),
     });
     load();
   };
