@@ -59,6 +59,7 @@ class InstalledNode(msgspec.Struct, kw_only=True):
     #: The certificate chain and the trusted CAs, in PEM.
     certificate: str = ""
     ca: str = ""
+    has_matching_key: bool = True
     secret_stage: str = ""
     secret_fingerprints: list[str] = []
     #: The clusters that the node's cluster has replaced -> whether the recovery had `--stop-old-site`.
@@ -131,6 +132,7 @@ def _inspect(source: Path, machine: Machine) -> InstalledNode | None:
     node.replaced_clusters = {item.old_cluster_id: item.stops_old_site for item in recoveries}
     certificate = etc / node_folder.certificate_name(config.node_id)
     node.certificate, node.ca = (text_files.read(file) if file.exists() else "" for file in (certificate, etc / CA))
+    node.has_matching_key = credentials.has_matching_key(etc, config.node_id)
     if (etc / SECRET).exists():
         secrets = credentials.read_secrets(etc / SECRET)
         node.secret_stage, node.secret_fingerprints = secrets.stage, secrets.fingerprints

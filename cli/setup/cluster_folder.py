@@ -11,7 +11,7 @@ import shlex
 import shutil
 import tempfile
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
@@ -115,6 +115,15 @@ class ClusterFolder:
         """Return the host to which ssh logs in."""
         return node_folder.hosts(self.nodes[node])[0]
 
+    def urls(self, node: str) -> list[str]:
+        """Return the URLs of a node. If it shares all of them, as behind a reverse proxy, its own port comes first."""
+        config = self.nodes[node]
+        urls = config.public_url.split(",")
+        if not shared_urls(other.public_url for other in self.nodes.values()).issuperset(urls):
+            return urls
+        scheme, port = "https" if config.api_tls_cert else "http", addresses.split(config.api_listen)[1]
+        return [f"{scheme}://{node_folder.host_and_port(self.host(node), port)}", *urls]
+
     def has_run(self) -> bool:
         """Return whether the folder's cluster is known to exist."""
         return any(self.cluster_id() in bootstrap_record.read(self.path / name / RECORD) for name in self.nodes)
@@ -146,7 +155,8 @@ class ClusterFolder:
             joining = Joining(True, replaces)
         members = {name: config.public_peer_address for name, config in others.items()}
         env_file, moved = self.path / client_env.NAME, None
-        removed = self.nodes[replaces].public_url.split(",") if replaces else []
+        shared = shared_urls(config.public_url for config in self.nodes.values())
+        removed = set(self.urls(replaces)) - shared if replaces else set()
         for node in nodes:
             with self._new_node(node, network, cluster_id, members) as staged:
                 secret_file.write(staged / _JOINING, msgspec.json.encode(joining))
@@ -267,6 +277,12 @@ class ClusterFolder:
     def _shared_settings(self) -> dict[str, Any]:
         first, *others = (config_file.read(self.path / name / SETTINGS, config_sources.FIELDS) for name in self.nodes)
         return {name: value for name, value in first.items() if all(other.get(name) == value for other in others)}
+
+
+def shared_urls(api_urls: Iterable[str]) -> set[str]:
+    """Return the URLs that occur in the `api_url` of several nodes, and so may lead to any of these nodes."""
+    counts = Counter(url for urls in api_urls for url in set(urls.split(",")))
+    return {url for url, count in counts.items() if url and count > 1}
 
 
 def _read_joining(file: Path) -> Joining:

@@ -42,6 +42,8 @@ def select(source: Path, installed: Path, node: str, *, is_deployed: bool = Fals
             names.append(name)
         elif not new.exists() or _is_same(new, old):
             continue
+        elif name == key and not has_matching_key(installed, node):
+            names.append(key)
         elif is_deployed and (name == CA or (name == SECRET and _is_later_step(new, old))):
             names.append(name)
         elif is_deployed and name == SECRET:
@@ -73,6 +75,15 @@ def select(source: Path, installed: Path, node: str, *, is_deployed: bool = Fals
     if key in names:
         _check_key(source / key, source / certificate)
     return names, notes
+
+
+def has_matching_key(folder: Path, node: str) -> bool:
+    """Return whether the folder has the key of its certificate. A running node misses the key only at its restart."""
+    try:
+        _check_key(folder / node_folder.key_name(node), folder / node_folder.certificate_name(node))
+    except (Fatal, FileNotFoundError):
+        return False
+    return True
 
 
 def lost_names(old: x509.Certificate, new: x509.Certificate) -> list[str]:

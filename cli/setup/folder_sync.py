@@ -128,7 +128,7 @@ def _client_env_steps(folder: ClusterFolder, cluster: Cluster, former: list[str]
     """List the voters first, then the standbys. URLs of no node, such as a load balancer's, stay in front."""
     file = folder.path / client_env.NAME
     listed = client_env.urls(file)
-    urls_by_node = {name: config.public_url.split(",") for name, config in folder.nodes.items()}
+    urls_by_node = {name: folder.urls(name) for name in folder.nodes}
     for member in cluster.nodes:
         if member.id in urls_by_node and member.id not in folder.joining:
             urls_by_node[member.id].append(member.api_url)  # differs while a new URL is not deployed yet
@@ -142,6 +142,7 @@ def _client_env_steps(folder: ClusterFolder, cluster: Cluster, former: list[str]
     names = urls_by_node.keys() - set(former)
     for name in sorted(names, key=lambda name: (name in standbys, name not in members, name)):
         urls += [url for url in dict.fromkeys(urls_by_node[name]) if url in listed] or urls_by_node[name][:1]
+    urls = list(dict.fromkeys(urls))
     if listed and urls != listed:
         description = f"set RAFTQ_URL={','.join(urls)} in {file}"
         yield Step(description, partial(client_env.set_value, file, "RAFTQ_URL", ",".join(urls)))

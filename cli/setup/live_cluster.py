@@ -18,9 +18,10 @@ from urllib.parse import SplitResult, urlsplit
 import msgspec
 from cryptography import x509
 
+from raftq.api.http import problems
 from raftq.cli.common.connection import TOKEN_VARIABLE
 from raftq.cli.setup import client_env
-from raftq.cli.setup.cluster_folder import ClusterFolder
+from raftq.cli.setup.cluster_folder import ClusterFolder, shared_urls
 from raftq.cli.setup.node_folder import CA
 from raftq.client.models import Cluster, ClusterNode
 from raftq.client.validation import checked_token
@@ -62,6 +63,8 @@ class LiveCluster:
         self._leader_url = ""
         #: The URLs in the installed settings, by node. They apply until the folder's settings replace them.
         self.installed_urls: dict[str, list[str]] = {}
+        #: The URLs of reverse proxies and load balancers.
+        self._shared_urls = shared_urls(config.public_url for config in folder.nodes.values())
         #: Why the nodes gave no usable response in the last survey, by node.
         self.errors: dict[str, Fatal] = {}
 
@@ -86,12 +89,14 @@ class LiveCluster:
         for name, view in views.items():
             leader = next((node for node in view.nodes if node.id == view.leader), None)
             if leader is not None and view.cluster_id == cluster_id:
+                # A dead member may still list the URL that its replacement has taken over.
+                self._shared_urls |= shared_urls(node.api_url for node in view.nodes if node.reachable)
                 with suppress(Fatal):
-                    found = self._view(leader.api_url) if leader.api_url else view
+                    url, found = self._ask_leader(leader) if leader.api_url else ("", view)
                     if not any(node.api_url for node in found.nodes):
                         self.errors[name] = self._replaced_error(cluster_id)
                     elif leader.api_url and (found.cluster_id, found.leader) == (cluster_id, leader.id):
-                        self._leader_url = leader.api_url
+                        self._leader_url = url
                         return found
         return None
 
@@ -112,13 +117,23 @@ class LiveCluster:
                 raise self.no_leader_error(cluster_id)
             time.sleep(POLL_SECONDS)
 
-    def served_certificate(self, node: str) -> x509.Certificate:
-        """Return the certificate that the node presents to clients. Raises OSError."""
-        *others, last = (urlsplit(url) for url in self._urls(node))
-        for url in others:
-            with suppress(OSError):
-                return _served_certificate(url)
-        return _served_certificate(last)
+    def serves_certificate(self, node: str, certificate: x509.Certificate) -> bool:
+        """Return whether the node presents this certificate to clients. Raises OSError if no URL responds."""
+        urls, errors = self.urls(node), []
+        for url in urls:
+            try:
+                if _served_certificate(urlsplit(url)) == certificate:
+                    return True
+            except OSError as error:
+                errors.append(error)
+        if len(errors) == len(urls):
+            raise errors[-1]
+        return False
+
+    def urls(self, node: str) -> list[str]:
+        """Return the URLs of a node, without those that are known to lead to other nodes too."""
+        urls = dict.fromkeys([*self.installed_urls.get(node, []), *self._folder.urls(node)])
+        return [url for url in urls if url not in self._shared_urls] or list(urls)
 
     def refusal(self) -> Fatal | None:
         """Return the error of a node that has refused the token in the last survey, or that serves no clients."""
@@ -143,13 +158,17 @@ class LiveCluster:
             '"Let an old node serve again" in docs/old-site.md',
         )
 
-    def _urls(self, node: str) -> list[str]:
-        return list(
-            dict.fromkeys([*self.installed_urls.get(node, []), *self._folder.nodes[node].public_url.split(",")])
-        )
+    def _ask_leader(self, leader: ClusterNode) -> tuple[str, Cluster]:
+        """Return a URL that leads to no other node than the leader, and the view from there."""
+        is_shared = leader.api_url in self._shared_urls and leader.id in self._folder.nodes
+        *others, last = self.urls(leader.id) if is_shared else [leader.api_url]
+        for url in others:
+            with suppress(Fatal):
+                return url, self._view(url)
+        return last, self._view(last)
 
     def _ask(self, node: str) -> Cluster | None:
-        for url in self._urls(node):
+        for url in self.urls(node):
             try:
                 view = self._view(url)
             except Fatal as error:
@@ -175,6 +194,9 @@ class LiveCluster:
                     break
             if result_type is Cluster and response.status == 503 and "not-formed" in response.text:
                 response = ProbeResponse(200, None, '{"cluster_id": ""}')  # without data, a node cannot check tokens
+            if response.status >= 300 and problems.TYPES not in response.text:
+                line = f"status {response.status} from {url} is not the response of a node"
+                raise Fatal(Exit.UNAVAILABLE, f"{line}: check the address, and any proxy in front of it")
             if response.status >= 300:
                 raise self._error(response)
             return msgspec.json.decode(response.text or "null", type=result_type)

@@ -55,6 +55,7 @@ def show(folder: ClusterFolder, deployment: Deployment) -> None:
         differs = {
             "cluster": node.cluster_id != folder.cluster_id(),
             "certificate": chain != credentials.read_certificates(folder.certificate_path(name)),
+            "private key": not node.has_matching_key,
             "trusted CAs": set(trusted) != set(cas),
             "secret": (node.secret_stage, node.secret_fingerprints) != (secrets.stage, secrets.fingerprints),
         }
@@ -112,7 +113,7 @@ def _process_problem(name: str, node: InstalledNode, certificate: x509.Certifica
     if not node.is_running:
         return f"{name} does not run"
     try:
-        is_loaded = deployment.cluster.served_certificate(name) == certificate
+        is_loaded = deployment.cluster.serves_certificate(name, certificate)
     except OSError as error:
         return f"{name} does not respond ({error})"
     return "" if is_loaded else f"{name} has not loaded its certificate"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 
 from raftq.api.http import token_format
+from raftq.api.http.problems import Problem
 from raftq.node.local.http_probe import ProbeResponse
 
 
@@ -27,12 +28,14 @@ class FakeBackupRoutes:
                 nightly = [{"node": "n1", "age_seconds": None, "missed": not self.tokens}] * self.nightly
                 self.version_delay -= 1
                 status = {"supported": self.version_delay < 0, "age_seconds": None, "nightly": nightly}
-                return _response(200, status) if self.supported else _response(404, {})
+                return _response(200, status) if self.supported else problem("not-found")
             case "PUT", "cluster", "backups":
                 self.nightly = json.loads(body)["nightly"]
                 return ProbeResponse(204, None, "")
             case "GET", "token":
-                return _response(200, {"token": self.tokens[token]}) if token in self.tokens else _response(401, {})
+                return (
+                    _response(200, {"token": self.tokens[token]}) if token in self.tokens else problem("unauthorized")
+                )
             case "GET", "tokens":
                 return _response(200, {"tokens": list(self.tokens.values()), "cursor": None})
             case "POST", "tokens":
@@ -43,6 +46,11 @@ class FakeBackupRoutes:
                 self.tokens = {text: info for text, info in self.tokens.items() if info["id"] != token_id}
                 return ProbeResponse(204, None, "")
         return None
+
+
+def problem(kind, detail="No."):
+    error = Problem(kind, detail)
+    return _response(error.status, error.document())
 
 
 def _response(status, content):

@@ -17,7 +17,7 @@ from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.local import http_probe
 from raftq.node.local.http_probe import ProbeResponse
 from raftq.node.settings import config_file
-from tests.cli.fake_backup_routes import FakeBackupRoutes
+from tests.cli.fake_backup_routes import FakeBackupRoutes, problem
 from tests.cli.fake_machine import FakeMachine
 
 
@@ -92,9 +92,9 @@ class Sites:
             raise OSError("certificate verify failed")
         members = self.members[config.cluster_id]
         if members.get(config.node_id, [""])[0] != host or (self[host].data / "wiped").exists():
-            return ProbeResponse(503, None, '{"type": "not-formed"}')
+            return problem("not-formed")
         if self.token not in (None, credentials.token):
-            return ProbeResponse(401, None, '{"detail": "The token was revoked."}')
+            return problem("unauthorized", "The token was revoked.")
         if response := self.backups.respond(method, path, body, credentials.token):
             return response
         if method == "POST":

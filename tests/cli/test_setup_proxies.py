@@ -1,0 +1,50 @@
+"""`raftq setup` reaches each node itself, and takes no other server's response for a node's."""
+
+# ruff: noqa: F811 - fixtures
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+
+from raftq.cli.setup import client_env
+from raftq.node.exit_codes import Exit
+from raftq.node.local import http_probe
+from raftq.node.local.http_probe import ProbeResponse
+from tests.cli.setup_deploy_helpers import new, sites  # noqa: F401 - fixtures
+
+NODES = {f"n{number}": f"10.0.0.{number}" for number in (1, 2, 3)}
+
+
+def advertise_proxy(folder):
+    file = folder / "raftq.toml"
+    file.write_text(re.sub(r"(?m)^api_url.*", 'api_url = "https://queue.example.com"', file.read_text()))
+
+
+@pytest.mark.parametrize("by_hand", [False, True])
+def test_certificates_are_renewed_on_nodes_that_advertise_one_proxy(sites, by_hand):
+    for node, host in NODES.items():
+        advertise_proxy(sites[host].etc if by_hand else Path("orders", node))
+    if not by_hand:
+        sites.setup("deploy orders --replace-settings")
+    sites.setup("renew orders")
+    sites.setup("deploy orders")
+    for node, host in NODES.items():
+        assert (sites[host].etc / f"{node}.crt").read_text() == Path("orders", node, f"{node}.crt").read_text()
+        assert sites.config(host).public_url == "https://queue.example.com"
+    assert client_env.urls(Path("orders/client.env")) == [f"https://{host}:7701" for host in NODES.values()]
+
+
+@pytest.mark.parametrize(("path", "status"), [("/v1/token", 401), ("/v1/cluster/backups", 404)])
+def test_the_refusal_of_a_proxy_says_nothing_about_backups(sites, monkeypatch, path, status):
+    sites.setup("deploy orders --nightly-backups")
+
+    def request(method, url, *arguments, **options):
+        if url.endswith(path):
+            return ProbeResponse(status, None, '{"detail": "No."}')
+        return sites.request(method, url, *arguments, **options)
+
+    monkeypatch.setattr(http_probe, "request", request)
+    assert sites.refuses("deploy orders", "is not the response of a node") is Exit.UNAVAILABLE
