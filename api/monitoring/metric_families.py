@@ -258,7 +258,7 @@ def _node_families() -> Iterator[Family]:
     yield _gauge(
         "raftq_ready",
         "1 if this node can serve writes: it is the leader, or it can forward them to the leader.",
-        lambda s: s.status.ready and not (s.shared.node.replica.is_standby or s.shared.is_replaced),
+        _is_ready,
     )
     text = "1 if a bug has halted this node at a log entry. `entry` is the index of that entry, and `error` is the "
     text += "exception. `command` is the command that makes the cluster skip the entry. `missing` lists the nodes "
@@ -372,6 +372,13 @@ def _queue_families() -> Iterator[Family]:
 def _recently_discarded(scrape: Scrape) -> int | None:
     replica = scrape.shared.node.replica
     return None if scrape.sums is None else IncidentReads(replica.stale()).recently_discarded(replica.wall_ms())
+
+
+def _is_ready(scrape: Scrape) -> bool:
+    shared, status = scrape.shared, scrape.status
+    # A follower that cannot load its copy gets no entries, and so cannot see whether the leader commits any.
+    is_stalled = shared.commit_watch.is_stalled(status) or status.node_id in status.copy_problems
+    return status.ready and not (shared.node.replica.is_standby or shared.is_replaced or is_stalled)
 
 
 def _causes(scrape: Scrape) -> Iterator[Sample]:

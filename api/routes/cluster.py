@@ -392,4 +392,8 @@ async def readiness(ctx: RequestContext) -> Response:
         raise Problem("catching-up", "Not ready: this node does not vote before it has all data. Retry.", retry_after=1)
     if not status.has_caught_up:
         raise Problem("catching-up", "Not ready: this node has not caught up with the leader. Retry.", retry_after=1)
+    if ctx.shared.commit_watch.is_stalled(status):
+        raise Problem(
+            "no-leader", f"Not ready: the leader {status.leader} commits nothing. See raftq why.", retry_after=1
+        )
     return Response(b"ready\n", content_type=TEXT)

@@ -229,6 +229,24 @@ async def test_a_restarted_node_serves_but_is_not_ready_before_it_has_caught_up(
     assert (await client("POST", "/v1/queues/jobs/messages", {"body": 1})).status == 201
 
 
+async def test_a_node_is_not_ready_while_its_leader_commits_nothing(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    status = client.replica.status()
+    client.replica.status = lambda: status
+
+    async def is_ready_at(seconds: float) -> bool:
+        monkeypatch.setattr("raftq.api.state.commit_watch.monotonic", lambda: seconds)
+        return (await client("GET", "/readyz")).status == 200
+
+    assert [await is_ready_at(0), await is_ready_at(100)] == [True, True]  # idle
+    status.last_index += 2
+    assert [await is_ready_at(100), await is_ready_at(105), await is_ready_at(115)] == [True, True, False]
+    assert b"\nraftq_ready 0" in (await client("GET", "/metrics")).data
+    status.commit_index += 1
+    assert await is_ready_at(115)
+
+
 async def test_health_and_readiness(client: Client) -> None:
     assert (await client("GET", "/readyz")).status == 200
     client.node.follow(None)
