@@ -18,11 +18,11 @@ from urllib.parse import SplitResult, urlsplit
 import msgspec
 from cryptography import x509
 
-from raftq.api.http import problems
 from raftq.cli.common.connection import TOKEN_VARIABLE
 from raftq.cli.setup import client_env
 from raftq.cli.setup.cluster_folder import ClusterFolder, shared_urls
 from raftq.cli.setup.node_folder import CA
+from raftq.client.errors import NODE_TYPES
 from raftq.client.models import Cluster, ClusterNode
 from raftq.client.validation import checked_token
 from raftq.common import units
@@ -194,7 +194,7 @@ class LiveCluster:
                     break
             if result_type is Cluster and response.status == 503 and "not-formed" in response.text:
                 response = ProbeResponse(200, None, '{"cluster_id": ""}')  # without data, a node cannot check tokens
-            if response.status >= 300 and problems.TYPES not in response.text:
+            if response.status >= 300 and NODE_TYPES not in response.text:
                 line = f"status {response.status} from {url} is not the response of a node"
                 raise Fatal(Exit.UNAVAILABLE, f"{line}: check the address, and any proxy in front of it")
             if response.status >= 300:

@@ -101,8 +101,10 @@ def voter_url(config: Config, credentials: Credentials, wait_seconds: float = 0)
 
 def _probe(config: Config, credentials: Credentials) -> tuple[str, dict[str, Any] | None]:
     """Return a URL of the node, and its view of the cluster. The view is None if no URL responds."""
-    # Behind NAT, a machine may not reach its own public address.
+    # Behind NAT, a machine may not reach its own public address. A reverse proxy has a certificate from another CA.
     urls = [*config.public_url.split(","), f"https://localhost:{addresses.split(config.api_listen)[1]}"]
+    if not addresses.is_wildcard(config.api_listen):
+        urls.append(f"https://{config.api_listen}")
     refusal = None
     for url in urls:
         status = http_probe.cluster_status(url, seconds=10, credentials=credentials)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from raftq.cli.setup import client_env
+from raftq.cli.setup import client_env, nightly_backup
 from raftq.node.exit_codes import Exit
 from raftq.node.local import http_probe
 from raftq.node.local.http_probe import ProbeResponse
@@ -35,6 +35,14 @@ def test_certificates_are_renewed_on_nodes_that_advertise_one_proxy(sites, by_ha
         assert (sites[host].etc / f"{node}.crt").read_text() == Path("orders", node, f"{node}.crt").read_text()
         assert sites.config(host).public_url == "https://queue.example.com"
     assert client_env.urls(Path("orders/client.env")) == [f"https://{host}:7701" for host in NODES.values()]
+
+
+def test_the_nightly_backup_finds_a_node_that_listens_on_one_address_behind_a_proxy(sites):
+    sites.setup("deploy orders --nightly-backups")
+    etc = sites["10.0.0.1"].etc
+    advertise_proxy(etc)
+    (etc / "raftq.toml").write_text((etc / "raftq.toml").read_text().replace("0.0.0.0:7701", "10.0.0.1:7701"))
+    assert nightly_backup.working_token_id(etc) == nightly_backup.token_id(etc / "backup.token")
 
 
 @pytest.mark.parametrize(("path", "status"), [("/v1/token", 401), ("/v1/cluster/backups", 404)])
