@@ -552,7 +552,7 @@ def test_the_page_goes_on_with_another_node_when_its_own_dies(page: Any, tmp_pat
         cluster.kill(leader)
         see(page, re.compile("does not respond. This page has switched to another node"))
         assert not page.url.startswith(cluster.url(leader))
-        see(page, "The only queue keeps up")
+        see(page, re.compile("The only queue keeps up|1 node needs attention"))  # the latter after 10 seconds
     finally:
         cluster.close(seconds=5)
 
