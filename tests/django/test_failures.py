@@ -35,7 +35,8 @@ def finished(monkeypatch):
 
     monkeypatch.setattr("raftq.django.task_worker.run_task_once", run_and_tell)
 
-    def receive(task_result, **_):
+    def receive(sender, task_result, **_):
+        assert sender is raftq.django.RaftqBackend
         assert (sys.exception() is not None) == (task_result.status == "FAILED")
         found.append(task_result)
 

@@ -26,7 +26,8 @@ def proxy(raftq_server):
 
 
 @pytest.fixture
-def proxied(proxy, file):
+def proxied(proxy, file, monkeypatch):
+    monkeypatch.setattr(queue_sender, "COMMIT_SECONDS", 600)  # a slow machine must not end a round early
     with Client(proxy.url) as client, closing(table_discovery.open_outbox(f"sqlite:///{file}")) as tables:
         yield Relay(tables, client)
 
@@ -237,3 +238,16 @@ def test_rows_that_never_get_a_response_stop_no_other_queue(client, db, proxy, w
     proxy.answer = lambda *_: None
     without_retries.send_waiting()
     assert (bodies(client, "first"), rows(db)) == (["dropped"], 0)
+
+
+def test_a_row_stays_behind_every_waiting_row_with_which_it_shares_a_key(client, db, proxy, proxied, monkeypatch):
+    outbox.enqueue(db, "jobs", "blocked", group="a", dedup_id="first")
+    outbox.enqueue(db, "jobs", "same group", group="a", replace_key="key")
+    outbox.enqueue(db, "jobs", "same key", replace_key="key")
+    outbox.enqueue(db, "jobs", "same id", dedup_id="first")
+    outbox.enqueue(db, "jobs", "free", replace_key="a")
+    db.commit()
+    proxy.answer = lambda _method, _path, body: 403 if b"blocked" in body else None
+    monkeypatch.setattr(queue_sender, "PASS_SECONDS", 0)
+    proxied.send_waiting()
+    assert (bodies(client), rows(db)) == (["free"], 4)

@@ -233,3 +233,14 @@ async def test_an_undo_reports_a_setting_that_the_new_partitions_rule_out(cluste
     await library.define_queue("jobs", {"partitions": 2})
     assert "rate_limit was 5" in (await finish(cluster, UNDO))["left_out"]["setting"]["details"]
     assert (await library.queue_settings("jobs"))["lease_seconds"] == 7
+
+
+async def test_an_undo_announces_that_it_refills_a_queue_that_was_purged_under_it(cluster, library):
+    await cluster.client.enqueue(*"abcd")
+    await purge(cluster)
+    [purge_id] = await purge_ids(library)
+    for _ in range(3):
+        await cluster.client("POST", UNDO, {})
+    await purge(cluster)
+    assert "so they are enqueued again" in (await preview(cluster, UNDO, purge=purge_id))["warnings"][0]
+    assert ((await finish(cluster, UNDO, purge=purge_id))["run"], bodies(cluster)) == (1, [*"abcd"])
