@@ -135,6 +135,24 @@ def test_a_method_that_is_itself_the_callback_of_the_loop_acts(jobs, new_loop):
     assert jobs.ready() == 4
 
 
+@pytest.mark.parametrize("how", ["run_forever", "run_until_complete", "thread"])
+def test_a_method_that_is_the_callback_of_uvloop_acts_without_a_runner(jobs, monkeypatch, how):
+    monkeypatch.delitem(sys.modules, "greenlet")
+    loop = uvloop.new_event_loop()
+    loop.call_soon(jobs.async_.enqueue, 1)
+    if how == "run_until_complete":
+        loop.run_until_complete(asyncio.sleep(0))
+    else:
+        loop.call_soon(loop.stop)
+        if how == "thread":
+            (thread := threading.Thread(target=loop.run_forever)).start()
+            thread.join()
+        else:
+            loop.run_forever()
+    loop.close()
+    assert jobs.ready() == 1
+
+
 async def run_statement(source, variables):
     """Run one statement of a notebook's cell, as IPython does."""
     code = compile(source, "<cell>", "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
