@@ -6,13 +6,15 @@ import asyncio
 import multiprocessing
 import sqlite3
 import warnings
-from collections.abc import Callable
-from contextlib import closing
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, nullcontext
 from typing import TYPE_CHECKING, Any, NamedTuple
+from unittest import mock
 
 import msgspec
 
 from raftq import AsyncClient, Enqueue, OutcomeUnknown, Schedule, outbox
+from raftq.client.connection.enqueue_connection import EnqueueConnections
 from raftq.client.connection.transport import AiohttpTransport, Exchange, Lost, Response
 from raftq.outbox.schema import TABLE
 from raftq.testing import Recorder
@@ -67,6 +69,13 @@ def _in_forked_child(work: Callable[[], object]) -> None:
     assert child.exitcode == 0
 
 
+@contextmanager
+def _expect_direct_connection() -> Iterator[None]:
+    with mock.patch.object(EnqueueConnections, "send", autospec=True, side_effect=EnqueueConnections.send) as send:
+        yield
+    assert send.called, "aiohttp has sent a lone enqueue"
+
+
 def by_client(scenario: Scenario, numbers: list[int]) -> None:
     """A forked child sends the third message with the same client, and the parent continues after it."""
     queue = scenario.producer.queue(scenario.queue)
@@ -80,7 +89,8 @@ def by_client(scenario: Scenario, numbers: list[int]) -> None:
     for n in numbers[5:]:
         options = scenario.options(n)
         options.pop("encoding", None)  # only `NewMessage` has it
-        queue.enqueue(scenario.body(n), **options)
+        with nullcontext() if Recorder.running else _expect_direct_connection():
+            queue.enqueue(scenario.body(n), **options)
 
 
 def by_concurrent_requests(scenario: Scenario, numbers: list[int]) -> None:

@@ -122,6 +122,46 @@ def next_jobs(held):
     return [request(worker, ack=[receipt]) for worker, receipt in enumerate(held)]
 
 
+FOLLOW_UP = {"queue": "after", "body": 0}
+#: The queue's settings, and the options of message n. The test of pairs cannot force a round on its real node.
+FEATURES = {
+    "ordered groups": ({"max_leased_per_group": 1}, lambda n: {"group": str(n % WORKERS)}),
+    "full limits": ({"max_leased": WORKERS, "max_messages": 2 * WORKERS}, lambda n: {}),
+    "priority": ({}, lambda n: {"priority": n % 2}),
+    "expiry": ({}, lambda n: {"expires_seconds": 900}),
+    "unique job": ({}, lambda n: {"dedup_id": str(n), "dedup_until": "done"}),
+    "replace key": ({}, lambda n: {"replace_key": str(n)}),
+    "follow-up": ({}, lambda n: {"then": [FOLLOW_UP]}),
+    "batch part": ({}, lambda n: {"batch": "b"}),
+}
+
+
+@pytest.mark.parametrize("feature", FEATURES)
+async def test_each_job_completes_once_with_a_round_and_background_acks(client, connect, feature):
+    settings, options = FEATURES[feature]
+    assert (await client("PUT", "/v1/queues/jobs", settings)).status < 300
+    assert (await client("PUT", "/v1/batches/b", {"then": [FOLLOW_UP]})).status < 300
+    messages = {"messages": [{"body": n, **options(n)} for n in range(2 * WORKERS)]}
+    assert (await client("POST", "/v1/queues/jobs/messages", messages)).status < 300
+    assert (await client("POST", "/v1/batches/b/close", {})).status < 300
+    first = [(await client.lease())[0] for _ in range(WORKERS)]
+    connections = await accepted_connections(client, connect, WORKERS)
+    client.node.api.shared.job_rounds.is_crowded = True
+    responses = await send_together(connections, next_jobs(message["receipt"] for message in first))
+    second = [content(response)[1]["messages"][0] for response in responses]
+    assert sorted(message["body"] for message in first + second) == list(range(2 * WORKERS))
+    assert max(len(command.leases) for command in proposed(client, AckSingles)) > 1
+    headers = {"Content-Type": "application/json", "Rq-Background": "1"}
+    acks = [msgspec.json.encode({"receipts": [message["receipt"]]}) for message in second]
+    await send_together(connections, [post("/v1/queues/jobs/ack", headers, ack) for ack in acks])
+    view = client.replica.stale()
+    assert (queue(client).acked, view.message_count("default/jobs")) == (2 * WORKERS, 0)
+    assert view.message_count("default/after") == 1 + 2 * WORKERS * (feature == "follow-up")
+    if feature == "unique job":
+        await client("POST", "/v1/queues/jobs/messages", messages)
+        assert queue(client).ready == 2 * WORKERS
+
+
 async def test_concurrent_workers_share_one_ack_and_one_lease(client, connect):
     connections, held = await prepared(client, connect, range(WORKERS))
     client.replica.applied.clear()
