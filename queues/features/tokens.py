@@ -12,7 +12,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator
 from itertools import islice
-from typing import Literal
+from typing import Literal, NamedTuple
 
 import msgspec
 
@@ -44,6 +44,15 @@ _NAMES = re.compile(r"[A-Za-z0-9._-]{1,128}|[A-Za-z0-9._-]{0,128}\*")
 Scope = Literal["produce", "consume", "admin", "read", "cancel", "backup"]
 #: The scopes that are newer than tokens, with their first machine versions.
 _SCOPE_VERSIONS = {"read": versions.READ_SCOPE, "cancel": versions.CANCEL_SCOPE, "backup": versions.BACKUP_SCOPE}
+
+
+class _NodeToken(NamedTuple):
+    id: str
+    digest: bytes
+
+
+#: Marks a forwarded release as the follower's own decision. No client can present it, and it permits no other command.
+NODE_TOKEN = _NodeToken("", b"node")
 
 
 class Grant(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False, frozen=True):

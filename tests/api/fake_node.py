@@ -21,9 +21,10 @@ from raftq.api.interfaces import BackupRefused, Limits, NodeMetric, SecretState
 from raftq.api.request import advertised_urls
 from raftq.chaos.simulation.checkers import command_encoding
 from raftq.common.restart_safety import Lag
-from raftq.queues import commands
+from raftq.queues import commands, versions
 from raftq.queues.features.results import CompletedRange
 from raftq.queues.features.schedules import tick_proposer
+from raftq.queues.features.tokens import NODE_TOKEN
 from raftq.queues.machine import Machine
 from raftq.queues.replies import Effect, Leased
 from raftq.queues.views.view import View
@@ -88,7 +89,8 @@ class LocalReplica:
         self._check()
         if self.refuse is not None:
             raise self.refuse
-        if token is not None and self.stale().token(token.id) is None:
+        is_node_release = token is NODE_TOKEN and self.machine.version >= versions.NODE_RELEASES
+        if token is not None and not is_node_release and self.stale().token(token.id) is None:
             raise TokenRefused
         if self.untaken[kind := type(_unguarded(command))]:
             self.untaken[kind] -= 1

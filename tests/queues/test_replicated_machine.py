@@ -21,6 +21,7 @@ from raftq.queues.commands import (
     Tick,
 )
 from raftq.queues.features.clock_entries import INTERVAL_MS
+from raftq.queues.features.tokens import NODE_TOKEN
 from raftq.queues.replicated_machine import EXPIRE_INTERVAL_MS, QueueMachine
 from raftq.replication.commands import SetVersion
 from raftq.replication.entries import Clocks
@@ -98,6 +99,15 @@ def test_a_token_counts_until_it_expires() -> None:
             leader.admit(enqueue(b"1"), sender)
         with pytest.raises(TokenRefused):
             leader.queues.admit(None, sender, None)
+
+
+def test_a_follower_needs_no_token_only_for_its_own_release() -> None:
+    leader, follower, release = Leader(needs_token=True), RemoteClient(*NODE_TOKEN, 0), commands.Release(QUEUE, 1, [])
+    leader.admit(release, follower)
+    leader.admit(commands.Guarded([], release), follower)
+    for command, sender in (release, NOBODY), (commands.Ack(QUEUE, 1, []), follower), (None, follower):
+        with pytest.raises(TokenRefused):
+            leader.queues.admit(command, sender, None)
 
 
 def test_only_the_client_who_asked_gets_the_bodies_of_a_lease() -> None:

@@ -15,7 +15,7 @@ from raftq.api.request.routing import Permission
 from raftq.api.route_table import ROUTES
 from raftq.api.state import token_lookups
 from raftq.api.state.incremental_scans import Scanner
-from raftq.queues import commands
+from raftq.queues import commands, versions
 from raftq.replication.commands import Void
 from tests.api.lagging_follower import Lag
 from tests.api.request.auth_helpers import name_of, open_stream
@@ -132,14 +132,24 @@ async def test_a_revocation_leaves_the_coalesced_neighbours_alone(serve, revoked
     assert client.replica.stale().message_count("default/jobs") == 4
 
 
-async def test_an_undelivered_lease_is_released_after_the_revocation(serve):
+@pytest.mark.parametrize(
+    ("leads", "is_revoked"),
+    [
+        (True, True),
+        (False, True),
+        pytest.param(False, False, marks=pytest.mark.machine_version(versions.NODE_RELEASES - 1)),
+    ],
+)
+async def test_an_undelivered_lease_is_released_even_after_the_revocation(serve, leads, is_revoked):
     client = await serve()
     await client.enqueue(1)
     client.node.tokens_required = True
     token, client.replica.gate, raw = made(client, *ALL), asyncio.Event(), Raw(client)
     await raw.send("/v1/queues/jobs/lease", {}, f"Authorization: {header(token)['Authorization']}")
     await until(lambda: client.replica.withheld)
-    client.replica.apply(commands.RevokeToken(token.id))
+    client.node.believes = leads
+    if is_revoked:
+        client.replica.apply(commands.RevokeToken(token.id))
     await raw.vanish()
     client.replica.gate.set()
     await until(lambda: client.replica.stale().queue("default/jobs").released == 1)
