@@ -271,3 +271,41 @@ async def test_leaving_out_a_dead_letter_in_the_second_run_doubles_no_other(scen
         await scene.client.change_queue("jobs", {"dead_letter_queue": target})
         ended = await raftq("restore", str(BACKUP), "--stranded")
         assert (ended.code, (await scene.client.stats("dead"))["ready"]) == (0, 2)
+
+
+async def strand_dead_letters(scene, lose_standby, partitions=None) -> None:  # noqa: F811
+    """The queue `jobs` has a stranded message too, and is copied before its dead-letter queue."""
+    await scene.client.define_queue("jobs", {"dead_letter_queue": "rejects", "partitions": partitions})
+    await scene.enqueue(NewMessage(body="both"))
+    lose_standby()
+    await reject_all(scene.client)
+    await scene.enqueue(NewMessage(body="stranded"))
+    await reject_all(scene.client)
+    await scene.enqueue(NewMessage(body="waiting"))
+    scene.back_up()
+    await scene.client.purge_queue("rejects")
+
+
+@pytest.mark.parametrize("partitions", [None, 2])
+@pytest.mark.parametrize("call", ["stats", "purge_queue", "delete_queue"])
+async def test_a_dead_letter_is_copied_if_its_jobs_queue_was_emptied(
+    scene,  # noqa: F811
+    raftq,
+    lose_standby,
+    call,
+    partitions,
+) -> None:
+    await strand_dead_letters(scene, lose_standby, partitions)
+    await getattr(scene.client, call)("jobs")
+    ended = await raftq("restore", str(BACKUP), "--stranded", "--json")
+    assert (ended.code, ended.json["queues"]) == (0, {"jobs": 1, "rejects": 1 if call == "stats" else 2})
+
+
+async def test_a_later_run_copies_a_dead_letter_whose_job_is_no_longer_safe(scene, raftq, lose_standby) -> None:  # noqa: F811
+    await strand_dead_letters(scene, lose_standby)
+    await raftq("restore", str(BACKUP), "--stranded")
+    await scene.client.change_queue("jobs", {"dead_letter_queue": None})
+    for added in (1, 0):
+        ended = await raftq("restore", str(BACKUP), "--stranded", "--json")
+        assert [message.body for message in (await scene.client.peek("rejects")).messages] == ["stranded", "both"]
+        assert (ended.code, ended.json["queues"]["rejects"]) == (0, added)
