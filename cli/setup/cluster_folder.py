@@ -117,12 +117,16 @@ class ClusterFolder:
 
     def urls(self, node: str) -> list[str]:
         """Return the URLs of a node. If it shares all of them, as behind a reverse proxy, its own port comes first."""
-        config = self.nodes[node]
-        urls = config.public_url.split(",")
+        urls = self.nodes[node].public_url.split(",")
         if not shared_urls(other.public_url for other in self.nodes.values()).issuperset(urls):
             return urls
+        return [self.direct_url(node), *urls]
+
+    def direct_url(self, node: str) -> str:
+        """Return the URL of the node's own port."""
+        config = self.nodes[node]
         scheme, port = "https" if config.api_tls_cert else "http", addresses.split(config.api_listen)[1]
-        return [f"{scheme}://{node_folder.host_and_port(self.host(node), port)}", *urls]
+        return f"{scheme}://{node_folder.host_and_port(self.host(node), port)}"
 
     def has_run(self) -> bool:
         """Return whether the folder's cluster is known to exist."""

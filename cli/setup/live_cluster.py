@@ -128,12 +128,18 @@ class LiveCluster:
                 errors.append(error)
         if len(errors) == len(urls):
             raise errors[-1]
-        return False
+        return any(_served_certificate(urlsplit(url)) == certificate for url in self._fallback_urls(node))
 
     def urls(self, node: str) -> list[str]:
         """Return the URLs of a node, without those that are known to lead to other nodes too."""
         urls = dict.fromkeys([*self.installed_urls.get(node, []), *self._folder.urls(node)])
         return [url for url in urls if url not in self._shared_urls] or list(urls)
+
+    def _fallback_urls(self, node: str) -> list[str]:
+        """A single node shares its URL with no other node, so nothing shows whether that URL is a proxy's."""
+        if list(self._folder.nodes) != [node] or (url := self._folder.direct_url(node)) in self.urls(node):
+            return []
+        return [url]
 
     def refusal(self) -> Fatal | None:
         """Return the error of a node that has refused the token in the last survey, or that serves no clients."""
@@ -161,18 +167,20 @@ class LiveCluster:
     def _ask_leader(self, leader: ClusterNode) -> tuple[str, Cluster]:
         """Return a URL that leads to no other node than the leader, and the view from there."""
         is_shared = leader.api_url in self._shared_urls and leader.id in self._folder.nodes
-        *others, last = self.urls(leader.id) if is_shared else [leader.api_url]
+        *others, last = self.urls(leader.id) if is_shared else [leader.api_url, *self._fallback_urls(leader.id)]
         for url in others:
             with suppress(Fatal):
                 return url, self._view(url)
         return last, self._view(last)
 
     def _ask(self, node: str) -> Cluster | None:
-        for url in self.urls(node):
+        fallbacks = self._fallback_urls(node)
+        for url in [*self.urls(node), *fallbacks]:
             try:
                 view = self._view(url)
             except Fatal as error:
-                self.errors[node] = error
+                if url not in fallbacks or isinstance(error, ErrorResponse):  # a closed port must not hide a refusal
+                    self.errors[node] = error
             else:
                 self.errors.pop(node, None)
                 if not view.nodes:

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from raftq.cli.setup import client_env, nightly_backup
-from raftq.node.exit_codes import Exit
+from raftq.cli.setup import client_env, credentials, live_cluster, nightly_backup
+from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.local import http_probe
 from raftq.node.local.http_probe import ProbeResponse
 from tests.cli.setup_deploy_helpers import new, sites  # noqa: F401 - fixtures
@@ -56,3 +56,25 @@ def test_the_refusal_of_a_proxy_says_nothing_about_backups(sites, monkeypatch, p
 
     monkeypatch.setattr(http_probe, "request", request)
     assert sites.refuses("deploy orders", "is not the response of a node") is Exit.UNAVAILABLE
+
+
+def test_a_single_node_is_deployed_behind_a_proxy_that_responds(new, monkeypatch):
+    new.members["solo"] = {"n1": ("10.0.0.1", False)}
+    new.setup("create solo n1=10.0.0.1")
+    advertise_proxy(Path("solo/n1"))
+    of_proxy = []
+
+    def served_certificate(url):
+        if url.hostname != "queue.example.com":
+            return new.served_certificate(url)
+        if not of_proxy:
+            raise ConnectionRefusedError
+        return of_proxy[0]
+
+    monkeypatch.setattr(live_cluster, "_served_certificate", served_certificate)
+    with pytest.raises(Fatal, match="cannot reach https://queue"):  # the URL may be mistyped
+        new.setup("deploy solo")
+    of_proxy += credentials.read_certificates(Path("orders/n2/n2.crt"))
+    for command in ("deploy", "renew", "deploy", "status"):
+        new.setup(f"{command} solo")
+    assert (new["10.0.0.1"].etc / "n1.crt").read_text() == Path("solo/n1/n1.crt").read_text()
