@@ -11,7 +11,7 @@ import subprocess
 import sys
 import threading
 import weakref
-from concurrent.futures import Future
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 from types import SimpleNamespace
 
@@ -135,7 +135,7 @@ def test_a_method_that_is_itself_the_callback_of_the_loop_acts(jobs, new_loop):
     assert jobs.ready() == 4
 
 
-@pytest.mark.parametrize("how", ["run_forever", "run_until_complete", "thread"])
+@pytest.mark.parametrize("how", ["run_forever", "run_until_complete", "thread", "executor"])
 def test_a_method_that_is_the_callback_of_uvloop_acts_without_a_runner(jobs, monkeypatch, how):
     monkeypatch.delitem(sys.modules, "greenlet")
     loop = uvloop.new_event_loop()
@@ -147,6 +147,9 @@ def test_a_method_that_is_the_callback_of_uvloop_acts_without_a_runner(jobs, mon
         if how == "thread":
             (thread := threading.Thread(target=loop.run_forever)).start()
             thread.join()
+        elif how == "executor":
+            with ThreadPoolExecutor() as pool:
+                pool.submit(loop.run_forever)
         else:
             loop.run_forever()
     loop.close()
