@@ -309,3 +309,20 @@ async def test_a_later_run_copies_a_dead_letter_whose_job_is_no_longer_safe(scen
         ended = await raftq("restore", str(BACKUP), "--stranded", "--json")
         assert [message.body for message in (await scene.client.peek("rejects")).messages] == ["stranded", "both"]
         assert (ended.code, ended.json["queues"]["rejects"]) == (0, added)
+
+
+async def test_each_dead_letter_arrives_once_whichever_queues_are_safe_in_each_run(scene, raftq, lose_standby) -> None:  # noqa: F811
+    client, names = scene.client, ["jobs", "mails"]
+    for name in names:
+        await client.define_queue(name, {"dead_letter_queue": "rejects"})
+        await client.enqueue(name, [NewMessage(body=name)])
+    lose_standby()
+    for name in names:
+        await client.reject(name, [message.receipt for message in await client.lease(name)])
+    scene.back_up()
+    await client.purge_queue("rejects")
+    for unsafe, expected in (["jobs"], ["jobs"]), (["mails"], names), (names, names):
+        for name in names:
+            await client.change_queue(name, {"dead_letter_queue": None if name in unsafe else "rejects"})
+        assert (await raftq("restore", str(BACKUP), "--stranded")).code == 0
+        assert [message.body for message in (await client.peek("rejects")).messages] == expected
