@@ -61,8 +61,10 @@ def test_the_old_site_stops_serving_and_its_stranded_messages_are_brought_over(
     n1, dr1 = launch("n1"), launch("dr1")
     must("cluster", "add", "dr1", "--standby", "--peer-address", peer["dr1"], "--url", url["n1"])
     enqueue("replicated")
-    must("queues", "create", "later", "--url", url["n1"])  # the last entry's millisecond may be copied again
-    wait_for("dr1", "/v1/queues?consistency=stale", "later")
+    # The last committed entry may be copied again, and a node stores the commit index only with a later entry.
+    for name in "later", "latest":
+        must("queues", "create", name, "--url", url["n1"])
+        wait_for("dr1", "/v1/queues?consistency=stale", name)
     kill(dr1)
     enqueue("stranded")
     kill(n1)

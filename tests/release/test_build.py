@@ -62,15 +62,15 @@ def test_the_wheel_contains_neither_benchmarks_nor_generators(tmp_path: Path) ->
     assert {Path(name).name for name in names} & {file.name for file in ROOT.glob("tools/[a-z]*.py")} == set()
 
 
-def test_a_zip_archive_and_a_git_url_install_exactly_the_shipped_files(tmp_path: Path) -> None:
-    archive, url = sources(tmp_path)
+def test_a_zip_archive_and_a_shallow_clone_install_exactly_the_shipped_files(tmp_path: Path) -> None:
+    archive, clone = sources(tmp_path)
     assert installed(archive) == shipped()
-    assert installed(url) == shipped()
+    assert installed(clone) == shipped()
 
 
-def test_raftq_up_starts_after_an_install_from_a_git_url(tmp_path: Path) -> None:
+def test_raftq_up_starts_after_an_install_from_a_shallow_clone(tmp_path: Path) -> None:
     environment = Environment(tmp_path / "environment")
-    environment.install(sources(tmp_path)[1].replace("raftq", "raftq[server]", 1))
+    environment.install(f"{sources(tmp_path)[1]}[server]")
     command = (environment.python, environment.folder / "bin/raftq")
     running = Up(
         tmp_path / "data", f"--port={free_port_range(3, PEER_PORT_OFFSET)}", raftq=command, environ={"PYTHONPATH": ""}
