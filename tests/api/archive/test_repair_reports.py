@@ -223,6 +223,8 @@ async def test_an_undo_needs_partial_if_a_part_of_the_purge_is_missing(cluster, 
     [purge_id] = await purge_ids(library)
     detail = await conflict(cluster, UNDO, "archive-gap", purge=purge_id)
     assert f"lacks a part of what jobs had at {DAY} 12:00:00 UTC. If nodes are down, start them." in detail
+    [warning] = (await preview(cluster, UNDO, purge=purge_id, partial=True))["warnings"]
+    assert warning.startswith("A partial undo cannot be completed later")
     result = await finish(cluster, UNDO, purge=purge_id, partial=True)
     assert (result["enqueued"], result["left_out"]["gap"]["count"]) == (0, 2)
 
@@ -244,3 +246,15 @@ async def test_an_undo_announces_that_it_refills_a_queue_that_was_purged_under_i
     await purge(cluster)
     assert "so they are enqueued again" in (await preview(cluster, UNDO, purge=purge_id))["warnings"][0]
     assert ((await finish(cluster, UNDO, purge=purge_id))["run"], bodies(cluster)) == (1, [*"abcd"])
+
+
+async def test_a_second_undo_warns_that_it_repeats_the_first(cluster):
+    await cluster.client.enqueue("a", "b")
+    await purge(cluster)
+    await finish(cluster, UNDO)
+    assert "An earlier undo has restored 2 of these messages" in (await preview(cluster, UNDO, run=2))["warnings"][-1]
+
+
+@pytest.mark.parametrize("restore_id", ["", "x" * 1000], ids=["empty", "long"])
+async def test_a_restore_needs_a_valid_id(cluster, restore_id):
+    await invalid(cluster, "/v1/queues/jobs/restores", "id", id=restore_id)
