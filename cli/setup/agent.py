@@ -14,6 +14,7 @@ from pathlib import Path
 
 import msgspec
 
+from raftq import __version__
 from raftq.cli.setup import credentials, nightly_backup, node_folder
 from raftq.cli.setup.file_errors import file_errors
 from raftq.cli.setup.installation import MOVED_PREFIX, Installation, Step
@@ -86,11 +87,15 @@ class Response(msgspec.Struct, kw_only=True):
     checks_ports: bool = False
     #: The reason for each address of `connect` that the machine cannot reach.
     connection_failures: dict[str, str] = {}
+    #: The release that is installed on the machine. Agents up to 0.9.0 do not report it.
+    version: str = ""
 
 
 def serve(request: Request, machine: Machine, sockets: ExitStack) -> Response:
     """The sockets of a request to listen stay open until the caller closes `sockets`."""
-    response = Response(checks_ports=True, connection_failures=machine.connection_failures(request.connect))
+    response = Response(
+        version=__version__, checks_ports=True, connection_failures=machine.connection_failures(request.connect)
+    )
     memory = machine.path(Path("/run"))  # so that the secrets are not written to a disk twice
     with tempfile.TemporaryDirectory(prefix="raftq-setup-", dir=memory if memory.is_dir() else None) as temporary:
         source = Path(temporary)

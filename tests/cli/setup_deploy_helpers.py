@@ -9,6 +9,7 @@ import msgspec
 import pytest
 from cryptography import x509
 
+from raftq import __version__
 from raftq.cli.main import run
 from raftq.cli.setup import agent, live_cluster, node_folder, ports, ssh
 from raftq.common.restart_safety import Lag, why_needed
@@ -36,6 +37,8 @@ class Sites:
         self.computer = FakeMachine(root / "computer")
         #: The names of the files that each host was sent.
         self.received = {}
+        #: By host: the release that its agent reports, and the release that its node runs.
+        self.installed_versions, self.running_versions = {}, {}
         self.backups = FakeBackupRoutes()
 
     def __getitem__(self, host):
@@ -75,9 +78,11 @@ class Sites:
         if host in self.unreachable:
             raise Fatal(Exit.UNAVAILABLE, "ssh failed")
         with ExitStack() as sockets:
-            yield agent.serve(
+            response = agent.serve(
                 msgspec.json.decode(msgspec.json.encode(request), type=agent.Request), self[host], sockets
             )
+            response.version = self.installed_versions.get(host, response.version)
+            yield response
 
     def served_certificate(self, url):
         file = self[url.hostname].etc / f"{self.config(url.hostname).node_id}.crt"
@@ -131,6 +136,7 @@ class Sites:
                 "id": node,
                 "api_url": "" if is_standby or node not in up else self.config(host).public_url,
                 "peer_address": f"{host}:8701",
+                "version": self.running_versions.get(host, __version__) if node in up else None,
             }
             | {"voter": not is_standby, "standby": is_standby, "reachable": node in up, "lag_seconds": 0}
             for node, (host, is_standby) in members.items()
