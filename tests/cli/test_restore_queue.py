@@ -90,7 +90,7 @@ async def test_a_partition_is_not_restored_as_a_plain_queue_of_its_name(raftq: R
 def test_sigterm_reports_an_incomplete_restore(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftq.node.offline.restore.verify_backup", lambda _file: signal.raise_signal(signal.SIGTERM))
+    monkeypatch.setattr("raftq.node.offline.restore.verify_backup", lambda *_: signal.raise_signal(signal.SIGTERM))
     before = signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job ignores it
     try:
         with pytest.raises(SystemExit) as ended:

@@ -110,7 +110,7 @@ async def restored_once(scene, raftq, monkeypatch):  # noqa: F811
     raftq.node.api.shared.members.own = lambda: MemberReport(recoveries=[recorded])
     assert (await raftq("restore", str(BACKUP), "--stranded")).code == 0
     later = replace(restore.verify_backup(BACKUP), digest="0" * 32)
-    monkeypatch.setattr(restore, "verify_backup", lambda _file: later)
+    monkeypatch.setattr(restore, "verify_backup", lambda *_: later)
 
 
 async def test_another_backup_of_the_old_site_doubles_nothing_without_again(scene, raftq, restored_once) -> None:  # noqa: F811
