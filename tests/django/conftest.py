@@ -30,6 +30,14 @@ def _database() -> Iterator[None]:
     project.DATABASE.unlink()
 
 
+@pytest.fixture(autouse=True)
+def _empty_outbox(_database: None) -> Iterator[None]:
+    yield
+    with connection.cursor() as cursor:
+        cursor.execute("DELETE FROM raftq_outboxtask")
+        cursor.execute("DELETE FROM raftq_outbox_messages")
+
+
 @pytest.fixture
 def client(raftq_server: Server, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client]:
     monkeypatch.setenv("RAFTQ_URL", raftq_server.url)

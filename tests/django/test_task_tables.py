@@ -25,7 +25,6 @@ def relay(request, client):
     else:
         with closing(table_discovery.open_outbox(f"sqlite:///{connection.settings_dict['NAME']}")) as tables:
             yield Relay(tables, client)
-    OutboxTask.objects.all().delete()
 
 
 def store(argument=1, task=note, **columns):
