@@ -110,3 +110,19 @@ def test_a_refused_task_is_named_in_the_log_and_its_result_has_the_reason(relay,
     assert (result.status, result.enqueued_at, row.expires_at) == ("FAILED", row.enqueued_at, task_rows.REFUSED_EXPIRY)
     assert result.id in caplog.text
     assert note.module_path in caplog.text
+
+
+@pytest.mark.parametrize("relay", ["django"], indirect=True)
+def test_only_the_expired_rows_of_sent_tasks_are_deleted(relay):
+    now = timezone.now()
+    store(message_id="1-0-1", expires_at=now - HOUR)
+    kept = [store(message_id="1-0-2", expires_at=now + HOUR), store(refusal="old", expires_at=now - HOUR), store()]
+    relay.send_waiting()
+    assert [str(row.result_id) for row in ROWS.all()] == [result.id for result in kept]
+
+
+def test_arguments_survive_a_column_that_rewrites_json(relay, client):
+    store({"b": "\0", "a": 1.0})
+    assert "args" not in ROWS.get().job
+    relay.send_waiting()
+    assert repr(messages(client)[0].body["args"]) == repr([{"b": "\0", "a": 1.0}])
