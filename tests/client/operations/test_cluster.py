@@ -154,7 +154,8 @@ async def test_the_name_of_a_backup_is_synced(
 
     monkeypatch.setattr("os.fsync", fsync)
     await client.backup(tmp_path / "b")
-    assert synced == [{"b": b"new"}]
+    assert synced == [{"b": b"new", "b.raftq-lock": b""}]
+    assert [path.name for path in tmp_path.iterdir()] == ["b"]  # noqa: ASYNC240
 
 
 async def test_a_backup_does_not_replace_a_pipe(client: AsyncClient, tmp_path: Path) -> None:
