@@ -103,8 +103,9 @@ class HandlerReads(Reads):
         # Irregular cuts do not fall in step with a producer's pattern. The seed keeps an idle queue's figures steady.
         random = Random(0)  # noqa: S311 - a sample needs no secrecy
         is_short = queue.ready <= probes * (_PROBE_MESSAGES - 1)
+        unread = [span.unread for span in spans]
         for _ in range(probes):
-            index = max(range(len(spans)), key=lambda index: spans[index].unread)
+            index = unread.index(max(unread))
             span = spans[index]
             if not span.unread or blocks.read_bytes >= read_max or is_overdue():
                 break
@@ -112,6 +113,7 @@ class HandlerReads(Reads):
             if not is_short:
                 cut += int((span.end - cut) * random.uniform(0.4, 0.6))
             spans[index : index + 1] = span._replace(end=cut), self._probe(queue, span.head, cut, span.end)
+            unread[index : index + 1] = spans[index].unread, spans[index + 1].unread
         return spans
 
     def _probe(self, queue: QueueRecord, head: Head, low: int, high: int) -> _Span:
