@@ -552,7 +552,8 @@ def test_the_page_goes_on_with_another_node_when_its_own_dies(page: Any, tmp_pat
         cluster.kill(leader)
         see(page, re.compile("does not respond. This page has switched to another node"))
         assert not page.url.startswith(cluster.url(leader))
-        see(page, re.compile("The only queue keeps up|1 node needs attention"))  # the latter after 10 seconds
+        cluster.start(leader)  # after 10 seconds, the headline would report the dead node
+        see(page, "The only queue keeps up")
     finally:
         cluster.close(seconds=5)
 
