@@ -31,7 +31,7 @@ from raftq.celery.receiver import MESSAGE_ID
 
 _logger = logging.getLogger(__name__)
 
-#: What the tracer calls to send callbacks and steps. Early releases of 5.6 call `apply_async` directly.
+#: The method with which the tracer sends callbacks and steps. Early releases of 5.6 call `apply_async` directly.
 SENDERS: Final = (("celery.app.trace", "_dispatch_callbacks_and_chain"), ("celery.canvas", "apply_async"))
 _TRACER: Final = "celery.app.trace", "trace_task"
 _STATE: Final = "SUCCESSORS_SENT"

@@ -1,4 +1,4 @@
-"""What a replay and an undo tell the operator: their range, their progress, and why they refuse."""
+"""A replay and an undo report their range, their progress, and the reason for a refusal."""
 
 # ruff: noqa: F811 - imported fixtures
 
