@@ -22,6 +22,7 @@ from tests.replication.frames import (
     wire_0_7_0,
     wire_0_8_0,
     wire_0_9_0,
+    wire_0_10_0,
 )
 
 #: A command of the replica itself.
@@ -65,6 +66,7 @@ WIRES = [
     wire_0_7_0,
     wire_0_8_0,
     wire_0_9_0,
+    wire_0_10_0,
 ]
 
 
