@@ -9,7 +9,7 @@ from raftq.api.http.request_schemas import milliseconds
 from raftq.api.http.responses import Response
 from raftq.api.request import completion_wait
 from raftq.api.request.context import RequestContext
-from raftq.api.request.proposals import propose, read_before_change
+from raftq.api.request.proposals import check_version, confirm_version, propose, read_before_change
 from raftq.api.request.reads import (
     PAGE_MAX,
     bool_parameter,
@@ -22,7 +22,8 @@ from raftq.api.request.reads import (
 )
 from raftq.api.routes import batch_traces
 from raftq.api.routes.messages import batch_access, message_content, message_options
-from raftq.queues import commands, message_format, replies
+from raftq.queues import commands, message_format, replies, versions
+from raftq.queues.features.batches.batches import BATCH_RETENTION_MS
 from raftq.queues.features.batches.part_reads import flatten_follow_ups
 from raftq.queues.records import MessagePosition
 from raftq.queues.replies import BatchState
@@ -41,11 +42,15 @@ def _key(ctx: RequestContext) -> str:
 async def create(ctx: RequestContext) -> Response:
     """PUT /v1/batches/{batch}: Create a batch, or get the one that was created with the same definition.
 
-    Its name can be reused a day after it completes. This needs `produce` on each queue of `then`, too.
+    Its name can be reused a day after it completes, or after a longer `result_seconds`. This needs `produce` on each
+    queue of `then`, too.
     """
     key, payload = _key(ctx), await ctx.decode(request_schemas.BATCH)
     message_options.check_follow_up_count([payload.then])
     await message_options.confirm_version_for(ctx, payload.then)
+    if milliseconds(payload.result_seconds) > BATCH_RETENTION_MS:
+        await confirm_version(ctx, versions.LONG_BATCH_RESULTS)
+        check_version(ctx, versions.LONG_BATCH_RESULTS, "Batches that keep their results for over a day")
     await catch_up_for_targets(
         ctx, [*(item.queue for item in payload.then), *message_options.target_queues(payload.then)]
     )

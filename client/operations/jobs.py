@@ -104,7 +104,10 @@ class JobOperations(BaseOperations):
             return True
 
     async def batches(self, *, prefix: str = "", consistency: Consistency = "linearizable") -> list[BatchState]:
-        """Return all batches whose names begin with `prefix`, sorted by name. A completed batch is listed for a day."""
+        """Return all batches whose names begin with `prefix`, sorted by name.
+
+        A completed batch is listed for a day, or for a longer `result_seconds`.
+        """
         return await self._list("/v1/batches", "batches", BatchState, consistency, prefix=prefix)
 
 

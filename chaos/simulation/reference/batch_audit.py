@@ -121,7 +121,7 @@ def check(txn: Tables, live: Mapping[int, Iterable[tuple[int, int]]], *, from_ve
 
 
 def _is_being_forgotten(batch: BatchRecord, now_ms: int) -> bool:
-    return batch.ended_ms is not None and batch.ended_ms + BATCH_RETENTION_MS <= now_ms
+    return batch.ended_ms is not None and max(batch.ended_ms + BATCH_RETENTION_MS, batch.due_ms) <= now_ms
 
 
 def _check_part_queues(txn: Tables, batches: Mapping[int, BatchRecord]) -> None:

@@ -222,7 +222,10 @@ class Batches:
         existing = self.find(definition.batch)
         if existing is not None:
             return existing.info() if existing.definition == definition else Refused("batch_exists")
-        if not 0 < definition.open_ms <= limits.OPEN_MS_MAX or not 0 <= definition.keep_ms <= limits.RESULTS_MS_MAX:
+        keep_ms_max = limits.RESULTS_MS_MAX
+        if self._version() < versions.LONG_BATCH_RESULTS:
+            keep_ms_max = real_batches.BATCH_RETENTION_MS
+        if not 0 < definition.open_ms <= limits.OPEN_MS_MAX or not 0 <= definition.keep_ms <= keep_ms_max:
             return _INVALID
         if refused := self._refusal_of_then(definition.then, 0):
             return refused
@@ -374,6 +377,8 @@ class Batches:
     def _complete(self, meta: Meta, batch: Batch, state: str) -> None:
         batch.final_state = batch.info(state, meta.wall_ms)
         batch.due_ms = meta.wall_ms + (batch.definition.keep_ms or real_batches.BATCH_RETENTION_MS)
+        if batch.final_state.state == "failed":
+            batch.due_ms = min(batch.due_ms, meta.wall_ms + real_batches.BATCH_RETENTION_MS)
 
     def due(self) -> Iterator[tuple[int, Batch]]:
         return ((batch.due_ms, batch) for batch in self.stored if batch.definition.batch and batch.due_ms is not None)
@@ -391,7 +396,7 @@ class Batches:
         for part in batch.parts:
             part.result = b""
         last_ms = (batch.final_state.ended_ms or 0) + real_batches.BATCH_RETENTION_MS
-        if batch.due_ms != last_ms:
+        if batch.due_ms < last_ms:
             batch.due_ms = last_ms
             return 0
         self.stored.remove(batch)

@@ -56,7 +56,8 @@ PARTS = table(b"P", cleanup_order=23)
 #: text or empty.
 PART_RESULTS = table(b"H")
 
-#: How long a batch is retained after it completes or fails. Its name cannot be reused until then.
+#: How long a batch is retained after it completes or fails, unless it keeps its results for longer. Its name cannot be
+#: reused until then.
 BATCH_RETENTION_MS: Final = 24 * 3_600_000
 #: Attributes that the state machine adds to each follow-up message (`then`).
 BATCH_ATTRIBUTES: Final = ("batch", "batch_acked", "batch_cancelled", "batch_lost")
@@ -346,7 +347,10 @@ class Batches(Feature):
     def _retain(self, number: int, record: BatchRecord) -> None:
         """Retain a completed or failed batch, and set the timer for its cleanup."""
         assert record.ended_ms is not None
-        record.due_ms = keys.after(record.ended_ms, record.keep_ms or BATCH_RETENTION_MS)
+        keep_ms = record.keep_ms or BATCH_RETENTION_MS
+        if record.failed:  # nobody can read its results
+            keep_ms = min(keep_ms, BATCH_RETENTION_MS)
+        record.due_ms = keys.after(record.ended_ms, keep_ms)
         self._state.wall_timers.add(record.due_ms, _key(number))
         counters = self.counters()
         counters.running -= 1

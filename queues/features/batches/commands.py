@@ -14,7 +14,7 @@ from raftq.queues.enqueue import count_per_part
 from raftq.queues.features import message_options
 from raftq.queues.features.batches import cancellations
 from raftq.queues.features.batches.batch_reads import BatchState, state_of
-from raftq.queues.features.batches.batches import Batches, BatchRecord, PartId
+from raftq.queues.features.batches.batches import BATCH_RETENTION_MS, Batches, BatchRecord, PartId
 from raftq.queues.features.batches.follow_ups import FAILURE_MESSAGE_AHEAD, has_failure_message, stop_at_dead_letter
 from raftq.queues.features.message_options import FollowUp, MessageOption, consecutive_runs
 from raftq.queues.records import MessagePosition
@@ -34,11 +34,11 @@ THEN_BYTES_MAX: Final = 16 * 1024
 CHAIN_MAX: Final = 50
 #: Maximum time for which a batch may stay open, and maximum time for which the results of its parts are retained.
 OPEN_MS_MAX: Final = 30 * 24 * 3_600_000
-RESULTS_MS_MAX: Final = 24 * 3_600_000
+RESULTS_MS_MAX: Final = 30 * 24 * 3_600_000
 
 
 class CreateBatch(QueueCommand, tag=44):
-    """Create a batch. The command is idempotent: if an identical batch is running or finished within the last day, the
+    """Create a batch. The command is idempotent: if an identical batch is running or still retained, the
     reply describes that batch.
     """
 
@@ -196,6 +196,17 @@ def validate_follow_ups(state: State, then: list[FollowUp], depth: int = 0) -> R
     return None
 
 
+def _validate_times(state: State, command: CreateBatch) -> Refused | None:
+    keep_ms_max = RESULTS_MS_MAX
+    keep_text = "30 days"
+    if state.cluster.version < versions.LONG_BATCH_RESULTS:
+        keep_ms_max = BATCH_RETENTION_MS
+        keep_text = "a day"
+    if 0 < command.open_ms <= OPEN_MS_MAX and 0 <= command.keep_ms <= keep_ms_max:
+        return None
+    return Refused("invalid", f"a batch needs a time limit of up to 30 days, and keeps results for up to {keep_text}")
+
+
 @handles(CreateBatch)
 def create(state: State, meta: Meta, command: CreateBatch) -> tuple[BatchState | Refused, list[Effect]]:
     batches, name = state.component(Batches), command.batch.partition("/")[2]
@@ -204,8 +215,8 @@ def create(state: State, meta: Meta, command: CreateBatch) -> tuple[BatchState |
         if existing[1].digest == digest:
             return state_of(*existing), []
         return Refused("batch_exists", f"there is another batch {name}: choose another name"), []
-    if not (0 < command.open_ms <= OPEN_MS_MAX and 0 <= command.keep_ms <= RESULTS_MS_MAX):
-        return Refused("invalid", "a batch needs a time limit of up to 30 days, and keeps results for up to a day"), []
+    if (refusal := _validate_times(state, command)) is not None:
+        return refusal, []
     if (refusal := validate_follow_ups(state, command.then)) is not None:
         return refusal, []
     if batches.counters().running >= RUNNING_MAX:

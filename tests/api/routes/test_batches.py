@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from raftq.queues import versions
 from raftq.replication.replica import DiskReserve
 from tests.api.conftest import Client, Serve
 from tests.api.routes.helpers import BATCH, JOBS, work
@@ -188,6 +189,33 @@ async def test_expired_results_are_not_shown_as_none(client: Client) -> None:
     assert (await client("GET", f"{BATCH}/results")).json["results"] == [1]
     client.replica.later(60)
     assert (await client("GET", f"{BATCH}/results")).json["reason"] == "results_expired"
+
+
+async def test_a_batch_keeps_its_results_and_its_name_for_up_to_30_days(client: Client) -> None:
+    day = 86_400
+    assert (await create(client, result_seconds=30 * day + 1)).status == 422
+    await create(client, result_seconds=30 * day)
+    await client("POST", f"{JOBS}/messages", {"body": 1, "batch": "import"})
+    await client("POST", f"{BATCH}/close")
+    await work(client, results=[1])
+    client.replica.later(29 * day)
+    assert (await client("GET", f"{BATCH}/results")).json["results"] == [1]
+    assert (await create(client)).json["reason"] == "batch_exists"
+    client.replica.later(day)
+    assert (await create(client)).status == 201
+
+
+async def test_the_name_of_a_failed_batch_is_free_after_a_day(client: Client) -> None:
+    await create(client, open_seconds=60, result_seconds=30 * 86_400)
+    client.replica.later(60)
+    client.replica.later(86_400)
+    assert (await create(client)).status == 201
+
+
+@pytest.mark.machine_version(versions.LONG_BATCH_RESULTS - 1)
+async def test_results_are_kept_for_over_a_day_only_after_the_upgrade(client: Client) -> None:
+    assert (await create(client, result_seconds=86_401)).json["reason"] == "version"
+    assert (await create(client, result_seconds=86_400)).status == 201
 
 
 async def test_to_create_a_batch_needs_produce_for_its_name_and_for_what_follows(serve: Serve) -> None:

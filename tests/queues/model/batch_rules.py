@@ -112,7 +112,7 @@ class BatchRules(RuleBasedStateMachine):
     @rule(
         name=NAMES,
         open_ms=st.sampled_from([700, 5_000, 600_000, 600_000, 0]),
-        keep_ms=KEPT_MS,
+        keep_ms=KEPT_MS | st.just(2 * 86_400_000),
         dead_ends=st.booleans(),
         data=st.data(),
     )

@@ -180,7 +180,8 @@ def batch_key(load: Workload) -> str:
 
 @generates(c.CreateBatch, weight=3)
 def create_batch(load: Workload, kind: Any) -> Any:
-    open_ms, keep_ms = load.pick(300, 3_600_000, 3_600_000), load.pick(0, 1_000, 86_400_000)
+    open_ms = load.pick(300, 3_600_000, 3_600_000)
+    keep_ms = load.pick(0, 1_000, 86_400_000, 2 * 86_400_000)
     return kind(batch_key(load), messages.then(load), open_ms, keep_ms, load.uses("dead letters end parts"))
 
 

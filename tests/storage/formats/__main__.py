@@ -251,6 +251,8 @@ class Story:
             request = RequestKey(sdk_request_id("sqs 1", "content", attempt), 5 * MINUTE_MS)
             await self._do(Enqueue("default/forked", sent_parts, request))
         await self._retried_deletions()
+        await self._do(CreateBatch("default/monthly", [], MONTH_MS, MONTH_MS))
+        await self._do(commands.CloseBatch("default/monthly"))
         await self._do(TakeDigest())
 
     async def _retried_deletions(self) -> None:
