@@ -49,6 +49,7 @@ _HANDLERS: dict[str, Handler] = {
     "POST /v1/queues/([^/]+)/pause": queues.pause,
     "POST /v1/queues/([^/]+)/resume": queues.resume,
     "PUT /v1/queues/([^/]+)": queues.define,
+    "PATCH /v1/queues/([^/]+)": queues.change,
     "PUT /v1/topics/([^/]+)": topics.define,
     "PUT /v1/topics/([^/]+)/subscriptions/([^/]+)": topics.subscribe,
     "PUT /v1/schedules/([^/]+)": schedules.define,

@@ -228,6 +228,9 @@ class Recorder:
             return self._jobs.settings.get(queue, {})
         if method == "POST" and (found := _SIGNALS.fullmatch(path)):
             return {"outcome": self._signal(self._jobs.names.key(namespace, found[1]), body)}
+        if method == "PATCH" and (found := _QUEUE.fullmatch(path)):
+            self._routes.store_messages()  # earlier messages get the earlier settings
+            return self._jobs.change_queue(self._jobs.names.key(namespace, found[1]), body)
         if method == "PUT":
             return self._define(path, body, namespace)
         if (method, path) == ("GET", "/v1/cluster"):  # every client sends this to discover the nodes

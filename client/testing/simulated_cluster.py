@@ -125,6 +125,15 @@ class SimulatedCluster:
         self.unsimulated.check_settings(queue.name, settings)
         return settings
 
+    def change_queue(self, queue: Key, changes: Mapping[str, Any]) -> Mapping[str, Any]:
+        """None restores a default."""
+        settings = {**self.settings.get(queue, {})}
+        if not settings.get("paused"):
+            settings.pop("paused", None)  # only this change may resume the queue
+        settings.update(changes)
+        settings = {name: value for name, value in settings.items() if value is not None}
+        return self.define_queue(queue, settings, if_missing=False)
+
     def _has_messages(self, queue: Key) -> bool:
         messages = (job.message for job in self._jobs.values() if job.message.id not in self._final_states)
         return queue in map(self.names.queue_of, messages)

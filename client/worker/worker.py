@@ -456,7 +456,9 @@ class Worker:
 
             @worker.on_start
             async def define_queues() -> None:
-                await worker.client.queue("mails").define(rate_limit=10)
+                mails = worker.client.queue("mails")
+                await mails.define(if_missing=True)
+                await mails.change(rate_limit=10)
         """
         _check_hook("on_start", function)
         self._on_start.append(function)

@@ -518,3 +518,12 @@ def test_a_request_with_too_many_messages_is_refused() -> None:
         recorder.batch_messages = 1001
         client.enqueue("jobs", messages)
         assert len(recorder.messages) == 2001
+
+
+def test_a_change_of_a_queue_keeps_its_other_settings() -> None:
+    with Recorder(), Client(NOWHERE) as client:
+        queue = client.queue("jobs")
+        queue.define(dead_letter_queue="dead", max_failures=5)
+        settings = queue.change(max_failures=2)
+        assert (settings["dead_letter_queue"], settings["max_failures"]) == ("dead", 2)
+        assert queue.change(max_failures=None).get("max_failures") is None
