@@ -8,6 +8,7 @@ them.
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import signal
 import sys
@@ -15,6 +16,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import cache
+from time import monotonic
 from types import FrameType
 from typing import Any, NamedTuple
 
@@ -24,6 +26,9 @@ NUMBERS = (signal.SIGTERM, signal.SIGINT)
 #: How long a program may keep running after a signal has stopped its worker, before the signal is raised again with its
 #: default effect.
 EXIT_GRACE_SECONDS = 5.0
+#: The same signal within this time is a copy. A launcher such as `uv run` forwards a signal that the whole process
+#: group has got, and may wait 0.2 s before that.
+COPY_SECONDS = 0.5
 
 _log = Log("raftq.worker")
 
@@ -40,8 +45,9 @@ class _Handler(NamedTuple):
 
 
 _workers: list[_Worker] = []
-#: The last signal that stopped the running workers.
+#: The last signal that stopped the running workers, and its monotonic time.
 _received: int | None = None
+_received_at = -math.inf
 _handlers: dict[int, _Handler] = {}
 #: Per thread, the signal mask from before a fork, to restore afterwards.
 _forking = threading.local()
@@ -100,10 +106,14 @@ def _is_default_handler(handler: Any) -> bool:
 
 
 def _stop_workers(number: int, _frame: FrameType | None) -> None:
-    global _received
+    global _received, _received_at
     running = [worker for worker in _workers if not worker.loop.is_closed()]
     if running:
+        is_copy = number == _received and monotonic() < _received_at + COPY_SECONDS
+        if is_copy:
+            return
         _received = number
+        _received_at = monotonic()
         for worker in running:
             worker.loop.call_soon_threadsafe(worker.stop)
     else:  # a library such as uvicorn reinstalled this signal handler after the last worker had stopped

@@ -149,3 +149,15 @@ def test_a_signal_has_its_usual_effect_after_a_server_has_put_the_handler_of_an_
     signal.signal(signal.SIGINT, servers[0])
     with pytest.raises(KeyboardInterrupt):
         signal.raise_signal(signal.SIGINT)
+
+
+@pytest.mark.usefixtures("handlers")
+@pytest.mark.parametrize("number", signals.NUMBERS)
+async def test_a_forwarded_copy_of_a_signal_is_ignored_and_a_second_signal_is_not(number, monkeypatch) -> None:
+    stops = []
+    with stopped_by_signals(lambda: stops.append(signals.monotonic())):
+        for seconds in 100.0, 100.001, 100.25, 100.6:
+            monkeypatch.setattr(signals, "monotonic", lambda seconds=seconds: seconds)
+            signal.raise_signal(number)
+            await asyncio.sleep(0)
+    assert stops == [100.0, 100.6]
