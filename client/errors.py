@@ -123,6 +123,13 @@ class Rejected(Exception):
     """
 
 
+def is_rejection(error: BaseException) -> bool:
+    """Return whether a job's exception is `Rejected`, or a group of nothing else, as from `asyncio.TaskGroup`."""
+    if isinstance(error, BaseExceptionGroup):
+        return all(map(is_rejection, error.exceptions))
+    return isinstance(error, Rejected)
+
+
 class BatchCancelled(Refused, Rejected):
     """A message was not added to a batch, because the batch was cancelled. A retry cannot succeed, so a handler that
     lets this error escape rejects its message.

@@ -48,7 +48,7 @@ PREFETCH_SECONDS_MAX = 1.0
 #: A lease request carries acks if it and the prefetch buffer have at most this many messages. With more, the jobs
 #: already share their requests.
 CARRY_MESSAGES_MAX = 4
-#: If no task takes a message for this long, the prefetched messages are released to the queue.
+#: The consumer keeps only as many prefetched messages as its tasks have taken in this time, and releases the others.
 IDLE_SECONDS = 2.0
 #: If a message has waited in a worker for this long, the worker asks whether it was cancelled before its job starts.
 #: The job waits at most this long for the response.
@@ -81,7 +81,7 @@ class Consumer:
     """An iterator over the messages of one queue, as they arrive. The `consume` method of a queue returns it, and
     describes its options.
 
-    Prefetched messages that no task takes within 2 s are released. The leases of prefetched messages are extended
+    Prefetched messages that the tasks are too slow to take are released. The leases of the others are extended
     too. Nothing is prefetched from a queue with a rate limit or `max_leased`, so that no worker uses up the limit
     with messages that it cannot start.
 
@@ -139,7 +139,7 @@ class Consumer:
         """Called by a worker to set the name and timeout of the handler that processes the messages.
 
         is_shared: the worker's concurrency limit is shared with other consumers, whose messages may keep the tasks
-        busy. This consumer then releases all prefetched messages that would have to wait.
+        busy. This consumer then releases the messages that would have to wait even with a fixed `prefetch`.
         """
         self._prefetcher.work, self._prefetcher.is_shared = work, is_shared
 
@@ -172,6 +172,11 @@ class Consumer:
     def max_leased(self) -> int | None:
         """The queue's `max_leased`, as of the last lease response. Only the worker reads this."""
         return self._prefetcher.max_leased
+
+    @property
+    def _is_limited(self) -> bool:
+        """Whether the queue has a rate limit or `max_leased`, as of the last lease response."""
+        return self._prefetcher._is_rate_limited
 
     def suspend_prefetch(self) -> None:
         """Release the prefetched messages except the next one, and lease only for waiting tasks until
@@ -542,11 +547,8 @@ class _Prefetcher:
         asyncio.get_running_loop().call_later(IDLE_SECONDS, self._release_idle, self._taken)
 
     def _release_idle(self, taken: int) -> None:
-        """Timer callback that releases prefetched messages if no task has taken one for IDLE_SECONDS, since another
-        worker may be free.
-
-        As many messages as an explicit `prefetch` asks for are kept. If the tasks also serve other consumers, only as
-        many are kept as the tasks took during that time.
+        """Timer callback that keeps only as many prefetched messages as the tasks have taken in IDLE_SECONDS, since
+        another worker may be free. A fixed `prefetch` is kept too, unless the tasks also serve other consumers.
 
         taken: the total number of messages that tasks had taken when the timer was set.
         """
@@ -554,12 +556,12 @@ class _Prefetcher:
         newly_taken, left = self._taken - taken, self._ready.qsize()
         if self._closing is not None or not left:
             return
-        if self._waiting or (newly_taken and not (self.is_shared and newly_taken < left)):
-            self._start_idle_timer()  # tasks are still taking the messages, so release none and check again later
-            return
-        requested_count = 0 if self._prefetch is None else self._prefetch_target
-        self._release_buffered(newly_taken if self.is_shared else requested_count)
-        if newly_taken:
+        is_fixed = self._prefetch is not None and not self.is_shared
+        fixed_count = self._prefetch_target if is_fixed else 0
+        keep_count = max(newly_taken + self._waiting, fixed_count)
+        if keep_count < left:
+            self._release_buffered(keep_count)
+        if keep_count > fixed_count:
             self._start_idle_timer()
 
     def _release_buffered(self, keep_count: int) -> None:

@@ -23,7 +23,7 @@ import msgspec
 
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.encoding import tracing
-from raftq.client.errors import LeaseLost
+from raftq.client.errors import LeaseLost, is_rejection
 from raftq.client.models import Transacted
 from raftq.client.pauses import pause_fields, requested_pause_seconds
 from raftq.client.settings import Backoff
@@ -106,10 +106,6 @@ class _LeasedJob(NamedTuple):
     @property
     def failures(self) -> int:
         return self.delivery.failures
-
-    @property
-    def nack_reason(self) -> str | None:
-        return self.delivery.nack_reason
 
     @property
     def group(self) -> str | None:
@@ -471,7 +467,7 @@ class SimulatedWorker:
         reason, dead_queue = one_line(error), self._dead_queue(job)
         if not self._follow_failures:
             job.failures, job.nack_reason = job.failures + 1, reason
-            if isinstance(error, Rejected):
+            if is_rejection(error):
                 self._jobs.mark_dead(job, _rejected(reason))
         elif decision.action == "dead letter":
             self._messages += self._jobs.give_up(job, _rejected(reason), dead_queue, traceback)
@@ -483,8 +479,7 @@ class SimulatedWorker:
     ) -> None:
         dead_queue = self._dead_queue(job)
         is_last = dead_queue is not None and handler.retries.are_used_up(job.failures)
-        if is_last or isinstance(handler, BulkHandler):
-            reason = reason or f"nacked by {handler.name}"
+        reason = reason or f"nacked by {handler.name}"
         if is_last:
             self._messages += self._jobs.give_up(job, _rejected(reason), dead_queue, traceback)
             return

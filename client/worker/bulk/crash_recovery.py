@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from raftq.client.worker.bulk.splitting import Attempted, may_have_crashed
+from raftq.client.worker.bulk.splitting import Attempted
+from raftq.client.worker.failures.poison import may_have_crashed
 
 
 class CrashRecovery:
@@ -19,7 +20,7 @@ class CrashRecovery:
         self._failures = 0
 
     def shows_new_crash(self, message: Attempted) -> bool:
-        return message.failures > self._failures and may_have_crashed(message)
+        return message.failures > self._failures and may_have_crashed(message.delivery)
 
     def start(self, message: Attempted) -> None:
         self.size, self._failures = 1, message.failures
@@ -28,7 +29,8 @@ class CrashRecovery:
         """Called when the worker has survived a list."""
         assert self.size is not None
         # A small list of new messages proves nothing: a fair queue mixes them with the messages of the crash.
-        if any(map(may_have_crashed, messages)) or len(messages) == self.size < size_max:
+        has_suspects = any(may_have_crashed(message.delivery) for message in messages)
+        if has_suspects or len(messages) == self.size < size_max:
             self.size = min(2 * self.size, size_max)
         elif messages:
             self.size, self._failures = None, 0

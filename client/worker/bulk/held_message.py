@@ -25,8 +25,6 @@ class HeldMessage:
 
     def __init__(self, delivery: Delivery, counts: DeliveryCounts, loop: asyncio.AbstractEventLoop) -> None:
         self.delivery, self.failures = delivery, delivery.failures
-        # A dead letter keeps the reason from its previous queue when a lease expires, which would hide a crash.
-        self.nack_reason = delivery.nack_reason if delivery.dead_letter is None else None
         self.group, body = delivery.group, delivery.body
         self._pickled_body = None if isinstance(body, str | bytes) else pickle.dumps(body)
         self.body_bytes = len(self._pickled_body or body)

@@ -25,7 +25,6 @@ from raftq.client.worker.bulk.splitting import (
     RetrySize,
     Splitter,
     is_last_attempt,
-    may_have_crashed,
 )
 from raftq.client.worker.bulk.unfinished import PauseHistory, Unfinished, pause_for
 from raftq.client.worker.concurrency_limit import ConcurrencyLimit
@@ -33,6 +32,7 @@ from raftq.client.worker.failures import circuit_breaker
 from raftq.client.worker.failures.circuit_breaker import START_INTERVAL_SECONDS, CircuitBreaker
 from raftq.client.worker.failures.decision import DeliveryOutcome
 from raftq.client.worker.failures.failure_log import one_line
+from raftq.client.worker.failures.poison import may_have_crashed
 from raftq.client.worker.handler import Handler
 from raftq.client.worker.handler_context import HandlerContext
 from raftq.client.worker.isolation import Isolation
@@ -130,7 +130,8 @@ class BulkQueueRun:
         return is_last_attempt(message, self._handler.retries, self._settings)
 
     def _starts_recovery(self, message: HeldMessage) -> bool:
-        return may_have_crashed(message) and (self._recovery.shows_new_crash(message) or self._is_last(message))
+        is_suspect = may_have_crashed(message.delivery) and self._is_last(message)
+        return is_suspect or self._recovery.shows_new_crash(message)
 
     async def _collect(self, consumer: Consumer, messages: list[HeldMessage]) -> bool:
         """Add messages to the list until it is full or its wait is over. Return False if the consumer is closed."""

@@ -17,8 +17,7 @@ from raftq.client.consuming.delivery import Delivery
 from raftq.client.pauses import asks_for_group_pause
 from raftq.client.worker.bulk.unfinished import PauseHistory
 from raftq.client.worker.failures.decision import Retries
-from raftq.client.worker.failures.poison import failure_limit
-from raftq.requests import DIED_ALONE
+from raftq.client.worker.failures.poison import failure_limit, may_have_crashed
 
 #: After this many failed calls in a row, random single messages test whether any call can succeed. Further halving
 #: would need two calls for each message to find an outage.
@@ -36,18 +35,10 @@ class Attempted(Protocol):
     def failures(self) -> int: ...
 
     @property
-    def nack_reason(self) -> str | None: ...
-
-    @property
     def group(self) -> str | None: ...
 
 
 M = TypeVar("M", bound=Attempted)
-
-
-def may_have_crashed(message: Attempted) -> bool:
-    """Return whether the message's last failure may be the crash of a worker."""
-    return message.failures > 0 and (message.nack_reason is None or DIED_ALONE in message.nack_reason)
 
 
 def is_last_attempt(message: Attempted, retries: Retries, settings: Mapping[str, Any]) -> bool:
@@ -58,7 +49,7 @@ def is_last_attempt(message: Attempted, retries: Retries, settings: Mapping[str,
     limit = failure_limit(settings)
     if not message.failures or (settings and limit == math.inf):
         return False
-    return message.failures + 1 >= limit or retries.are_used_up(message.failures - may_have_crashed(message))
+    return message.failures + 1 >= limit or retries.are_used_up(message.failures - may_have_crashed(message.delivery))
 
 
 @dataclass

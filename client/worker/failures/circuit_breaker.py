@@ -27,7 +27,7 @@ from weakref import WeakKeyDictionary
 
 from raftq.client.client import AsyncClient
 from raftq.client.consuming.delivery import Delivery
-from raftq.client.errors import RaftqError, Refused
+from raftq.client.errors import RaftqError, Refused, is_rejection
 from raftq.client.log import Log
 from raftq.client.pauses import requested_pause_seconds
 from raftq.client.worker.delivery import Rejected
@@ -213,7 +213,7 @@ class CircuitBreaker:
             return False
         if requested_pause_seconds(error):
             return False
-        is_rejected = isinstance(error, Rejected)
+        is_rejected = is_rejection(error)
         if delivery.settling or delivery.lost or (is_rejected and not isinstance(error, LastAttemptFailed)):
             return False
         self._has_last_job_failed = True

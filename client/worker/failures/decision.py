@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Literal, NamedTuple, Protocol
 
-from raftq.client.errors import Rejected
+from raftq.client.errors import is_rejection
 from raftq.client.pauses import asks_for_group_pause, requested_pause_seconds
 
 #: Maximum retry delay for a handler with `backoff_seconds`.
@@ -90,7 +90,7 @@ def decide(
         return _ACK
     if pause_seconds := requested_pause_seconds(error):
         return Decision("release", pause_seconds=pause_seconds, pause_group=asks_for_group_pause(error))
-    is_rejected = isinstance(error, Rejected)
+    is_rejected = is_rejection(error)
     if is_outage and not is_rejected:
         return Decision("release", release_seconds(attempt))
     # Without a dead-letter queue, a reject would discard the message.

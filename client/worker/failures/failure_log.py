@@ -126,6 +126,8 @@ def label(delivery: Delivery) -> str:
 
 def one_line(error: BaseException) -> str:
     """Return the exception's type and message in one line. For Rejected, return only the message."""
+    if isinstance(error, BaseExceptionGroup) and errors.is_rejection(error):
+        return "; ".join(map(one_line, error.exceptions))
     text = errors.one_line(error)
     return text.partition(": ")[2] or text if isinstance(error, Rejected) else text
 

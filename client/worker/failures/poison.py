@@ -1,7 +1,7 @@
 """The rule that tells a poison message, which crashes workers, from the good messages that those workers held too.
 
 A crash counts a failure for every message that the worker held, so the count of failures proves nothing. A message
-whose retries are used up by crashes is a *suspect*, and gets a *lone attempt*:
+whose retries are used up, and whose last failure may be a crash, is a *suspect*. It gets a *lone attempt*:
 
 1. The consumer releases its prefetched messages, and leases no others.
 2. It waits until no other job runs in its process. Only then is the attempt alone, however long the wait was.
@@ -41,6 +41,19 @@ class Leased(Protocol):
     @property
     def nack_reason(self) -> str | None: ...
 
+    @property
+    def dead_letter(self) -> object: ...
+
+
+def may_have_crashed(message: Leased) -> bool:
+    """Return whether the message's last failure may be the crash of a worker.
+
+    An expired lease removes the reason of the last nack. A dead letter then shows the reason from its previous queue.
+    """
+    if not message.failures:
+        return False
+    return message.nack_reason is None or DIED_ALONE in message.nack_reason or message.dead_letter is not None
+
 
 def failure_limit(settings: Mapping[str, Any]) -> float:
     """Return the number of failures at which the node itself dead-letters or discards a message."""
@@ -52,7 +65,8 @@ def treatment(message: Leased, queue: str, settings: Mapping[str, Any], retries:
     retries: the consumer's own limit, if it has one.
     """
     limit = failure_limit(settings)
-    if not message.failures or (settings and limit == math.inf):  # without a limit, the message is never dead-lettered
+    is_retried_forever = bool(settings) and limit == math.inf
+    if is_retried_forever or not may_have_crashed(message):
         return "none"
     is_last = message.failures + 1 >= limit
     if not is_last and (retries is None or message.failures <= retries):

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 from raftq.client.consuming.leases import WorkSpec
 from raftq.client.encoding.tracebacks import Frame, RemoteCause, from_first_own_frame, stacks_of
+from raftq.client.errors import is_rejection
 from raftq.client.worker.delivery import Rejected
 
 #: Identifies a handler: its queue, and the group keys that it consumes.
@@ -120,7 +121,7 @@ class RemoteError(NamedTuple):
         return cls(
             safe_pickle(error),
             type(error).__name__,
-            isinstance(error, Rejected),
+            is_rejection(error),
             text,
             "".join(traceback.format_exception(type(error), error, from_first_own_frame(error))),
             f"{frames[-1].filename}:{frames[-1].lineno}" if frames else "",

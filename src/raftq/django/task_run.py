@@ -8,6 +8,7 @@ from typing import Any
 from django.utils import timezone
 
 from raftq.client.consuming.delivery import Delivery
+from raftq.client.errors import is_rejection
 from raftq.client.log import Log
 from raftq.client.worker.delivery import Rejected
 from raftq.client.worker.failures.circuit_breaker import LastAttemptFailed
@@ -73,7 +74,7 @@ def run_task_once(backend: RaftqBackend, queue: str, delivery: Delivery, job: Jo
         retries = Retries(get_task_options(result.task).get("retries", backend.settings.retries))
         if decide(error, delivery, retries, is_outage=delivery.circuit_breaker_open).action != "dead letter":
             raise
-        rejected = (Rejected if isinstance(error, Rejected) else LastAttemptFailed)(failure_reason(error))
+        rejected = (Rejected if is_rejection(error) else LastAttemptFailed)(failure_reason(error))
         if _is_first(Outcome(error=rejected)):
             _finish(backend, result, status=TaskResultStatus.FAILED, errors=[task_error(error)])
         raise rejected from error

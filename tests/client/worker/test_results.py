@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from raftq import NextMessage
 from raftq.api.routes.messages import value_conversion
 from raftq.client.client import AsyncClient
 from raftq.client.consuming.delivery import Delivery
@@ -341,3 +342,19 @@ async def test_a_worker_sets_up_a_queue_that_was_deleted_and_created_again(
         assert await double.result(job.id, wait_seconds=60) == 4
     settings = await client.queue_settings("exports")
     assert (settings["result_seconds"], settings["dead_letter_queue"]) == (600, "dead")
+
+
+@pytest.mark.parametrize("days", [1, 7])
+async def test_a_late_follow_up_gets_its_results_or_learns_why_they_are_gone(node, client, days):
+    then = NextMessage(queue="books", body="Faust")
+    async with client.batch("faust", then=then, result_seconds=days * 86_400) as batch:
+        await client.queue("pages").enqueue("Habe nun, ach!", batch=batch)
+    [page] = await client.lease("pages")
+    await client.ack("pages", [page.receipt], results=[3])
+    node.replica.later(3 * 86_400)
+    async with client.queue("books").consume() as books, await anext(books) as book:
+        if days == 7:
+            assert await book.results() == [3]
+        else:
+            with pytest.raises(NotFound, match="longer result_seconds"):
+                await book.results()

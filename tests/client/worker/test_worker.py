@@ -801,7 +801,7 @@ async def test_a_cancelled_worker_ends_although_a_handler_ignores_it(client: Asy
     running.cancel()
     with pytest.raises(asyncio.CancelledError):
         await running
-    assert (await client.stats(QUEUE))["totals"]["acked"] == 1
+    assert (await client.stats(QUEUE))["totals"]["acked"] == 0
 
 
 async def test_messages_are_released_when_all_tasks_are_cancelled(node: Node, client: AsyncClient) -> None:

@@ -26,7 +26,10 @@ class Message:
     #: How often the message was settled in the current list.
     settlements: int = 0
     is_acked: bool = False
-    delivery = SimpleNamespace(id="", deliveries=1, failures=0)
+
+    @property
+    def delivery(self):
+        return SimpleNamespace(id="", deliveries=1 + self.failures, dead_letter=None, **vars(self))
 
 
 def work(messages: list[Message], random: Random, *, acks_early: bool = False) -> list[list[Message]]:

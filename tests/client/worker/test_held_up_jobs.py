@@ -1,0 +1,86 @@
+"""One job or queue does not hold up the others. The simulation searches for more such cases."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from raftq import Delivery, NewMessage, Worker
+from tests.client.worker.failures.poison_helpers import crash
+from tests.client.worker.helpers import QUEUE, at_work, enqueued
+from tests.client.worker.memory_worker import dead_bodies, drain, with_memory_node
+
+
+@pytest.mark.parametrize("nacks", [False, True])
+@with_memory_node
+async def test_the_last_attempt_after_an_ordinary_failure_stops_no_other_job(client, nacks, caplog):
+    await client.queue(QUEUE).define(dead_letter_queue="dead", max_failures=4)
+    await enqueued(client, 1)
+    await crash(client, 1)
+    worker = Worker(client)
+
+    @worker.handler(QUEUE)
+    async def fail(delivery: Delivery) -> None:
+        if not nacks:
+            raise ConnectionError
+        await delivery.nack()
+
+    await drain(worker)
+    assert await dead_bodies(client) == [1]
+    assert "may crash workers" not in caplog.text
+
+
+@with_memory_node
+async def test_slow_jobs_that_were_prefetched_behind_quick_ones_are_released(client):
+    worker = Worker(client, concurrency=1, dead_letter_queue="dead")
+
+    @worker.handler(QUEUE)
+    async def sleep(seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
+    await enqueued(client, *[0.002] * 150, *[1.5] * 100)
+    async with at_work(worker):
+        await asyncio.sleep(1)
+        assert (await client.stats(QUEUE))["leased"] > 10
+        await asyncio.sleep(5)
+        assert (await client.stats(QUEUE))["leased"] <= 3
+
+
+async def worker_beside_long_jobs(client, job_seconds, calls):
+    worker = Worker(client, total_concurrency=1, grace_seconds=0, dead_letter_queue="dead")
+
+    @worker.handler(QUEUE)
+    async def transcode() -> None:
+        await asyncio.sleep(job_seconds)
+
+    @worker.handler("partner")
+    async def call(number: int) -> None:
+        calls.append(number)
+
+    await client.queue("partner").define(rate_limit=1, rate_seconds=12)
+    return worker
+
+
+@pytest.mark.parametrize(("job_seconds", "calls_min"), [(3, 7), (10, 7), (30, 3)])
+@with_memory_node
+async def test_a_rate_limited_queue_gets_its_turns_beside_long_jobs(client, job_seconds, calls_min):
+    calls = []
+    await enqueued(client, *range(50))
+    async with at_work(await worker_beside_long_jobs(client, job_seconds, calls)):
+        await asyncio.sleep(1)
+        await client.queue("partner").enqueue_many([NewMessage(body=number) for number in range(20)])
+        await asyncio.sleep(100)
+    assert len(calls) >= calls_min
+
+
+@with_memory_node
+async def test_a_busy_worker_keeps_a_rate_limited_message_only_until_the_rate_allows_another_lease(client):
+    async with at_work(await worker_beside_long_jobs(client, 600, [])):
+        await asyncio.sleep(1)
+        await enqueued(client, 1)
+        await asyncio.sleep(1)
+        await client.queue("partner").enqueue(7)
+        await asyncio.sleep(14)
+        [message] = await client.lease("partner")
+    assert (message.deliveries, message.failures) == (2, 0)
