@@ -5,8 +5,8 @@
     python -m tests.client.worker.simulation 17 --trace                 # one seed, with its requests, calls and log
     python -m tests.client.worker.simulation 17 --minimise              # find the features that a violation needs
 
-Start reading at `plan.py`. Handler processes are a model under the real pool. Threads, the lease guard and Raft are not
-simulated.
+Start reading at `plan.py`. Handler processes are a model under the real pool, and a thread that outlives its job is a
+task. The lease guard and Raft are not simulated.
 """
 
 from __future__ import annotations

@@ -17,6 +17,11 @@ SLOW_SECONDS = 8.0
 LONG_SECONDS, HOURS_SECONDS, LONG_LEASE_SECONDS = [70.0, 200.0, 500.0], 7200.0, [30.0, 120.0]
 #: Faults begin before this time, unless they wait for a lone attempt.
 FAULT_SECONDS = 10.0
+#: With `slow-rate`: the interval between two leases of the second queue, and the duration of the first queue's jobs.
+RATE_SECONDS = 12.0
+BUSY_SECONDS = 10.0
+#: From the manual: the default `max_failures`.
+FAILURES_MAX = 20
 
 #: Option -> the feature that switches it on (None: always on), and its values. A handler gets the options that its
 #: decorator accepts.
@@ -59,6 +64,12 @@ SHAPES = {
     "older-node": "at first, half of the lease requests with `ack` reach a node that refuses the field",
     "chain": "every third message has a follow-up message",
     "checkpoints": "ordinary jobs save a checkpoint and report progress",
+    "threads": "a job that is interrupted goes on, like a thread, and asks whether it still has its messages",
+    "swallows": "a job that is interrupted returns",
+    "erratic": "a poison message raises an ordinary error at every second attempt",
+    "quick-first": "the first queue has many instant jobs, and then slow ones",
+    "slow-rate": "with `two-queues` and `total`, the second queue has a low rate limit, and the first long jobs",
+    "no-retries": "the handlers have no `retries`, so the queue's `max_failures` applies",
 }
 #: The kinds of message besides "good".
 KINDS = {
@@ -102,6 +113,8 @@ def features_of(seed):
         "two-clusters": share / 2,
     }
     shares |= dict.fromkeys(("slow-start", "recycle", "child-dies", "failed-start"), 0.5)  # they need `processes`
+    shares |= dict.fromkeys(("threads", "swallows", "erratic"), 0.5)
+    shares |= dict.fromkeys(("quick-first", "slow-rate", "no-retries"), 0.0)  # only on request, since they are costly
     return {name for name in FEATURES if Random(f"{seed}/{name}").random() < shares.get(name, share)}
 
 
@@ -182,7 +195,28 @@ class Plan:
             queue.processes = rng.randint(1, 3)
         if "long" in features and "hangs" not in features:
             self._make_long(queue, rng)
+        if "no-retries" in features:
+            options |= {"retries": FAILURES_MAX - 1, "backoff_seconds": 0.0}
+        if name == "a" and "quick-first" in features:
+            self._add_quick_then_slow(queue, rng)
+        if "slow-rate" in features:
+            self._limit_rate(queue)
         return queue
+
+    def _add_quick_then_slow(self, queue, rng):
+        queue.call_seconds = 0.0
+        for _ in range(rng.randint(300, 600)):
+            self.add(queue, "good")
+        for _ in range(40):
+            self.add(queue, "good").long_seconds = 1.5
+
+    def _limit_rate(self, queue):
+        if queue.name == "b":
+            queue.settings |= {"rate_limit": 1, "rate_seconds": RATE_SECONDS}
+            return
+        queue.options["concurrency"] = self.total_concurrency or 1
+        for message in queue.messages:
+            message.long_seconds = BUSY_SECONDS
 
     def _make_long(self, queue, rng):
         queue.options["lease_seconds"] = rng.choice(LONG_LEASE_SECONDS)

@@ -41,6 +41,8 @@ class Process(NodeLoop):
         self.world, self.name, self.worker, self.partitioned_until = world, name, None, 0.0
         #: Queue -> the number of running calls, and its maximum.
         self.running, self.peak = Counter(), Counter()
+        #: Queue -> the start of its latest call.
+        self.started_at = Counter()
         #: The child processes that were started, and the time until which they fail to start.
         self.children, self.starts_fail_until = [], 0.0
         self.suspended_seconds, self.is_suspended = 0.0, False

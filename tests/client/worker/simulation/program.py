@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from typing import Any
 
@@ -12,6 +12,7 @@ from raftq import (
     BulkResult,
     Delivery,
     Enqueue,
+    LeaseLost,
     NewMessage,
     NextMessage,
     PauseQueue,
@@ -108,6 +109,8 @@ class Handler:
         decorator, function = (worker.bulk_handler, many) if queue.size else (worker.handler, one)
         accepted = inspect.signature(decorator).parameters
         options = {name: value for name, value in (queue.options | {"size": queue.size}).items() if name in accepted}
+        if "no-retries" in self._world.features:
+            del options["retries"]
         decorator(queue.name, **options)(function)
         worker._bindings[-1].handlers[0].process = bool(queue.processes)  # the decorator refuses it for a coroutine
 
@@ -116,8 +119,18 @@ class Handler:
         jobs = [(world.plan.messages[body["number"]], each) for body, each in zip(bodies, deliveries, strict=True)]
         for body in bodies:
             world.check(body.pop("intact", False), "changed-body", body)
-        with safety.call(self._process, self._queue, jobs):
-            await self._do_work(jobs)
+        try:
+            with safety.call(self._process, self._queue, jobs):
+                await self._do_work(jobs)
+        except asyncio.CancelledError:
+            if current_child.get():
+                raise
+            if "threads" in world.features:
+                safety.interrupted |= {delivery.receipt: delivery for delivery in deliveries}
+                self._process.create_task(self._outlive(deliveries[0]))
+            if "swallows" not in world.features:
+                raise
+            return [None] * len(jobs)
         errors = [self._error_of(*job) for job in jobs]
         if self._queue.size and {"returns", "named", "stops"} <= world.features:
             end = next((at + 1 for at, error in enumerate(errors) if isinstance(error, PauseQueue)), None)
@@ -135,11 +148,25 @@ class Handler:
                 await self._request(delivery, settle())
         return [error or message.result for (message, _), error in zip(jobs, errors, strict=True)]
 
+    async def _outlive(self, delivery):
+        """A thread tries the guards of a critical step, during or after the worker's nack or release."""
+        await asyncio.sleep(self._process.random.choice([0.002, 0.02, 3.0]))
+        self._world.check(delivery.lost, "not-told", delivery)
+        for guard in delivery.extend, partial(delivery.report, "late"):
+            with suppress(LeaseLost):
+                await guard()
+                self._world.check(False, "not-told", delivery)
+
+    def _acts_out_kind(self, message, delivery):
+        if message.kind == "poison" and "erratic" in self._world.features:
+            return delivery.failures % 2 == message.number % 2
+        return message.kind != "hangs" or not delivery.failures
+
     async def _do_work(self, jobs):
         world, queue = self._world, self._queue
         if "checkpoints" in world.features and not queue.size and jobs[0][0].kind != "probe":
             await self._request(jobs[0][1], self._save_checkpoint(*jobs[0]))
-        kinds = {message.kind for message, delivery in jobs if message.kind != "hangs" or not delivery.failures}
+        kinds = {message.kind for message, delivery in jobs if self._acts_out_kind(message, delivery)}
         slow_seconds = plan.TIMEOUT_SECONDS - 1 if "hangs" in world.features else plan.SLOW_SECONDS
         seconds = {"hangs": 1e6, "probe": PROBE_SECONDS, "slow": slow_seconds}
         longest = max(message.long_seconds for message, _ in jobs)
@@ -149,7 +176,8 @@ class Handler:
             if child := current_child.get():
                 child.die()
             else:
-                next(message for message, _ in jobs if message.kind == "poison").crashes += 1
+                acting = [message for message, delivery in jobs if self._acts_out_kind(message, delivery)]
+                next(message for message in acting if message.kind == "poison").crashes += 1
                 world.restart(self._process)
             await self._process.create_future()
 
@@ -177,5 +205,5 @@ class Handler:
             return PauseQueue(plan.PAUSE_SECONDS, group=message.kind == "pauses-group")
         if message.kind == "rejected":
             return Rejected("never")
-        fails = message.kind == "bad" or (message.kind == "flaky" and not delivery.failures)
+        fails = message.kind in ("bad", "poison") or (message.kind == "flaky" and not delivery.failures)
         return OSError("failed") if fails or self._world.now < self._world.dependency_down_until else None

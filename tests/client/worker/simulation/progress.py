@@ -1,4 +1,6 @@
-"""The progress checks: after the faults, the backlog drains within a bound of calls and time, and all slots return."""
+"""The progress checks: messages start while a worker could run them. After the faults, the backlog drains within a
+bound of calls and time, and all slots return.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +9,42 @@ import math
 from collections import Counter
 
 from tests.client.worker.simulation import plan, program
+
+#: A message starts within this time while a worker has a free slot for it.
+START_SECONDS = 8
+#: With these features, a message may rightly wait beside a free slot.
+HOLDS_MESSAGES = {*plan.FAULTS, "ordered", "max-leased", "prefetch", "breaker", "poison", "slow-start"}
+
+
+async def watch_starts(world, queue):
+    """Check that no job or queue holds up the new messages of this queue."""
+    features = world.features
+    # A list keeps its messages while it is split, and while it waits for a shared slot.
+    holds_lists = queue.size and features & {*plan.KINDS, "total", "processes"}
+    if features & HOLDS_MESSAGES or holds_lists:
+        return
+    rate_seconds = queue.settings.get("rate_seconds", 0)
+    free_seconds = Counter()
+    while not world.is_probing:
+        calls = queue.calls
+        await asyncio.sleep(1)
+        waiting = [each for each in queue.messages if each.id and each.started_at is None and not each.may_be_removed]
+        for process in world.workers():
+            has_started = queue.calls > calls if rate_seconds else process.started_at[queue.name] > world.now - 1
+            # Queues take turns, so each finished job of another queue frees a slot for the limited queue too.
+            could_start = rate_seconds or _has_free_slot(world, process, queue)
+            is_held_up = waiting and could_start and not has_started and not world.is_probing
+            free_seconds[process] = free_seconds[process] + 1 if is_held_up else 0
+        bound = START_SECONDS + (rate_seconds + plan.BUSY_SECONDS if rate_seconds else 0)
+        world.check(max(free_seconds.values(), default=0) <= bound, "held-up", waiting[:1])
+
+
+def _has_free_slot(world, process, queue):
+    running = process.running[queue.name]
+    if queue.processes:
+        return running < min(queue.options["concurrency"], queue.processes)
+    in_loop = sum(process.running[each.name] for each in world.plan.queues if not each.processes)
+    return running < queue.options["concurrency"] and in_loop < (world.plan.total_concurrency or math.inf)
 
 
 async def check_drain(world):
@@ -30,7 +68,7 @@ async def check_drain(world):
 def _calls_max(world, queue):
     """Lists are a third full on average. An exception may cost a search of its list, and a fault one of each list."""
     features, retries = world.features, queue.options["retries"]
-    size = 1 if features & {"ordered", "max-leased", "rate"} else max(queue.size, 1)
+    size = 1 if features & {"ordered", "max-leased", "rate", "slow-rate"} else max(queue.size, 1)
     size = min(size, 5) if "trickle" in features else size
     attempts, search = retries + 2, 2 * math.log2(max(queue.size, 1)) + 1
     cheap = {"good", "slow", "acks", "transacts", "expires"} | ({"flaky"} if "returns" in features else set())
@@ -56,6 +94,7 @@ def _seconds_max(world):
         seconds += (kinds["hangs"] + kinds["slow"]) * plan.SLOW_SECONDS * 8 + kinds["poison"] * attempts * 35
         backoff_seconds = plan.BACKOFF_SECONDS * 2**attempts if "ordered" in world.features else 1
         seconds += (kinds.total() - kinds["good"]) * backoff_seconds
+        seconds += kinds.total() * queue.settings.get("rate_seconds", 0)
         if long_seconds := sum(message.long_seconds for message in queue.messages):
             # Each crash repeats the long jobs, and so does the search of a list.
             crashes = 1 + attempts * sum(message.kind == "poison" for message in world.plan.messages)

@@ -16,9 +16,8 @@ from tests.client.worker.simulation import plan
 
 #: A call may still begin this long after the cancellation of one of its messages, and this long after the expiry.
 CANCELLED_SECONDS, EXPIRED_SECONDS = 1.2, 0.2
-#: From the manual: how long a lone attempt without a settlement stops other clusters and its own, and the default
-#: `max_failures`.
-OTHER_CLUSTERS_SECONDS, OWN_CLUSTER_SECONDS, FAILURES_MAX = 10, 300, 20
+#: From the manual: how long a lone attempt without a settlement stops other clusters and its own.
+OTHER_CLUSTERS_SECONDS, OWN_CLUSTER_SECONDS = 10, 300
 
 
 class Safety:
@@ -28,6 +27,8 @@ class Safety:
         self._leased = {}
         #: Receipt -> what the handler has found for this message itself: started, succeeded, failed or unknown.
         self.verdicts = {}
+        #: Receipt -> the delivery of a thread that has outlived its job.
+        self.interrupted = {}
         #: The message numbers and groups of the running calls.
         self._running = Counter()
         #: Group -> the number of its latest finished message.
@@ -58,6 +59,7 @@ class Safety:
         world, check, messages = self._world, self._check, [message for message, _ in jobs]
         world.trace(process.name, "calls", queue.name, *(f"{each.number}:{each.kind}" for each in messages))
         queue.calls += 1
+        process.started_at[queue.name] = world.now
         process.running[queue.name] += 1
         process.peak |= process.running
         held = [each.number for each in messages]
@@ -147,6 +149,7 @@ class Safety:
             elif b"expiry_reason" in exchange.body and decode(exchange.body).get("expiry_reason"):
                 world.trace(process.name, "records a lone attempt")
                 self._lone.add(item["receipt"])
+                self._check_suspect(item["receipt"])
                 if (waiter := self._next_lone) is not None:
                     self._next_lone = None
                     waiter.set_result(queue)
@@ -155,6 +158,12 @@ class Safety:
             world.trace(
                 process.name, verb, *(f"{self._leased[each['receipt']].number}/{each.get(detail)}" for each in items)
             )
+
+    def _check_suspect(self, receipt):
+        """Only a message whose last failure was an expired lease may stop a worker."""
+        message = self._leased[receipt]
+        failures = [verb for each, verb in message.leases.items() if each != receipt and verb != "release"]
+        self._check(failures[-1:] != ["nack"], "ordinary-failure-stops-worker", message)
 
     def _on_carried_acks(self, process, queue, exchange, response, receipts):
         self._check(not decode(exchange.body)["wait_seconds"], "ack-behind-long-poll", receipts)
@@ -195,6 +204,7 @@ class Safety:
         if verb == "reject" and message.started_at is not None and self._looks_bad(process, queue, message):
             self._looked_bad.add(message.number)
         message.leases[receipt] = verb
+        self._check(receipt not in self.interrupted or self.interrupted[receipt].lost, "not-told", message)
         self._check(verb != "ack" or verdict in ("succeeded", "unknown"), "acked-without-success", message)
         has_failed = verdict in ("failed", "unknown") or (verdict, message.kind) == ("started", "hangs")
         is_suspect = verb == "reject" and message.count(None)
@@ -234,7 +244,8 @@ class Safety:
 
     def _check_attempts(self, message, retries, is_dead):
         check = self._check
-        check(message.count("nack") <= retries, "too-many-attempts", message)
+        ends_with_nack = "no-retries" in self._features
+        check(message.count("nack") <= retries + ends_with_nack, "too-many-attempts", message)
         check(message.crashes <= retries + 2, "too-many-crashes", message)
         if is_dead and message.kind not in ("rejected", "expires"):
             check(message.count("nack", "reject", None) > retries, "too-few-attempts", message)
@@ -246,7 +257,7 @@ class Safety:
         features = self._features
         if any(verb is None and receipt in self._lone for receipt, verb in message.leases.items()):
             return True  # the lease of its lone attempt has expired
-        if message.count("nack", None) >= FAILURES_MAX:
+        if message.count("nack", None) >= plan.FAILURES_MAX and "erratic" not in features:
             return True
         last = next((receipt for receipt, verb in message.leases.items() if verb == "reject"), None)
         if self.verdicts.get(last) == "unknown":

@@ -107,6 +107,8 @@ class World:
                 await client.queue(name).define()
         for _ in range(1 + ("two-workers" in self.features)):
             self._spawn("worker", program.work)
+        for queue in self.plan.queues:
+            asyncio.get_running_loop().create_task(progress.watch_starts(self, queue))
         faults = [
             Fault(self, self.scheduler.rng_for(f"{name}{count}")).strike(name)
             for name in FAULTS
