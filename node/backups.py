@@ -11,6 +11,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, closing, contextmanager
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import BinaryIO
 
 from raftq.api.interfaces import Backup, BackupRefused
@@ -56,8 +57,11 @@ class Backups:
             leftover.unlink(missing_ok=True)
 
     @asynccontextmanager
-    async def backup(self, *, streamed: bool = False) -> AsyncIterator[Backup]:
-        """Create a backup and yield it for reading. Raises BackupRefused."""
+    async def backup(self, *, streamed: bool = False, has_folder: bool = True) -> AsyncIterator[Backup]:
+        """Create a backup and yield it for reading. Raises BackupRefused.
+
+        has_folder: False if the data folder may have been deleted.
+        """
         if self._busy:
             raise BackupRefused("this node is already making a backup: wait, or ask another node")
         self._busy = True
@@ -68,7 +72,7 @@ class Backups:
                 with closing(stream):
                     yield stream
             else:
-                head, file = await self._create_snapshot()
+                head, file = await (self._create_snapshot() if has_folder else self._create_temporary_snapshot())
                 with file:
                     yield FileBackup(file, head)
         finally:
@@ -86,6 +90,12 @@ class Backups:
             file = self._path.open("rb")
             self._path.unlink()
         return head, file
+
+    async def _create_temporary_snapshot(self) -> tuple[SnapshotHead, BinaryIO]:
+        with _errors_as_refusal(), TemporaryDirectory(prefix="raftq-") as folder:
+            path = Path(folder) / self._path.name
+            head = await self._write(path)
+            return head, path.open("rb")
 
 
 @contextmanager

@@ -30,6 +30,7 @@ from raftq.node.archive.store import Budget
 from raftq.node.backups import Backups
 from raftq.node.credentials import first_token
 from raftq.node.credentials.security import Security
+from raftq.node.file_watch import FileWatch
 from raftq.node.identity import Identity
 from raftq.node.metrics import collect_metrics
 from raftq.node.old_site.watch import OldSiteWatch, WatchedPeers
@@ -119,6 +120,7 @@ class Node:
 
     def _background_coroutines(self) -> Iterator[Coroutine[Any, Any, None]]:
         """Yield the coroutines that run in the background until the node stops."""
+        yield FileWatch(self.environment.lost_file, self.replica.withdraw).run()
         yield self.reseed.run()
         yield self.archive.maintain()
         yield self._old_site.run()
@@ -174,7 +176,7 @@ class Node:
         """
         if not any(peer.voter for peer in self.replica.status().peers if peer.id == self.config.node_id):
             raise BackupRefused("this node does not vote, and may not have all data yet: ask another node")
-        return self._backups.backup(streamed=streamed)
+        return self._backups.backup(streamed=streamed, has_folder=not self.replica.has_lost_files)
 
     def _spare_bytes(self) -> int:
         environment = self.environment
@@ -221,6 +223,7 @@ class Node:
             self._api.shared.members.poll_soon()
             _log.info("ready" if self.leaders_met == 1 else "new leader", leader=leader, term=term, role=role)
         self._role, self._leader = role, leader
+        self._api.shared.has_lost_files = self.replica.has_lost_files
         self._api.on_role(role, leader, term)
 
     def _on_fatal(self, error: BaseException) -> None:

@@ -9,6 +9,8 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
+from msgspec.structs import replace
+
 from raftq.replication.catch_up import CatchUp, follower_lags
 from raftq.replication.cycle import Cycle
 from raftq.replication.network.wire import Hello, ReseedDecision, ReseedRequest
@@ -29,7 +31,19 @@ _LAST_ENTRY_SECONDS = 0.25
 class RaftReplica(Cycle[View]):
     """Implements `replication.replica.Replica` for any state machine."""
 
+    @property
+    def has_lost_files(self) -> bool:
+        return self._applier.has_withdrawn
+
     def status(self) -> Status:
+        status = self._raft_status()
+        if not self.has_lost_files:
+            return status
+        # Raft's state is still that of the moment before the withdrawal.
+        peers = [replace(peer, role="unknown") if peer.voter else peer for peer in status.peers]
+        return replace(status, role="follower", leader=None, ready=False, peers=peers, lags={}, has_lost_files=True)
+
+    def _raft_status(self) -> Status:
         raft, applier = self._raft, self._applier
         hangs = (
             self._write_started_at is not None and self._monotonic() - self._write_started_at > self.config.slow_commit
@@ -266,8 +280,9 @@ class RaftReplica(Cycle[View]):
             not ((applier.proposals.idle and applier.forwarder.idle) or self._closed) and self._monotonic() < deadline
         ):
             await asyncio.sleep(0.005)
-        await self._store_time(within=1.0)
-        await self._leadership.hand_over(within=1.0)
+        if not self.has_lost_files:
+            await self._store_time(within=1.0)
+            await self._leadership.hand_over(within=1.0)
         if not self._closed:
             with suppress(TimeoutError, SnapshotError):  # without this checkpoint, the next start replays the log
                 async with asyncio.timeout(1.0):

@@ -317,6 +317,8 @@ class Status(msgspec.Struct):
     reseed_obstacles: dict[str, str] = {}
     #: The members that cannot load a snapshot. A follower knows only of itself.
     copy_problems: dict[str, CopyProblem] = {}
+    #: True if this node has withdrawn from the cluster, because its open files were deleted or replaced.
+    has_lost_files: bool = False
 
 
 class Token(Protocol):

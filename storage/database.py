@@ -193,7 +193,7 @@ class Database:
 
         If a lack of address space forced a smaller LMDB memory map, the result is at most the size of that map.
         """
-        stat = os.statvfs(self.folder)
+        stat = self._file_system()
         size = stat.f_blocks * stat.f_frsize
         return min(size, self._map_bytes) if self._is_map_reduced else size
 
@@ -202,7 +202,7 @@ class Database:
 
         If a lack of address space forced a smaller LMDB memory map, the result is at most the room left in that map.
         """
-        stat = os.statvfs(self.folder)
+        stat = self._file_system()
         free = stat.f_bavail * stat.f_frsize
         return min(free, max(self._map_bytes - self._file_bytes(), 0)) if self._is_map_reduced else free
 
@@ -261,6 +261,9 @@ class Database:
     def used_bytes(self) -> int:
         """Return the bytes used on disk, including free pages. The file never shrinks, but LMDB reuses its pages."""
         return self._file_bytes()
+
+    def _file_system(self) -> os.statvfs_result:
+        return os.statvfs(self.folder)
 
     def _file_bytes(self) -> int:
         return self._file().st_blocks * 512

@@ -19,7 +19,7 @@ from pathlib import Path
 
 import lmdb
 
-from raftq.storage import checkpoint, format1_migration, log_location
+from raftq.storage import checkpoint, format1_migration, log_location, open_files
 from raftq.storage.checkpoint import Checkpoint
 from raftq.storage.database import DATA, FORMAT_VERSION, LOCK, Database, from_u64, u64
 from raftq.storage.errors import EnvironmentBusy, commit_failure, open_failure
@@ -50,6 +50,8 @@ class Environment(Database):
         It may raise to refuse the folder.
         """
         self._accept = accept
+        #: A descriptor of the data file that LMDB has open.
+        self._data_file: int | None = None
         #: Directory for a snapshot's database that will replace this one. Leftovers of an interrupted installation are
         #: deleted.
         self.incoming = folder / "incoming"
@@ -78,12 +80,49 @@ class Environment(Database):
             checkpoint.write(self, Checkpoint({"format": u64(FORMAT_VERSION)}))
         discard(self.incoming)
         sync_folder(self.folder)
+        self._data_file = os.open(self.folder / DATA, os.O_RDONLY | os.O_CLOEXEC)
 
     def close(self) -> None:
         """Close the log and LMDB, and release the lock. The caller must first close all readers and writers."""
         self.log.close()
         super().close()
+        self._close_data_file()
         os.close(self._lock)
+
+    def _close_data_file(self) -> None:
+        descriptor = self._data_file
+        self._data_file = None
+        if descriptor is not None:
+            os.close(descriptor)
+
+    # Deleted files. Measurements use descriptors, so that checkpoints and backups work without the folder.
+
+    def lost_file(self) -> Path | None:
+        """Return a path that no longer leads to its open file, or None. Raises OSError.
+
+        Any thread may call this. One result can be wrong if another thread is just replacing that file.
+        """
+        descriptor = self._data_file
+        if descriptor is None:
+            return None
+        if open_files.is_lost(self.folder / DATA, descriptor):
+            return self.folder / DATA
+        return self.log.lost_file()
+
+    def _file_system(self) -> os.statvfs_result:
+        return os.statvfs(self._lock)
+
+    def _file(self) -> os.stat_result:
+        descriptor = self._data_file
+        return super()._file() if descriptor is None else os.fstat(descriptor)
+
+    def reclaim(self, reserve_bytes: int) -> None:
+        """Free pages are found through the file's path, so that path must not lead to another database."""
+        with suppress(OSError):
+            if self.lost_file() == self.folder / DATA:
+                return
+        with suppress(FileNotFoundError):
+            super().reclaim(reserve_bytes)
 
     # The log
 
@@ -194,6 +233,7 @@ class Environment(Database):
         """Close the log and LMDB. The data folder stays locked."""
         self.log.close()
         self._lmdb.close()
+        self._close_data_file()
 
     def _install_rename(self, incoming: Path) -> None:
         """Move the new data file into place. This rename is the atomic switch to the new state.

@@ -23,7 +23,7 @@ from raftq.api.diagnosis.cause_types import (
     format_list,
     make_finding,
 )
-from raftq.replication.network.wire import OTHER_BACKUP, Recovery
+from raftq.replication.network.wire import FILES_LOST, OTHER_BACKUP, Recovery
 from raftq.replication.replica import CopyProblem, HaltSummary, MemberProblem, PeerStatus, Status
 
 #: Report an unreachable node after this long, so that a crash with an immediate restart is not reported.
@@ -60,7 +60,12 @@ def find(
     replaced_by: the recovery that has replaced this cluster. Its node is in production, so nobody must be advised to
     start or replace that node.
     """
+    if status.has_lost_files:  # the rest of its status is outdated
+        yield _lost_files_cause(status.node_id, headline="The data files of this node were deleted")
+        return
     failures = handshake_failures or {}
+    without_files = sorted(node for node, reason in failures.items() if FILES_LOST in reason)
+    yield from map(_lost_files_cause, without_files)
     if replaced_by is not None:
         status = replace(
             status,
@@ -88,7 +93,8 @@ def find(
         return
     # A node that asks for a re-seed runs, although it does not respond as a member.
     asking = {reseed.node for reseed in status.reseeds if reseed.state == "waiting"}
-    for peer in (peer for peer in status.peers if peer.id not in asking and peer.id not in status.verification.damaged):
+    explained = {*asking, *without_files, *status.verification.damaged}
+    for peer in (peer for peer in status.peers if peer.id not in explained):
         grace_seconds = SILENT_SECONDS if peer.stopping is False else STOPPING_SECONDS
         if not peer.standby and peer.silent_seconds is not None and peer.silent_seconds > grace_seconds:
             yield _silent_node_cause(peer, peer.silent_seconds, now_ms, failures.get(peer.id))
@@ -111,6 +117,15 @@ def find_dropped_log_lines(counts: Mapping[str, int]) -> Iterator[Finding]:
     for node, count in sorted(counts.items()):
         if count:
             yield make_finding("dropped-log-lines", None, None, node=node, lines=format_count(count, "line", "lines"))
+
+
+def _lost_files_cause(node: str, **facts: Any) -> Finding:
+    state = "has left the cluster, because its data files were deleted or replaced"
+    advice = (
+        "Do not restart it yet, since it may have the only copy. First run `raftq backup FILE` with the `--url` of "
+        "that node. Then see docs/disaster-recovery.md#deleted-data-files."
+    )
+    return make_finding("damaged-node", None, None, help_template=advice, node=node, state=state, **facts)
 
 
 def _failed_copy_cause(node: str, problem: CopyProblem, *, is_standby: bool) -> Finding:
@@ -164,7 +179,7 @@ def _no_majority_advice(status: Status, failures: Mapping[str, str]) -> str:
         )
     if any(OTHER_BACKUP in reason for reason in failures.values()):
         advice.append("All nodes must come from the same backup. First check whether the other nodes serve clients.")
-    elif failures:
+    elif any(FILES_LOST not in reason for reason in failures.values()):
         advice.append(f"For a node whose handshake fails: {HANDSHAKE_ADVICE}")
     return " ".join(advice)
 

@@ -314,6 +314,14 @@ def replaced() -> Problem:
     return Problem("replaced", detail, retry_after=1)
 
 
+def files_lost() -> Problem:
+    detail = (
+        "This node has left the cluster, because its data files were deleted: use another node. Before any restart, "
+        "save its data with `raftq backup`."
+    )
+    return Problem("no-leader", detail, retry_after=1)
+
+
 def not_formed() -> Problem:
     detail = (
         "This node does not know the cluster's first token yet. Make sure that all nodes run, and retry. If the "

@@ -380,6 +380,8 @@ async def readiness(ctx: RequestContext) -> Response:
         raise problems.standby()
     if ctx.shared.is_replaced:
         raise problems.replaced()
+    if ctx.shared.has_lost_files:
+        raise problems.files_lost()
     status = node.replica.status()
     if (halted := problems.if_halted(status)) is not None:
         raise halted

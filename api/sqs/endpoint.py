@@ -253,6 +253,8 @@ async def handle(ctx: RequestContext) -> Response:
             raise problems.standby()
         if ctx.shared.is_replaced:
             raise problems.replaced()
+        if ctx.shared.has_lost_files:
+            raise problems.files_lost()
         ctx.leader_wait_seconds = leader_retries.LEADER_WAIT_SECONDS
         try:
             ctx.node.replica.stale()

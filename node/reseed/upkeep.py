@@ -86,6 +86,8 @@ class ReseedUpkeep:
     async def step(self) -> None:
         """Raises OSError and StorageError."""
         status = self._replica.status()
+        if status.has_lost_files:
+            return  # a re-seed would close what may be the only copy
         self._check_halt(status)
         await self._outdated.step()
         if (addresses := _addresses(status)) != self._addresses:

@@ -67,6 +67,15 @@ class Peers(Links):
         self._peers: dict[str, Peer] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._server: asyncio.Server | None = None
+        self._withdrawal: Refusal | None = None
+
+    def withdraw(self, reason: str) -> None:
+        """Close every connection, and refuse all nodes from now on. They report the reason as a failed handshake."""
+        self._withdrawal = Refusal(reason)
+        for peer in self._peers.values():
+            peer.stop_dialing()
+        for link in list(self.links):
+            link.abort()
 
     def set_members(self, members: dict[str, str]) -> None:
         """Set the addresses of the other members. New members are dialed immediately.
@@ -206,7 +215,7 @@ class Peers(Links):
             return Refusal(f"it is not a member here, and {GUESTS_MAX} other such nodes are connected")
         if hello.lane != "main" and (peer is None or peer.accepted is None or not peer.is_same_process(hello)):
             return Refusal(f"its {hello.lane} connection has no main connection beside it")
-        return self._admit(hello)
+        return self._withdrawal or self._admit(hello)
 
     def admitted(self, hello: Hello) -> Peer:
         peer = self._peers.get(hello.node_id)

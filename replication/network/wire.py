@@ -140,6 +140,10 @@ class Hello(msgspec.Struct, tag="hello", tag_field="kind"):
     folders: dict[Name, Name] = {}
 
 
+#: The reason with which a node refuses its peers after it has lost a file.
+FILES_LOST: Final = "its data files were deleted, so back it up before any restart"
+
+
 class Refusal(msgspec.Struct, tag="refusal", tag_field="kind"):
     """The response to a `Hello` that was not accepted."""
 
