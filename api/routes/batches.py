@@ -23,7 +23,7 @@ from raftq.api.request.reads import (
 from raftq.api.routes import batch_traces
 from raftq.api.routes.messages import batch_access, message_content, message_options
 from raftq.queues import commands, message_format, replies, versions
-from raftq.queues.features.batches.batches import BATCH_RETENTION_MS
+from raftq.queues.features.batches.commands import RESULTS_MS_DEFAULT
 from raftq.queues.features.batches.part_reads import flatten_follow_ups
 from raftq.queues.records import MessagePosition
 from raftq.queues.replies import BatchState
@@ -48,7 +48,7 @@ async def create(ctx: RequestContext) -> Response:
     key, payload = _key(ctx), await ctx.decode(request_schemas.BATCH)
     message_options.check_follow_up_count([payload.then])
     await message_options.confirm_version_for(ctx, payload.then)
-    if milliseconds(payload.result_seconds) > BATCH_RETENTION_MS:
+    if milliseconds(payload.result_seconds) > RESULTS_MS_DEFAULT:
         await confirm_version(ctx, versions.LONG_BATCH_RESULTS)
         check_version(ctx, versions.LONG_BATCH_RESULTS, "Batches that keep their results for over a day")
     await catch_up_for_targets(

@@ -224,7 +224,7 @@ class Batches:
             return existing.info() if existing.definition == definition else Refused("batch_exists")
         keep_ms_max = limits.RESULTS_MS_MAX
         if self._version() < versions.LONG_BATCH_RESULTS:
-            keep_ms_max = real_batches.BATCH_RETENTION_MS
+            keep_ms_max = limits.RESULTS_MS_DEFAULT
         if not 0 < definition.open_ms <= limits.OPEN_MS_MAX or not 0 <= definition.keep_ms <= keep_ms_max:
             return _INVALID
         if refused := self._refusal_of_then(definition.then, 0):

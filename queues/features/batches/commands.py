@@ -14,7 +14,7 @@ from raftq.queues.enqueue import count_per_part
 from raftq.queues.features import message_options
 from raftq.queues.features.batches import cancellations
 from raftq.queues.features.batches.batch_reads import BatchState, state_of
-from raftq.queues.features.batches.batches import BATCH_RETENTION_MS, Batches, BatchRecord, PartId
+from raftq.queues.features.batches.batches import Batches, BatchRecord, PartId
 from raftq.queues.features.batches.follow_ups import FAILURE_MESSAGE_AHEAD, has_failure_message, stop_at_dead_letter
 from raftq.queues.features.message_options import FollowUp, MessageOption, consecutive_runs
 from raftq.queues.records import MessagePosition
@@ -35,6 +35,8 @@ CHAIN_MAX: Final = 50
 #: Maximum time for which a batch may stay open, and maximum time for which the results of its parts are retained.
 OPEN_MS_MAX: Final = 30 * 24 * 3_600_000
 RESULTS_MS_MAX: Final = 30 * 24 * 3_600_000
+#: Before `versions.LONG_BATCH_RESULTS`, this is also the maximum.
+RESULTS_MS_DEFAULT: Final = 24 * 3_600_000
 
 
 class CreateBatch(QueueCommand, tag=44):
@@ -200,7 +202,7 @@ def _validate_times(state: State, command: CreateBatch) -> Refused | None:
     keep_ms_max = RESULTS_MS_MAX
     keep_text = "30 days"
     if state.cluster.version < versions.LONG_BATCH_RESULTS:
-        keep_ms_max = BATCH_RETENTION_MS
+        keep_ms_max = RESULTS_MS_DEFAULT
         keep_text = "a day"
     if 0 < command.open_ms <= OPEN_MS_MAX and 0 <= command.keep_ms <= keep_ms_max:
         return None
