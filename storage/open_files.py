@@ -7,7 +7,7 @@ from pathlib import Path
 
 
 def is_lost(path: Path, descriptor: int) -> bool:
-    """Return whether `path` is missing, or leads to another file than `descriptor`. Raises OSError if that is unknown."""
+    """Return whether `path` is missing, or leads to another file than `descriptor`. Raises OSError."""
     try:
         found = path.stat()
     except (FileNotFoundError, NotADirectoryError):

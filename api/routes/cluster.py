@@ -236,7 +236,8 @@ async def snapshot(ctx: RequestContext) -> Response:
     it has applied. `Raftq-Index` is the last log index in the backup. With `Prefer: raftq-stream`, the node starts to
     send at once, and appends the value of `Raftq-End-Marker` to a complete backup.
     """
-    await _catch_up(ctx)
+    if not ctx.shared.has_lost_files:
+        await _catch_up(ctx)
     try:
         async with ctx.node.backup(streamed=_prefers_stream(ctx)) as backup:
             name = f"{backup.cluster_id}-{backup.index}.snapshot"
