@@ -44,7 +44,7 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
     read_seconds: float = 60.0
     #: Write timeout: how long a client may read nothing while a response is pending.
     write_seconds: float = 60.0
-    #: How long the node keeps reading the body of a refused request, so that the client still gets the response.
+    #: How long the node waits for more of the body of a refused request, so that the client still gets the response.
     linger_seconds: float = 2.0
     #: Idle timeout of a keep-alive connection.
     keepalive_seconds: float = 300.0
@@ -260,8 +260,10 @@ class ClientConnection(ClientIdentity, Protocol):
         """Send the bytes, and wait until the write buffer has drained. Raises ConnectionResetError."""
         ...
 
-    def end_request(self) -> None:
-        """Called when the handler has finished and its response is about to be sent."""
+    def end_request(self) -> bool:
+        """Called when the handler has finished and its response is about to be sent. Return whether the connection
+        can be reused.
+        """
         ...
 
     def upgrade(self) -> None:

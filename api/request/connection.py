@@ -174,6 +174,8 @@ class Connection(asyncio.Protocol):
             return
         elif not self._is_receiving_body():
             self._check_head(data)
+        elif not self._request_in_flight:
+            self._linger()
         cast("HttpProtocol", self._http).data_received(data)
 
     def _is_receiving_body(self) -> bool:
@@ -353,15 +355,27 @@ class Connection(asyncio.Protocol):
         if not small and (exceeded := framing_checks.exceeded_limit(request, self._registry.limits)) is not None:
             raise self._too_large(*exceeded)
 
-    def end_request(self) -> None:
-        """Called when the handler has finished and its response is about to be sent. Starts the idle timeout."""
+    def _linger(self) -> None:
+        """Let aiohttp discard the body of a finished request while it arrives. A close would reset the client."""
+        self._set_timeout(self._registry.limits.linger_seconds, Connection.close)
+
+    def end_request(self) -> bool:
+        """Called when the handler has finished and its response is about to be sent. Starts the idle timeout.
+
+        Return False if the connection must not be reused: the body is still arriving, so this class would miss where
+        the next request begins.
+        """
         self._request_in_flight = False
+        if self._body is not None and self._is_receiving_body():
+            self._linger()
+            return False
         self._set_timeout(self._registry.limits.keepalive_seconds, Connection._on_idle_timeout)
         if self._pipelined:
             # If aiohttp has already buffered the next request, it starts that request within two loop iterations. Wait
             # three iterations, so that the later requests in `_pipelined` do not overtake it.
             loop = self._registry.loop
             loop.call_soon(loop.call_soon, loop.call_soon, self._process_pipelined)
+        return True
 
     @contextmanager
     def on_disconnect(self, callback: Callable[[], object]) -> Iterator[None]:

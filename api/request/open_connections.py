@@ -48,7 +48,7 @@ class OpenConnections:
             "keepalive_timeout": 2 * limits.keepalive_seconds + _SWEEP_SECONDS,
             # Do not round timers up to whole seconds, or all WebSockets opened within a second would be pinged at once.
             "timeout_ceil_threshold": inf,
-            "lingering_time": limits.linger_seconds,
+            "lingering_time": limits.read_seconds,
             "max_line_size": limits.head_bytes,
             "max_field_size": limits.head_bytes,
             "max_headers": limits.head_bytes,
