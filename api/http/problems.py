@@ -56,7 +56,7 @@ KINDS = {
     "quarantined": (429, "A defect has stopped the queue, topic, batch or schedule"),
     "headers-too-large": (431, "The head of the request is over a limit"),
     "internal": (500, "The node failed on this request"),
-    "no-leader": (503, "The cluster has no leader now"),
+    "no-leader": (503, "The node has no leader that it can use now"),
     "halted": (503, "The node has halted at a log entry that raised an exception"),
     "not-formed": (503, "The cluster has not formed yet"),
     "catching-up": (503, "The node has not copied all data yet"),

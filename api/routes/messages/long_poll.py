@@ -137,12 +137,10 @@ class LongPoll:
             auth.check_token_still_valid(ctx)
             return ctx.node.replica.stale()
         except NotLeader:
-            if self._has_timed_out():
+            # A node that has a leader and cannot read, as before a copy of the data, has nothing to wait for.
+            if self._has_timed_out() or ctx.node.replica.accepts_commands():
                 raise
-        if ctx.node.replica.accepts_commands():  # the connection to the leader was lost and is already restored
-            await asyncio.sleep(0)
-        else:
-            await ctx.shared.waiters.wait(self._waiter, self._deadline)  # a new leader wakes the waiter
+        await ctx.shared.waiters.wait(self._waiter, self._deadline)  # a new leader wakes the waiter
         return None
 
     def _has_queue(self, view: View) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from raftq.api.request import leader_retries
 from raftq.queues import commands
+from raftq.replication.replica import NotLeader
 
 MESSAGES = "/v1/queues/jobs/messages"
 PROXY = {"Raftq-Forward": "proxy"}
@@ -37,3 +38,19 @@ async def test_a_command_that_no_leader_takes_is_repeated_once(client):
     for times, status in ((1, 201), (2, 503)):
         client.replica.untaken[commands.Enqueue] = times
         assert (await client("POST", MESSAGES, {"body": 1}, headers=PROXY)).status == status
+
+
+async def test_a_long_poll_is_refused_at_once_by_a_node_that_has_a_leader_and_cannot_read(client, monkeypatch):
+    await client("PUT", "/v1/queues/jobs", {})
+    reads = []
+
+    def read():
+        reads.append(None)
+        raise NotLeader("n2")
+
+    monkeypatch.setattr(client.replica, "read", read)
+    monkeypatch.setattr(client.replica, "leading", False)
+    monkeypatch.setattr(client.replica, "accepts_commands", lambda: True)
+    reply = await client("POST", "/v1/queues/jobs/lease", {"wait_seconds": 5}, headers=PROXY)
+    assert reply.status == 503
+    assert 0 < len(reads) < 10
