@@ -116,9 +116,10 @@ class CoalescedEnqueue:
         settings = view.settings(queue)
         if settings is None or (settings.max_messages is None and settings.max_bytes is None):
             return False
-        used = view.counter_values(queue)
-        count = used["ready"] + used["leased"] + used["delayed"] + unapplied_count + self.count
-        size = used["bytes"] + unapplied_bytes + self.stored_bytes
+        # Each partition has the whole limit, and all messages may go to the fullest one.
+        used_count, used_bytes = view.fullest_partition(queue)
+        count = used_count + unapplied_count + self.count
+        size = used_bytes + unapplied_bytes + self.stored_bytes
         limits = (count, settings.max_messages), (size, settings.max_bytes)
         return any(limit is not None and amount > _NEARLY_FULL * limit for amount, limit in limits)
 

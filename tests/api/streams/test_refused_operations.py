@@ -104,3 +104,13 @@ async def test_a_client_can_finish_a_frame_that_is_too_large_and_gets_the_close_
         await stream.raw(" " * (20 << 20))
         assert await stream.ended_with() == 1009
         assert "messages" in stream.answers[1]
+
+
+async def test_enqueues_share_a_command_while_no_partition_is_nearly_full(client):
+    await client("PUT", "/v1/queues/jobs", {"partitions": 8, "max_messages": 100})
+    for _ in range(8):
+        await client.enqueue(*range(20))
+    client.replica.applied.clear()
+    async with opener() as open_stream:
+        await (await open_stream(client)).ask(*map(put, range(10)))
+    assert len(client.replica.applied) == 1
