@@ -12,6 +12,7 @@ get their own line. The other refusals of that second share one summary line.
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache
 from typing import Any, Literal, NamedTuple, Protocol
@@ -87,6 +88,14 @@ def activity_for_messages(messages: int) -> RequestActivity:
     return RequestActivity(None if messages else "", {"messages": messages})
 
 
+class Deletion(NamedTuple):
+    """A deletion or a cancellation that has a request id."""
+
+    command: object
+    #: True if it gets the cached reply of an earlier attempt.
+    is_retry: bool
+
+
 class AuditedRequest(Protocol):
     """The members of `RequestContext` that the audit log reads."""
 
@@ -99,6 +108,7 @@ class AuditedRequest(Protocol):
     token: TokenRecord | None
     changed: bool
     activity: RequestActivity | None
+    deletion: Deletion | None
 
 
 class AuditLog:
@@ -106,6 +116,7 @@ class AuditLog:
         """`add_action` adds an action to the node's activity log."""
         self._add_action = add_action
         self._refused = {status: _RefusalRateLimiter(status) for status in REFUSALS}
+        self._recorded_deletions: deque[object] = deque(maxlen=1000)
 
     def record(
         self,
@@ -131,6 +142,11 @@ class AuditLog:
         action_name = route_activity.action if activity.action is None else activity.action
         if not action_name:
             return
+        if ctx.deletion is not None:
+            # A retry is recorded unless this node has recorded an earlier attempt, whose outcome may have been unknown.
+            if ctx.deletion.is_retry and ctx.deletion.command in self._recorded_deletions:
+                return
+            self._recorded_deletions.append(ctx.deletion.command)
         kind = activity.kind or route_activity.kind
         action = Action(
             at_ms=ctx.node.replica.wall_ms(),

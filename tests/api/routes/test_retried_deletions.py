@@ -114,3 +114,11 @@ async def test_a_cluster_with_older_nodes_gets_the_older_commands(client, name):
         await CALLS[name](caller)
     assert state_of(client) != before
     assert max(getattr(command, "since", 1) for command in client.replica.applied) < versions.RETRIED_DELETIONS
+
+
+@pytest.mark.parametrize("first_outcome", [None, OutcomeUnknown()])
+async def test_a_retried_deletion_appears_once_in_the_activity(client, first_outcome):
+    await client.enqueue(1)
+    for client.replica.unsure in first_outcome, None, None:
+        await client("DELETE", "/v1/queues/jobs", headers={"Rq-Request-Id": "same"})
+    assert (await client("GET", "/v1/activity")).data.count(b'"deleted"') == 1
