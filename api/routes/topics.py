@@ -20,6 +20,7 @@ from raftq.api.request import auth
 from raftq.api.request.audit import RequestActivity
 from raftq.api.request.context import RequestContext
 from raftq.api.request.proposals import check_version, once, propose, read_before_change, request_key
+from raftq.api.request.publishes import propose_publish
 from raftq.api.request.reads import PAGE_MAX, int_parameter, name_parameter, requested_view
 from raftq.api.routes.messages import message_options
 from raftq.api.routes.messages.enqueue import build_parts
@@ -194,7 +195,7 @@ async def publish(ctx: RequestContext) -> Response:
     parts = await build_parts(ctx, payload)
     request = request_key(payload.request_id, payload.request_seconds)
     command = message_options.publish_command(ctx, topic, payload.messages or [payload], parts, request)
-    reply, committed = await propose(ctx, command, replies.Published, topic)
+    reply, committed = await propose_publish(ctx, command)
     duplicates = reply.duplicates or [0] * len(reply.queues)
     counts = [
         PublishResult(new, duplicate_count) for new, duplicate_count in zip(reply.queues, duplicates, strict=True)

@@ -152,6 +152,12 @@ class QueueStatsReads(BaseReads):
             found.append((queue, self._oldest_ready_ms(queue) if oldest else None))
         return found, None
 
+    def fullest_partition(self, key: str) -> tuple[int, int]:
+        """Return the most messages and the most bytes in any partition of an existing queue, or in the queue itself."""
+        found = self._queue_records(key)
+        count = max(queue.ready + queue.leased + queue.delayed for queue in found)
+        return count, max(queue.bytes for queue in found)
+
     def counter_values(self, key: str) -> dict[str, int]:
         """Return the queue's values of `counters.COUNTS` and `counters.TOTALS` by name.
 

@@ -17,7 +17,8 @@ import msgspec
 
 from raftq.api.http import identifiers
 from raftq.api.http.request_schemas import MessageRequest
-from raftq.api.request.proposals import check_version, confirm_version, propose
+from raftq.api.request.proposals import check_version, confirm_version
+from raftq.api.request.publishes import propose_publish
 from raftq.api.request.reads import up_to_date_view
 from raftq.api.routes.messages.enqueue_blobs import sender_name, split_into_parts
 from raftq.api.sqs import aws_identifiers, message_codec
@@ -30,7 +31,7 @@ from raftq.api.sqs.sns.arns import resolve_topic
 from raftq.api.sqs.sns.message_attributes import AttributeInput
 from raftq.api.sqs.sns.subscriptions import raw_delivery_key
 from raftq.api.sqs.sns.topics import CONTENT_DEDUP, MAX_SIZE, THROUGHPUT_SCOPE
-from raftq.queues import commands, replies
+from raftq.queues import commands
 from raftq.queues.features.metadata import Metadata
 from raftq.queues.views.view import View
 
@@ -184,7 +185,7 @@ async def _publish(request: SqsRequest, topic: str, messages: Sequence[_Message]
             command.attribute,
             filter_attributes=filter_values,
         )
-    reply, committed = await propose(request.ctx, command, replies.Published, topic)
+    reply, committed = await propose_publish(request.ctx, command)
     if reply.repeated:
         view = await up_to_date_view(request.ctx)
         if view.has_cached_reply(commands.Publish(topic, [], commands.RequestKey(request.invocation, 0))):

@@ -31,7 +31,7 @@ from raftq.api.sqs.sns.arns import (
     subscription_arn,
 )
 from raftq.api.sqs.sns.topics import THROUGHPUT_SCOPE, AttributesResponse
-from raftq.queues import commands, replies
+from raftq.queues import commands, replies, versions
 from raftq.queues.commands import (
     DEAD_LETTERS,
     DefineQueueWithMetadata,
@@ -147,9 +147,10 @@ async def subscribe(request: SqsRequest, params: SubscribeInput) -> SubscribeRes
 
 
 def _warn_of_ignored_dedup_scope(view: View, topic: TopicKey, queue: QueueKey) -> None:
-    """On AWS, the topic and the queue each deduplicate. Here a message has one dedup id, with the topic's scope."""
+    """On AWS, the topic and the queue each deduplicate. Until every node is upgraded, only the topic's scope counts."""
     if (
-        topic.endswith(FIFO_SUFFIX)
+        view.version < versions.QUEUE_DEDUP_SCOPE
+        and topic.endswith(FIFO_SUFFIX)
         and view.metadata(queue).get("DeduplicationScope") == "messageGroup"
         and view.topic_metadata(topic).get(THROUGHPUT_SCOPE) != "MessageGroup"
     ):

@@ -629,6 +629,8 @@ class Topic:
     created_index: int
     #: Key of a subscribed queue -> (filter, log index at which the subscription was created).
     subscriptions: dict[str, tuple[filters.Filter, int]] = field(default_factory=dict)
+    #: Key of a subscribed queue -> the text of its filter.
+    filter_texts: dict[str, bytes] = field(default_factory=dict)
     #: Queue key -> metadata of a durable subscription, which survives the deletion of its queue.
     durable: dict[str, dict[str, str]] = field(default_factory=dict)
     requests: ReplyCache = field(default_factory=dict)

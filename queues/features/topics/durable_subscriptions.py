@@ -84,5 +84,9 @@ class DurableSubscriptionReads(Reads):
 
     __slots__ = ()
 
+    def target_filters(self, topic: TopicKey) -> list[bytes]:
+        """Return the filter of each subscription that has a queue to deliver to."""
+        return [subscription.filter for _, subscription, _ in targets(self._state, topic)]
+
     def subscription_metadata(self, topic: TopicKey, queue: QueueKey) -> Metadata:
         return self._state.component(Topics).subscription_metadata(topic, queue)

@@ -8,16 +8,20 @@ from msgspec.structs import replace
 
 from raftq.queues.commands import (
     DEAD_LETTERS,
+    DefineQueueWithMetadata,
     DefineTopic,
+    DefineTopicWithMetadata,
     EnqueuePart,
     PublishStripped,
     PublishWithOptions,
+    QueueSettings,
     Subscribe,
     SubscribeDurable,
 )
 from raftq.queues.enqueue import count_packed
-from raftq.queues.versions import TOPIC_DEDUP_IDS
+from raftq.queues.versions import MATCHED_PUBLISHES, QUEUE_DEDUP_SCOPE, TOPIC_DEDUP_IDS
 from tests.queues.model.strategies import FILTERS, QUEUES, TOPICS, parts
+from tests.queues.publish_helpers import matched
 
 #: Notes of a subscription: `x` is also the note for which `publish_seen` removes attributes.
 NOTES = st.dictionaries(st.sampled_from(["x", DEAD_LETTERS]), st.sampled_from([None, "default/b", "other/a"]))
@@ -60,3 +64,23 @@ class TopicRules(RuleBasedStateMachine):
             self.do(DefineTopic(topic))
             self.do(Subscribe(topic, queue, b"{}"))
             self.do(PublishStripped(topic, given, metadata_name="sns.t.fifo", attribute="c"))
+
+    @precondition(lambda self: self.model.version >= QUEUE_DEDUP_SCOPE - 1)
+    @rule(scope=st.sampled_from(["Topic", "Topic", "MessageGroup"]), first=parts(), second=parts())
+    def publish_into_the_scopes_of_groups(
+        self, scope: str, first: list[EnqueuePart], second: list[EnqueuePart]
+    ) -> None:
+        queue = "default/a.fifo"
+        self.do(DefineQueueWithMetadata(queue, QueueSettings(), metadata={"DeduplicationScope": "messageGroup"}))
+        self.do(DefineTopicWithMetadata("default/u", metadata={"FifoThroughputScope": scope}))
+        self.publish_from_fifo_topics(queue, first)
+        self.publish_from_fifo_topics(queue, second)
+
+    @precondition(lambda self: self.model.version >= MATCHED_PUBLISHES - 1)
+    @rule(topic=TOPICS, queue=QUEUES, given=parts(), accepts=WIDE_FILTERS, is_current=st.booleans())
+    def publish_matched(
+        self, topic: str, queue: str, given: list[EnqueuePart], accepts: bytes, is_current: bool
+    ) -> None:
+        self.do(DefineTopic(topic))
+        self.do(Subscribe(topic, queue, accepts))
+        self.do(matched(PublishWithOptions(topic, given), accepts if is_current else b'{"$body":{"n":[1]}}'))

@@ -10,11 +10,14 @@ from raftq.queues.features.quarantine import owners
 from raftq.queues.features.retried_deletions import VARIANTS
 from raftq.queues.features.schedules import tick_proposer
 from raftq.replication.commands import Void
+from tests.queues.publish_helpers import matched
 from tests.queues.swarm import messages
 from tests.queues.swarm.queue_commands import FILTERS
 from tests.queues.swarm.workload import GENERATORS, Workload, generates
 
 TOPIC = "default/events"
+
+BODY_FILTER = b'{"$body":{"n":[1,2]}}'
 
 
 def _topic(load: Workload) -> str:
@@ -38,7 +41,7 @@ def delete_topic(load: Workload, kind: Any) -> Any:
 def subscribe(load: Workload, kind: Any) -> Any:
     metadata = load.metadata() | {c.DEAD_LETTERS: load.pick(None, load.queue())}
     durable = (metadata, load.pick(True, True, False), load.pick(True, False)) if kind is c.SubscribeDurable else ()
-    return kind(_topic(load), load.queue(), load.pick(*FILTERS, b'{"$body":{"n":[1,2]}}'), *durable)
+    return kind(_topic(load), load.queue(), load.pick(*FILTERS, BODY_FILTER), *durable)
 
 
 @generates(c.Unsubscribe, weight=0.3)
@@ -55,6 +58,11 @@ def publish(load: Workload, kind: Any) -> Any:
 def publish_with(load: Workload, kind: Any) -> Any:
     parts, options = messages.parts_with_options(load, published=True)
     return kind(_topic(load), parts, load.request(), options=options, filter_attributes=load.pick({}, {0: b'{"a":1}'}))
+
+
+@generates(c.PublishMatched)
+def publish_matched(load: Workload, _kind: Any) -> Any:
+    return matched(publish_with(load, c.PublishWithOptions), *load.pick([BODY_FILTER], [BODY_FILTER], []))
 
 
 def schedule_key(load: Workload) -> str:

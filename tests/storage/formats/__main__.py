@@ -137,6 +137,7 @@ from raftq.requests import DIED_ALONE
 from raftq.storage import digest, snapshot
 from raftq.storage.environment import Environment
 from raftq.storage.write_overlay import Overlay
+from tests.queues.publish_helpers import matched
 from tests.storage.formats import views
 
 CLUSTER, NODE, ADDRESS = "c1", "n1", "127.0.0.1:27701"
@@ -250,6 +251,7 @@ class Story:
         for attempt in 1, 1, 2:
             request = RequestKey(sdk_request_id("sqs 1", "content", attempt), 5 * MINUTE_MS)
             await self._do(Enqueue("default/forked", sent_parts, request))
+        await self._matched_publish()
         await self._retried_deletions()
         await self._do(CreateBatch("default/monthly", [], MONTH_MS, MONTH_MS))
         await self._do(commands.CloseBatch("default/monthly"))
@@ -572,6 +574,22 @@ class Story:
         many = b'{"size":[%b]}' % b",".join(b"%d" % size for size in range(150))
         await self._do(SubscribeDurable(topic, "default/undelivered", many, {"sns.news": "raw"}))
         await self._do(PublishWithOptions(topic, [_part("a", "b")], filter_attributes={1: b'{"color":["red","blue"]}'}))
+
+    async def _matched_publish(self) -> None:
+        """A publish that carries its matches, from a FIFO topic into a queue whose dedup ids count within a group."""
+        name = "default/ledger.fifo"
+        accepts = b'{"$or":[{"color":["red"]},{"$body":{"n":[1]}}]}'
+        metadata = {"DeduplicationScope": "messageGroup"}
+        await self._do(commands.DefineQueueWithMetadata(name, QueueSettings(), metadata=metadata))
+        await self._do(DefineTopic(name))
+        await self._do(Subscribe(name, name, accepts))
+        request = RequestKey("ledger", 5 * MINUTE_MS)
+        options = [AppliedOption(_raw(Expires(60 * MINUTE_MS)))]
+        seen = {0: b'{"color":"red"}', 1: b'{"color":"blue"}'}
+        parts = [_part("a", "b", dedup_ids="ab")]
+        await self._do(
+            matched(PublishWithOptions(name, parts, request, "sns.ledger.fifo", "x", options, seen), accepts)
+        )
 
     async def _in_batches(self) -> None:
         """One batch with parts and a dead letter, one that has ended and keeps results, and one that has failed."""

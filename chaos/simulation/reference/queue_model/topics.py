@@ -72,6 +72,7 @@ def apply_to_topic(model: ModelState, meta: Meta, command: Any) -> Reply:
             if isinstance(reply, Refused):
                 return reply
     topic.subscriptions[command.queue] = filters.parse(command.filter), before[1] if before else meta.index
+    topic.filter_texts[command.queue] = command.filter
     return replies.TopicDefined(created=before is None)
 
 
@@ -85,6 +86,7 @@ def _subscribe_durable(meta: Meta, command: commands.SubscribeDurable, topic: To
     message_filter, index = before or (None, meta.index)
     if message_filter is None or command.replaces_filter:
         message_filter = filters.parse(command.filter)
+        topic.filter_texts[command.queue] = command.filter
     topic.subscriptions[command.queue], topic.durable[command.queue] = (message_filter, index), metadata
     return replies.TopicDefined(created=before is None)
 
@@ -119,6 +121,39 @@ def _scope_dedup_id(single: EnqueuePart, topic: str) -> EnqueuePart:
     return msgspec.structs.replace(single, dedup_ids=[sha256(f"{topic}\0{dedup_id}".encode()).hexdigest()])
 
 
+def _dedup_id(single: EnqueuePart) -> str | None:
+    return single.dedup_ids[0] if single.dedup_ids else None
+
+
+def _has_two_scopes(model: ModelState, topic: Topic, queue: str) -> bool:
+    if model.version < versions.QUEUE_DEDUP_SCOPE or not queue.endswith(".fifo"):
+        return False
+    is_by_group = model.metadata.get(queue, {}).get("DeduplicationScope") == "messageGroup"
+    return is_by_group and topic.metadata.get("FifoThroughputScope") != "MessageGroup"
+
+
+def _in_two_scopes(queue: Queue, singles: list[EnqueuePart], topic: str) -> list[EnqueuePart]:
+    """Give each message an id that is taken if the topic or the message's group has used its id."""
+    scoped = []
+    for single in singles:
+        in_topic = _scope_dedup_id(single, topic)
+        first = next(each for each in singles if _dedup_id(each) == _dedup_id(single))
+        group = message_format.unpack_message(message_format.unpack(first.blob)[0]).group
+        is_known = queue.find_duplicate(_dedup_id(in_topic) or "") is not None
+        scoped.append(in_topic if is_known else _scope_dedup_id(single, group))
+    return scoped
+
+
+def _lacks_matches(model: ModelState, command: commands.PublishMatched, topic: Topic, count: int) -> bool:
+    for key, (message_filter, _) in topic.subscriptions.items():
+        text = topic.filter_texts[key]
+        dead_letters = topic.durable.get(key, {}).get(commands.DEAD_LETTERS, "")
+        has_target = _exists(model, key) or _exists(model, dead_letters)
+        if has_target and message_filter.reads_body and len(command.matches.get(sha256(text).digest(), b"")) != count:
+            return True
+    return False
+
+
 def publish(model: ModelState, meta: Meta, command: commands.Publish, topic: Topic) -> Reply:
     """Enqueue into each subscribed queue the messages that its filter matches, each message as a separate
     `EnqueuePart`.
@@ -127,7 +162,11 @@ def publish(model: ModelState, meta: Meta, command: commands.Publish, topic: Top
     #: For each target queue: (queue, indexes of its messages in the request, the messages).
     plan: list[tuple[Queue, list[int], list[EnqueuePart]]] = []
     rotated: list[Partitioned] = []
+    #: Index in `plan` -> for each message, its dedup id in the topic's scope.
+    topic_ids: dict[int, list[str | None]] = {}
     copies = 0
+    #: The part of the cost that does not depend on the matches.
+    base_copies = 0
     for key, (message_filter, _) in sorted(topic.subscriptions.items()):
         metadata = topic.durable.get(key, {})
         if not _exists(model, key):
@@ -146,6 +185,7 @@ def publish(model: ModelState, meta: Meta, command: commands.Publish, topic: Top
         is_from_fifo_topic = isinstance(command, commands.PublishStripped) and command.metadata_name.endswith(".fifo")
         if is_from_fifo_topic and not key.endswith(".fifo") and model.version >= versions.TOPIC_DEDUP_IDS:
             matching = [(position, _scope_dedup_id(part, command.topic)) for position, part in matching]
+        has_two_scopes = is_from_fifo_topic and _has_two_scopes(model, topic, key)
         key = model.receiver(key)
         if not _exists(model, key):
             create_queue(model, meta, key, QueueSettings())
@@ -156,10 +196,14 @@ def publish(model: ModelState, meta: Meta, command: commands.Publish, topic: Top
             spread, uses_round_robin = partitioned.split(unplaced, partitioned.next_enqueue_partition)
             shares = {target: [matching[at] for at, _ in share] for target, share in spread.items()}
             rotated += [partitioned] if uses_round_robin else []
-        copies += len(singles) * (1 if message_filter.matches_all else 2) + 2 * (len(command.parts) - 1)
-        copies += 6 * len([*options_of(command)])
+        base_copies += len(singles) * (1 if message_filter.matches_all else 2) + 2 * (len(command.parts) - 1)
+        base_copies += 6 * len([*options_of(command)])
         for target, share in shares.items():
-            plan.append((model.queues[target], [position for position, _ in share], [part for _, part in share]))
+            parts = [part for _, part in share]
+            if has_two_scopes:
+                topic_ids[len(plan)] = [_dedup_id(_scope_dedup_id(part, command.topic)) for part in parts]
+                parts = _in_two_scopes(model.queues[target], parts, command.topic)
+            plan.append((model.queues[target], [position for position, _ in share], parts))
             grouped = model.queues[target].settings.max_leased_per_group is not None
             copies += len(share) * (2 * grouped + 10 * (partitioned is not None))
             for _, part in share:
@@ -167,18 +211,26 @@ def publish(model: ModelState, meta: Meta, command: commands.Publish, topic: Top
                 if dedup_id is not None:
                     copies += 6 if dedup_id.startswith(HELD_PREFIX) else 1
                 copies += 0 if replace_key is None else 5
-    if copies > publishing.COPIES_MAX:
+    is_outdated = isinstance(command, commands.PublishMatched) and _lacks_matches(model, command, topic, len(singles))
+    if is_outdated and base_copies <= publishing.COPIES_MAX:
+        return Refused("filters_changed")
+    if base_copies + copies > publishing.COPIES_MAX:
         return Refused("too_large")
     for queue, _, _ in plan:
         whole = [part for target, _, parts in plan if target is queue for part in parts]
         if check_limits(model, whole, queue):
             return Refused("full", queue=queue.key)
     stored, duplicates = [0] * len(singles), [0] * len(singles)
-    for queue, positions, parts in plan:
+    for index, (queue, positions, parts) in enumerate(plan):
         messages = [(0, 0, 0, True)] * len(singles)
         for position, message in zip(positions, store_messages(model, meta, parts, queue).messages(), strict=True):
             (duplicates if message[-1] else stored)[position] += 1
             messages[position] = message
+        window_ms = queue.settings.dedup_window_ms
+        for position, topic_id in zip(positions, topic_ids.get(index, ()), strict=False):
+            if topic_id is not None and window_ms and queue.find_duplicate(topic_id) is None:
+                _, priority, number, _ = messages[position]
+                queue.dedup[topic_id] = meta.wall_ms + window_ms, priority, number, queue.number
         attach_options(model, command, messages)
     topic.published += len(singles)
     for partitioned in rotated:

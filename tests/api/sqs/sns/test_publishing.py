@@ -333,14 +333,35 @@ def test_half_an_emoji_does_not_hide_a_message_from_filters(version: int, count:
         served.stop()
 
 
-@pytest.mark.parametrize(("scope", "count", "warnings"), [("Topic", 1, 2), ("MessageGroup", 2, 0)])
-def test_a_node_warns_if_a_topic_overrides_the_dedup_scope_of_a_queue(sqs, sns, scope, count, warnings) -> None:
-    attributes = {"FifoQueue": "true", "DeduplicationScope": "messageGroup"}
-    queue = sqs.create_queue(QueueName="audit.fifo", Attributes=attributes)["QueueUrl"]
-    arn = sqs.get_queue_attributes(QueueUrl=queue, AttributeNames=["QueueArn"])["Attributes"]["QueueArn"]
-    with capture_logs() as logs:
-        for name in ("paid", "sent"):
-            topic = sns.create_topic(Name=f"{name}.fifo", Attributes={"FifoThroughputScope": scope})["TopicArn"]
-            sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=arn)
-            sns.publish(TopicArn=topic, Message=name, MessageGroupId=name, MessageDeduplicationId="order-7")
-    assert (len(receive(sqs, queue)), str(logs).count("FifoThroughputScope to")) == (count, warnings)
+#: Topic and group. All have one dedup id.
+PUBLISHES = [("paid", "a"), ("sent", "b"), ("paid", "c"), ("billed", "a"), ("billed", "d")]
+
+
+@pytest.mark.parametrize(
+    ("version", "scope", "groups", "warns"),
+    [
+        (versions.QUEUE_DEDUP_SCOPE - 1, "Topic", "a", True),
+        (versions.QUEUE_DEDUP_SCOPE - 1, "MessageGroup", "abcd", False),
+        (versions.QUEUE_DEDUP_SCOPE, "Topic", "ab", False),
+        (versions.QUEUE_DEDUP_SCOPE, "MessageGroup", "abcd", False),
+    ],
+)
+def test_a_topic_and_its_queue_each_deduplicate_in_their_own_scope(version, scope, groups, warns) -> None:
+    served = Served(version)
+    try:
+        sqs = served.client()
+        sns = served.client("sns")
+        attributes = {"FifoQueue": "true", "DeduplicationScope": "messageGroup"}
+        queue = sqs.create_queue(QueueName="audit.fifo", Attributes=attributes)["QueueUrl"]
+        arn = sqs.get_queue_attributes(QueueUrl=queue, AttributeNames=["QueueArn"])["Attributes"]["QueueArn"]
+        with capture_logs() as logs:
+            for name, group in PUBLISHES:
+                topic = sns.create_topic(Name=f"{name}.fifo", Attributes={"FifoThroughputScope": scope})["TopicArn"]
+                sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=arn, Attributes={"RawMessageDelivery": "true"})
+                sns.publish(TopicArn=topic, Message=group, MessageGroupId=group, MessageDeduplicationId="order-7")
+        if not warns:
+            sqs.send_message(QueueUrl=queue, MessageBody="b", MessageGroupId="b", MessageDeduplicationId="order-7")
+        assert sorted(bodies(receive(sqs, queue))) == list(groups)
+        assert ("FifoThroughputScope to" in str(logs)) == warns
+    finally:
+        served.stop()
