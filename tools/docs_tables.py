@@ -227,7 +227,7 @@ _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
         "state": "The cluster `orders`, which this cluster has replaced, runs on `n1`. Clients can still use `n1`",
         "advice": "Shut down these nodes and the workers that use them, and keep their data folders.",
     },
-    "few-voters": {"voters": "1 voter"},
+    "few-voters": {"voters": "2 voters", "recovered": ""},
     "damaged-node": {
         "state": "has left the cluster, because its data is damaged",
         "advice": "Its log says what is damaged, and whether the node repairs itself. If it does not, start it with an "

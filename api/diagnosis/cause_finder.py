@@ -28,19 +28,21 @@ from raftq.api.diagnosis import (
     token_rules,
 )
 from raftq.api.diagnosis.cause_types import Finding
-from raftq.api.diagnosis.consumer_activity import UNKNOWN_ACTIVITY, query_consumer_activity
+from raftq.api.diagnosis.consumer_activity import QUEUES_PER_REQUEST, UNKNOWN_ACTIVITY, query_consumer_activity
 from raftq.api.diagnosis.dead_letter_reasons import DeadLetterReasons
 from raftq.api.diagnosis.incident_rules import describe_late_acks
 from raftq.api.diagnosis.job_progress import Progress, ProgressTracker
 from raftq.api.diagnosis.outcome_finder import OutcomeFinder
+from raftq.api.diagnosis.past_work import usual_job_ms
 from raftq.api.diagnosis.producer_rules import ProducerWatch
 from raftq.api.diagnosis.queue_rules import FAILURES_MIN, GROWING_MINUTES, MinuteStats, QueueFacts
+from raftq.api.diagnosis.standstill_rules import StandstillWatch
 from raftq.api.diagnosis.sweep_rules import SweepWatch
+from raftq.api.diagnosis.voter_rules import VoterWatch
 from raftq.api.diagnosis.wait_rules import WaitWatch, has_backlog
-from raftq.api.diagnosis.worker_rules import SLOW_MS_MIN, LeaseFacts
+from raftq.api.diagnosis.worker_rules import SLOW_MS_MIN, LeaseFacts, count_restarts
 from raftq.api.history.activity_log import ActivityLog, query_last_pauses
 from raftq.api.history.stats_history import MINUTE_MS, StatsHistory
-from raftq.api.history.time_series import HOUR_MS
 from raftq.api.http import identifiers
 from raftq.api.interfaces import Node
 from raftq.api.state.consumer_records import ConsumerTracker
@@ -54,12 +56,11 @@ from raftq.queues.features.quarantine.quarantines import HOLDING_SUFFIX
 from raftq.queues.replies import BatchState
 from raftq.queues.views.diagnostics import QueueDiagnostics
 from raftq.queues.views.incidents import IncidentReads
+from raftq.queues.views.view import View
 from raftq.replication.replica import NotLeader
 
 #: How long the result of a search over all queues is reused.
 _CACHE_SECONDS = 1.0
-#: Number of queues in one request to the other nodes.
-_QUEUES_PER_REQUEST = 250
 #: Maximum number of leases that are examined per queue.
 _LEASES_MAX = 50
 #: Pause before the batches of jobs are scanned again, as a multiple of the last scan's duration. A scan can be
@@ -97,6 +98,8 @@ class CauseFinder:
         self._sweeps = SweepWatch()
         self._outcomes = OutcomeFinder(node, scanner, consumers)
         self._waits = WaitWatch(history)
+        self._standstills = StandstillWatch(node, scanner, consumers, history, self._old_leases)
+        self._voters = VoterWatch()
         self._producers = ProducerWatch(node, scanner, producers)
         #: Queue key -> cached state, for each queue that has messages.
         self._queues: dict[str, QueueDiagnostics] = {}
@@ -136,14 +139,15 @@ class CauseFinder:
                 await self._refresh_queues()
                 self._dead_letter_reasons.retain(self._queues)
                 self._waits.retain(self._queues)
+                outcomes = await self._outcomes.find_all()
                 has_leases = self._node.replica.stale().sums()["leased"] > 0
                 if has_leases or monotonic() - self._queue_findings_at >= _IDLE_CACHE_SECONDS:
-                    self._queue_findings = await self._evaluate(list(self._queues.values()), detailed=False)
+                    self._queue_findings = await self._evaluate(list(self._queues.values()), outcomes, detailed=False)
                     self._queue_findings_at = monotonic()
                 await self._refresh_batches()
                 self._findings = [
                     *self._queue_findings,
-                    *await self._outcomes.find_all(),
+                    *outcomes,
                     *await self._producers.find(),
                     *await self._scan_pages(self._schedule_page),
                     *self._batch_findings,
@@ -160,7 +164,8 @@ class CauseFinder:
             # These are cheap, so never cached. `raftq cluster add` asks right after its change.
             quarantines = quarantine_rules.find_all(self._node.replica.stale())
             bootstraps = bootstrap_rules.find(self._node.replica.status(), self._members.all())
-            return [*quarantines, *self._findings, *bootstraps]
+            voters = self._voters.find(self._node.replica.status(), self._members.all(), self._node.replica.wall_ms())
+            return [*quarantines, *self._findings, *voters, *bootstraps]
 
     async def find_for_queues(self, keys: Sequence[str]) -> list[Finding]:
         """Return the causes of these queues, and cluster-wide causes that stop every queue.
@@ -170,14 +175,14 @@ class CauseFinder:
         view = self._node.replica.stale()
         states = [state for key in keys if (state := view.diagnostics(key, 1)) is not None]
         names = list(dict.fromkeys(view.names(key)[-1] for key in keys))
-        return [
+        findings = [
             *(finding for finding in self._find_for_nodes() if finding.cause.headline),
             *(finding for name in names for finding in quarantine_rules.find_for_queue(view, name)),
             *discard_rules.find_late(view, self._node.replica.wall_ms(), keys),
             *(finding for finding in await self._producers.find() if finding.key in names),
-            *await self._outcomes.find_for_queues(names),
-            *await self._evaluate(states, detailed=True),
         ]
+        outcomes = await self._outcomes.find_for_queues(names)
+        return [*findings, *outcomes, *await self._evaluate(states, outcomes, detailed=True)]
 
     def _find_for_nodes(self) -> list[Finding]:
         status, now_ms, reports = self._node.replica.status(), self._node.replica.wall_ms(), self._members.all()
@@ -228,6 +233,8 @@ class CauseFinder:
                 self._queues.pop(key, None)
             else:
                 self._queues[key] = state
+                if state.rate is not None:  # a rate limit frees its messages without a change of the queue
+                    self._dirty[key] = None
             if state is not None and len(names := view.names(key)) > 1:
                 self._share_with_partitions(state, names[-1], view.partitions(names[-1]) or 0)
         return ()
@@ -241,14 +248,19 @@ class CauseFinder:
                 self._queues[cached.key] = cached._replace(reached_max_leased=limit, pause=pause)
                 self._idle_cache.pop(cached.key, None)
 
-    async def _evaluate(self, queues: Sequence[QueueDiagnostics], *, detailed: bool) -> list[Finding]:
+    async def _evaluate(
+        self, queues: Sequence[QueueDiagnostics], outcomes: Sequence[Finding], *, detailed: bool
+    ) -> list[Finding]:
         findings: list[Finding] = []
         count_deadline = monotonic() + _REASON_COUNT_SECONDS
-        for start in range(0, len(queues), _QUEUES_PER_REQUEST):
+        for start in range(0, len(queues), QUEUES_PER_REQUEST):
             findings += await self._evaluate_chunk(
-                queues[start : start + _QUEUES_PER_REQUEST], count_deadline, detailed=detailed
+                queues[start : start + QUEUES_PER_REQUEST], count_deadline, detailed=detailed
             )
-        return findings
+        outages = {found.cause.type for found in self._find_for_nodes() if found.cause.headline}
+        if outages & {"no-majority", "halted"}:
+            return findings  # the cause of the cluster says why nothing finishes
+        return await self._standstills.add_to(findings, queues, outcomes, detailed=detailed)
 
     async def _evaluate_chunk(
         self, queues: Sequence[QueueDiagnostics], count_deadline: float, *, detailed: bool
@@ -276,12 +288,14 @@ class CauseFinder:
             findings: list[Finding] = []
             for queue in chunk:
                 names = view.names(queue.key)
+                consumers = activity.get(queue.key, UNKNOWN_ACTIVITY)
+                running = [item.lease for item in leases.get(queue.key, ())]
                 facts = QueueFacts(
                     queue,
                     now_ms,
-                    activity.get(queue.key, UNKNOWN_ACTIVITY),
+                    consumers,
                     leases.get(queue.key, ()),
-                    self._average_lease_ms(queue, leases[queue.key]) if queue.key in leases else None,
+                    usual_job_ms(self._history, [queue], running) if running else None,
                     pauses[queue.key].at_ms if queue.key in pauses else None,
                     reasons.get(queue.key, ()),
                     self._recent_minutes(queue, now_ms),
@@ -289,6 +303,7 @@ class CauseFinder:
                     view.largest_group(queue.key) if detailed else None,
                     partitioned_queue=identifiers.queue_name(names[-1]) if len(names) > 1 else None,
                     has_short_lease=bool(queue.failing and describe_late_acks(IncidentReads(view).shares(names[-1]))),
+                    has_settled_lately=bool(consumers.workers) and _has_settled_lately(view, names[-1], now_ms),
                 )
                 findings += self._apply_rules(facts)
             return findings
@@ -322,6 +337,7 @@ class CauseFinder:
                 view.ready_of_group(key, lease.group) if lease.group and queue.blocked else 0,
                 self._progress_of(lease),
                 pace,
+                count_restarts(view, lease),
             )
             for lease, pace in zip(leases, self._lease_sampler.paces(leases), strict=True)
         ]
@@ -330,26 +346,6 @@ class CauseFinder:
         replica = self._node.replica
         job = replica.stale().job((lease.queue_number, lease.priority, lease.number))
         return self._progress.observe(lease, job.progress, replica.wall_ms()) if job and job.progress else None
-
-    def _average_lease_ms(self, queue: QueueDiagnostics, leases: Sequence[LeaseFacts]) -> int | None:
-        """Return the average lease duration in milliseconds, or None if no message was acked.
-
-        The average is taken over the hour before the oldest of `leases` began. If that hour had no acks, it is taken
-        over the time since then. By Little's law, the duration is the number of leased messages divided by the ack
-        rate.
-        """
-        now_ms, since_ms = self._node.replica.wall_ms(), leases[0].lease.since_ms
-        if now_ms - since_ms < HOUR_MS // 2:
-            samples = self._history.queue_samples(queue, HOUR_MS, MINUTE_MS)
-        else:
-            samples = self._history.queue_samples(queue, now_ms - since_ms + HOUR_MS)
-        leased, acked = samples.values["leased"], samples.values["acked"]
-        split = max(len(acked) - samples.until_ms // samples.step_ms + since_ms // samples.step_ms - 1, 0)
-        old = sum(item.lease.messages for item in leases if now_ms - item.lease.since_ms >= MINUTE_MS)
-        for period, hanging in ((slice(split), 0), (slice(split, None), old)):
-            if count := sum(item or 0 for item in acked[period]):
-                return sum(max((item or 0) - hanging, 0) for item in leased[period]) * samples.step_ms // count
-        return None
 
     def _apply_rules(self, facts: QueueFacts) -> Sequence[Finding]:
         """Run the diagnostic rules on a queue, and return their findings.
@@ -449,3 +445,11 @@ class CauseFinder:
                 dead_letter_queues = view.dead_letter_queues_of_batch(batch.number) if batch.dead else ()
                 findings += batch_rules.find(batch, dead_letter_queues, now_ms)
         return findings, cursor
+
+
+def _has_settled_lately(view: View, key: str, now_ms: int) -> bool:
+    try:
+        growth, _ = view.growth(key, MINUTE_MS, now_ms)
+    except KeyError:  # the queue was deleted during the search
+        return False
+    return growth["acked"] + growth["released"] > 0

@@ -14,6 +14,8 @@ from raftq.api.state.consumer_records import ActivePeriod, ConsumerTracker, usua
 #: A node that has been unreachable for this long cannot have served a worker recently. So workers can be judged as
 #: alive or not without that node's records.
 LONG_SILENCE_SECONDS: Final = 300.0
+#: Number of queues in one request to the other nodes.
+QUEUES_PER_REQUEST: Final = 250
 
 
 class ConsumerActivity(NamedTuple):

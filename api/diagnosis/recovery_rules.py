@@ -1,11 +1,11 @@
-"""Diagnostic rules for the time after `raftq recover`: report that two clusters run, and that voters are missing."""
+"""Diagnostic rules for the time after `raftq recover`: report that two clusters run."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
-from raftq.api.diagnosis.cause_types import Finding, format_count, format_list, format_time, make_finding
+from raftq.api.diagnosis.cause_types import Finding, format_list, format_time, make_finding
 from raftq.api.diagnosis.node_rules import LEADERLESS_SECONDS
 from raftq.api.state.member_reports import MemberReport, OtherNode
 from raftq.replication.network.wire import Recovery
@@ -13,7 +13,6 @@ from raftq.replication.replica import Status
 
 _PAGE: Final = "docs/old-site.md"
 _HEADLINE: Final = "Two clusters deliver the same messages"
-_VOTERS_MIN: Final = 3
 
 
 def find(status: Status, reports: Mapping[str, MemberReport], now_ms: int) -> Iterator[Finding]:
@@ -25,11 +24,6 @@ def find(status: Status, reports: Mapping[str, MemberReport], now_ms: int) -> It
         nodes = [other for other in others if other.cluster_id == cluster_id]
         is_old_site = any(recovery.old_cluster_id == cluster_id for recovery in recoveries)
         yield _old_site_cause(cluster_id, nodes) if is_old_site else _stranger_cause(cluster_id, nodes)
-    voters = sum(peer.voter for peer in status.peers)
-    if recoveries and 0 < voters < _VOTERS_MIN and successor is None:
-        at_ms = recoveries[-1].at_ms
-        count = format_count(voters, "voter", "voters")
-        yield make_finding("few-voters", None, at_ms, voters=count, since=format_time(at_ms, now_ms))
 
 
 def replaced_by(reports: Mapping[str, MemberReport]) -> Recovery | None:

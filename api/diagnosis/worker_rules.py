@@ -7,6 +7,7 @@ from functools import partial
 from typing import Final, Literal, NamedTuple
 
 from raftq.api.diagnosis.cause_types import (
+    RESTARTED_JOB_HELP,
     EarlyFinding,
     Finding,
     Level,
@@ -20,6 +21,8 @@ from raftq.api.diagnosis.job_progress import Progress
 from raftq.api.http import identifiers
 from raftq.api.state.lease_sampler import HandlerPace
 from raftq.queues.active_leases import ActiveLease
+from raftq.queues.features.message_history import DeliveryAttempt
+from raftq.queues.views.view import View
 
 #: Minimum time without a sign of life before a worker is reported as silent, however short its lease is.
 SILENT_MS: Final = 300_000
@@ -39,6 +42,8 @@ _ALERT_MS_MIN: Final = 300_000
 #: The report about a silent worker names the start of its lease, and the time of its last sign of life. If they are
 #: closer than this, the report omits the second time.
 _SAME_TIME_MS: Final = 60_000
+#: A shorter attempt is no sign of an interrupted job: workers also release messages that they have only prefetched.
+_INTERRUPTED_MS_MIN: Final = 20_000
 _RESTART: Final = "Restart that worker."
 _MAY_HANG: Final = "The handler may be hanging. Check the log of that worker, and restart the worker."
 _CHECK_PROGRESS: Final = "The job reports its progress. Restart the worker only if that progress no longer changes."
@@ -54,6 +59,12 @@ class LeaseFacts(NamedTuple):
     progress: Progress | None = None
     #: None if the lease's first message names no handler.
     handler: HandlerPace | None = None
+    #: How often the lease's first message was interrupted before.
+    restarts: int = 0
+
+    @property
+    def message_id(self) -> str:
+        return identifiers.message_id(self.lease.queue_number, self.lease.priority, self.lease.number)
 
 
 class Workload(NamedTuple):
@@ -105,8 +116,8 @@ def _find(
 ) -> Iterator[Finding]:
     if consumers.workers is None:
         return
-    silent: dict[str, list[ActiveLease]] = {}
-    slow: dict[str, tuple[ActiveLease, bool]] = {}
+    silent: dict[str, list[LeaseFacts]] = {}
+    slow: dict[str, tuple[LeaseFacts, bool]] = {}
     is_stalled = workload.waiting > 0 and all(now_ms - item.lease.since_ms >= SLOW_MS_MIN for item in leases)
     minimums_ms = [max(slow_ms_min, _handler_slow_ms(item, is_stalled=is_stalled)) for item in leases]
     paces = [_pace(item, workload, now_ms, ms, detailed=detailed) for item, ms in zip(leases, minimums_ms, strict=True)]
@@ -121,13 +132,15 @@ def _find(
                     advice = _CHECK_PROGRESS
                 yield _blocked_group_cause(queue, item, now_ms, "and still extends its lease", level, advice)
             elif pace != "normal" and (workload.waiting or has_average):
-                slow.setdefault(lease.worker, (lease, may_progress))
+                slow.setdefault(lease.worker, (item, may_progress))
         elif item.waiting:
             until = f"until {format_time(lease.deadline_ms, now_ms)}"
             yield _blocked_group_cause(queue, item, now_ms, until, "stuck", _RESTART)
         else:
-            silent.setdefault(lease.worker, []).append(lease)
-    for worker, worker_leases in silent.items():
+            silent.setdefault(lease.worker, []).append(item)
+    for worker, items in silent.items():
+        worker_leases = [item.lease for item in items]
+        oldest = items[0]
         since_ms = min(item.since_ms for item in worker_leases)
         seen_ms = max(_last_seen_ms(item, consumers.workers) for item in worker_leases)
         seen = " then" if seen_ms - since_ms < _SAME_TIME_MS else f" {format_time(seen_ms, now_ms)}"
@@ -136,6 +149,8 @@ def _find(
             queue,
             since_ms,
             queue=identifiers.queue_name(queue),
+            help_template=_restarted_help(oldest),
+            message=oldest.message_id if oldest.restarts else None,
             worker=worker,
             leased=format_count(sum(item.messages for item in worker_leases), "message", "messages"),
             since=format_time(since_ms, now_ms),
@@ -144,9 +159,9 @@ def _find(
     if slow:
         waited_ms = now_ms - workload.oldest_ms if workload.waiting and workload.oldest_ms is not None else 0
         is_stuck = has_average and all(pace == "slow" for pace in paces) and waited_ms >= SILENT_MS
-        for lease, may_progress in slow.values():
+        for item, may_progress in slow.values():
             advice = _CHECK_PROGRESS if may_progress else _MAY_HANG
-            yield _long_lease_cause(queue, lease, workload, now_ms, "stuck" if is_stuck else "look", advice)
+            yield _long_lease_cause(queue, item, workload, now_ms, "stuck" if is_stuck else "look", advice)
 
 
 def _handler_slow_ms(item: LeaseFacts, *, is_stalled: bool) -> int:
@@ -182,8 +197,9 @@ def _pace(
 
 
 def _long_lease_cause(
-    queue: str, lease: ActiveLease, workload: Workload, now_ms: int, level: Level, advice: str
+    queue: str, item: LeaseFacts, workload: Workload, now_ms: int, level: Level, advice: str
 ) -> Finding:
+    lease = item.lease
     usual = "No other job was acked lately"
     if (average_ms := workload.average_lease_ms) is not None:
         usual = f"Other jobs take {f'about {format_duration(average_ms)}' if average_ms >= 1000 else 'less than 1 s'}"
@@ -192,9 +208,10 @@ def _long_lease_cause(
         queue,
         lease.since_ms,
         level=level,
+        help_template=_restarted_help(item),
         queue=identifiers.queue_name(queue),
         worker=lease.worker,
-        message=identifiers.message_id(lease.queue_number, lease.priority, lease.number),
+        message=item.message_id,
         waiting=workload.waiting,
         since=format_time(lease.since_ms, now_ms),
         usual=usual,
@@ -203,6 +220,22 @@ def _long_lease_cause(
         if workload.waiting
         else "No message waits for a worker",
     )
+
+
+def _restarted_help(item: LeaseFacts) -> str | None:
+    return RESTARTED_JOB_HELP if item.restarts else None
+
+
+def count_restarts(view: View, lease: ActiveLease) -> int:
+    """Return how many attempts of the lease's first message were cut short by a stopped worker or an ended lease."""
+    history = view.history((lease.queue_number, lease.priority, lease.number))
+    return sum(map(_was_interrupted, history.entries))
+
+
+def _was_interrupted(entry: object) -> bool:
+    if not isinstance(entry, DeliveryAttempt) or entry.began_ms is None:
+        return False
+    return entry.outcome in ("released", "expired") and entry.ended_ms - entry.began_ms >= _INTERRUPTED_MS_MIN
 
 
 def is_silent(lease: ActiveLease, last_request_ms: int, now_ms: int) -> bool:
@@ -223,9 +256,10 @@ def _blocked_group_cause(queue: str, item: LeaseFacts, now_ms: int, until: str, 
         queue,
         lease.since_ms,
         level=level,
+        help_template=_restarted_help(item),
         advice=advice,
         queue=identifiers.queue_name(queue),
-        message=identifiers.message_id(lease.queue_number, lease.priority, lease.number),
+        message=item.message_id,
         group=lease.group,
         worker=lease.worker,
         waiting=waiting,

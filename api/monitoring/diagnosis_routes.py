@@ -19,6 +19,7 @@ from msgspec import UNSET, Raw, UnsetType
 from raftq.api.diagnosis.cause_history import PastCause, condense, to_past_cause
 from raftq.api.diagnosis.cause_types import TEMPLATES, Cause, CauseType, Finding
 from raftq.api.diagnosis.metrics_summary import CauseLabels, to_labels
+from raftq.api.diagnosis.muting import MUTED_KEY, muted_types
 from raftq.api.diagnosis.older_nodes import ALL_TYPES
 from raftq.api.diagnosis.recent_failures import RecentFailures, count_failures
 from raftq.api.http import identifiers
@@ -37,7 +38,6 @@ from raftq.api.state.incremental_scans import RECORDS_PER_STEP
 from raftq.queues import commands, replies
 from raftq.queues.features.tokens import TokenRecord
 from raftq.queues.views.incidents import IncidentReads
-from raftq.queues.views.view import View
 from raftq.replication.replica import ChangeRefused, NotLeader, ReplicaError
 
 #: How long a follower waits for the leader's diagnosis. The leader's first search through 100,000 queues takes minutes
@@ -50,9 +50,6 @@ CAUSES_MAX = 10_000
 #: Number of findings that are sorted at a time, so that sorting does not block the event loop. The sorted chunks are
 #: then merged.
 _SORT_CHUNK = 500
-#: Key of the queue metadata entry that lists, separated by spaces, the types of diagnostic findings that an operator
-#: has muted for the queue.
-_MUTED_KEY = "raftq.muted"
 
 
 class CauseList(ResponseStruct, kw_only=True):
@@ -116,7 +113,7 @@ async def of_queue(ctx: RequestContext) -> Response:
         else msgspec.msgpack.decode(data, type=list[Finding])
     )
     causes = _visible_causes(ctx.node, identifiers.namespace(), ctx.token, findings)
-    response = QueueCauses(causes=causes, muted=_muted_types(ctx.node.replica.stale(), ctx.queue))
+    response = QueueCauses(causes=causes, muted=muted_types(ctx.node.replica.stale(), ctx.queue))
     if not causes:
         response.recent_failures = await _recent_failures(ctx, [ctx.queue])
     return ctx.respond(response)
@@ -132,7 +129,7 @@ async def _recent_failures(ctx: RequestContext, keys: Sequence[str]) -> list[Rec
         found = []
         for key in chunk:
             failures = count_failures(view, key, replica.wall_ms())
-            if failures is None or "failing-jobs" in _muted_types(view, key):
+            if failures is None or "failing-jobs" in muted_types(view, key):
                 continue
             if ctx.token is None or grants.allows(ctx.node, ctx.token, None, namespace, failures.queue):
                 found.append(failures)
@@ -194,14 +191,8 @@ def _without_muted(node: Node, findings: Sequence[Finding]) -> list[Finding]:
     return [
         finding
         for finding in findings
-        if finding.cause.queue is None or finding.cause.type not in _muted_types(view, finding.key or "")
+        if finding.cause.queue is None or finding.cause.type not in muted_types(view, finding.key or "")
     ]
-
-
-def _muted_types(view: View, key: str) -> list[CauseType]:
-    """Return the cause types that are muted for a queue, under its own name or that of its partitioned queue."""
-    muted = [kind for name in view.names(key) for kind in view.metadata(name).get(_MUTED_KEY, "").split()]
-    return [kind for kind in TEMPLATES if kind in muted] if muted else []
 
 
 def _visible_causes(node: Node, namespace: str, token: TokenRecord | None, findings: Sequence[Finding]) -> list[Cause]:
@@ -257,14 +248,14 @@ async def mute(ctx: RequestContext) -> Response:
     """PUT /v1/queues/{queue}/muted: Mute these types of causes for this queue, so that they are no longer listed."""
     types = sorted(set((await ctx.decode(MUTED)).types))
     check_version(ctx, commands.DefineQueueWithMetadata.since, "Muted causes")
-    metadata = {_MUTED_KEY: " ".join(types) or None}
+    metadata = {MUTED_KEY: " ".join(types) or None}
     command = commands.DefineQueueWithMetadata(
         ctx.queue, commands.QueueSettings(), create=False, only=[], metadata=metadata
     )
-    previous = read_before_change(ctx, lambda view: view.metadata(ctx.queue).get(_MUTED_KEY))
+    previous = read_before_change(ctx, lambda view: view.metadata(ctx.queue).get(MUTED_KEY))
     await propose(ctx, command, replies.QueueDefinedWithMetadata, ctx.queue)
     ctx.activity = RequestActivity(
-        "" if previous == metadata[_MUTED_KEY] else None, {"types": types}, previous={"types": (previous or "").split()}
+        "" if previous == metadata[MUTED_KEY] else None, {"types": types}, previous={"types": (previous or "").split()}
     )
     return ctx.respond(MutedResponse(types))
 

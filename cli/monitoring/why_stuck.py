@@ -8,7 +8,9 @@ import re
 import textwrap
 from collections import Counter
 from collections.abc import Sequence
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
+from urllib.parse import quote
 
 import click
 
@@ -17,7 +19,7 @@ from raftq.cli.common.name_arguments import queue_argument
 from raftq.cli.common.output import Styled, echo
 from raftq.cli.common.suggested_commands import complete_commands, suggest
 from raftq.cli.common.table_output import format_utc, terminal_width
-from raftq.client.errors import NotFound
+from raftq.client.errors import NotFound, RaftqError
 from raftq.client.models import Cause, Causes
 from raftq.client.validation import queue_name
 from raftq.common.terminals import escape_unprintable
@@ -37,6 +39,15 @@ _COMMAND = re.compile(r"`raftq [^`]*`")
 _COLORS = {"stuck": "red", "look": "yellow"}
 
 
+@dataclass
+class _QueueCounts:
+    #: State -> number of messages.
+    messages: dict[str, int] = field(default_factory=dict)
+    duplicates: int = 0
+    #: Name of a schedule -> number of ticks.
+    skipped_ticks: dict[str, int] = field(default_factory=dict)
+
+
 @click.command()
 @queue_argument(required=False)
 @click.option("--mute", metavar="TYPE", multiple=True, help="Stop listing this type of cause for the QUEUE.")
@@ -53,8 +64,8 @@ def why(queue: str | None, mute: Sequence[str], unmute: Sequence[str]) -> None:
         _mute(queue, mute, unmute)
         return
 
-    async def find(client: AsyncClient) -> tuple[Causes, dict[str, Any]]:
-        """Fetch the causes. If a queue was named and has no causes, also fetch its message counts."""
+    async def find(client: AsyncClient) -> tuple[Causes, _QueueCounts]:
+        """Fetch the causes. If a queue was named, also fetch its counts."""
         path = "/v1/causes" if queue is None else f"/v1/queues/{queue_name(queue)}/causes"
         try:
             response = await client.read(path, Causes)
@@ -68,10 +79,9 @@ def why(queue: str | None, mute: Sequence[str], unmute: Sequence[str]) -> None:
             others = (await client.read(path, Causes)).causes
             known = {(cause.type, cause.node) for cause in others}
             response.causes[:] = others + [own for own in response.causes if (own.type, own.node) not in known]
-        if queue is None or response.causes:
-            return response, {}
-        # `client.stats` would go to the next node in rotation, which may hang, instead of the node that just responded.
-        return response, await client.read(f"/v1/queues/{queue}/stats?consistency=stale", dict[str, Any])
+        if queue is None:
+            return response, _QueueCounts()
+        return response, await _read_counts(client, queue, is_optional=bool(response.causes))
 
     response, counts = call_cluster(find, attempt_seconds=_ATTEMPT_SECONDS)
     for cause in response.causes:
@@ -81,6 +91,10 @@ def why(queue: str | None, mute: Sequence[str], unmute: Sequence[str]) -> None:
         fields["muted"] = response.muted
     if response.recent_failures:
         fields["recent_failures"] = response.recent_failures
+    if counts.duplicates:
+        fields["duplicates"] = counts.duplicates
+    if counts.skipped_ticks:
+        fields["skipped_ticks"] = counts.skipped_ticks
     if not print_if_json(fields):
         headline = "nothing is stuck"
         if response.recent_failures:
@@ -89,14 +103,51 @@ def why(queue: str | None, mute: Sequence[str], unmute: Sequence[str]) -> None:
         if not response.causes and queue is None:
             echo(headline)
         elif not response.causes:
-            numbers = ", ".join(f"{counts[state]:,} {state}" for state in ("ready", "leased", "delayed"))
+            numbers = ", ".join(f"{count:,} {state}" for state, count in counts.messages.items())
             echo(f"{queue}: {headline}. Its messages: {numbers}")
         if response.recent_failures:
             _print_failures(response.recent_failures)
+        _print_dropped(counts)
         if response.muted:
             echo(f"muted: {', '.join(response.muted)}. To list one again: {suggest('why', queue, unmute='TYPE')}")
     if any(cause.level == "stuck" for cause in response.causes):
         click.get_current_context().exit(Exit.STUCK)
+
+
+async def _read_counts(client: AsyncClient, queue: str, *, is_optional: bool) -> _QueueCounts:
+    """`client.stats` and `client.schedules` would go to the next node in rotation, which may hang."""
+    counts = _QueueCounts()
+    try:
+        stats = await client.read(f"/v1/queues/{queue}/stats?consistency=stale", dict[str, Any])
+        counts.messages = {state: stats[state] for state in ("ready", "leased", "delayed")}
+        counts.duplicates = stats["totals"]["duplicates"]
+        counts.skipped_ticks = await _read_skipped_ticks(client, queue)
+    except RaftqError:
+        if not is_optional and not counts.messages:
+            raise
+    return counts
+
+
+async def _read_skipped_ticks(client: AsyncClient, queue: str) -> dict[str, int]:
+    skipped: dict[str, int] = {}
+    cursor = ""
+    while True:
+        page = await client.read(f"/v1/schedules?consistency=stale&limit=500{cursor}", dict[str, Any])
+        for schedule in page["schedules"]:
+            if schedule.get("queue") == queue and schedule["skipped"]:
+                skipped[schedule["name"]] = schedule["skipped"]
+        if page["cursor"] is None:
+            return skipped
+        cursor = f"&cursor={quote(page['cursor'])}"
+
+
+def _print_dropped(counts: _QueueCounts) -> None:
+    if counts.duplicates:
+        echo(f"dropped duplicates: {counts.duplicates:,} since the queue was created")
+    for name, count in Counter(counts.skipped_ticks).most_common(SIMILAR_MAX):
+        echo(f"skipped ticks of {name}: {count:,} in all (missed, or an earlier job still held the dedup id)")
+    if (more := len(counts.skipped_ticks) - SIMILAR_MAX) > 0:
+        echo(f"and {more:,} more: add --json")
 
 
 def _print_failures(queues: Sequence[dict[str, Any]]) -> None:

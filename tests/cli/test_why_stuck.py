@@ -133,3 +133,18 @@ def test_the_commands_that_help_exist(kind: CauseType) -> None:
             elif word.startswith("--"):
                 assert command is not None
                 assert word in {flag for option in command.params for flag in option.opts}, words
+
+
+async def test_a_queue_shows_its_dropped_duplicates_and_skipped_ticks(raftq: Raftq) -> None:
+    async with AsyncClient(raftq.node.url) as client:
+        for queue in ("jobs", "other"):
+            message = {"body": 1, "dedup_until": "done"}
+            await client.define_schedule(f"sync-{queue}", {"interval_seconds": 60, "queue": queue, "message": message})
+        for _ in range(4):
+            raftq.node.replica.later(60)
+            await client.queue("jobs").enqueue(1, dedup_id="same")
+        duplicates = (await client.stats("jobs"))["totals"]["duplicates"]
+    *_, dropped, skipped = (await raftq("why", "jobs")).out.splitlines()
+    assert dropped.startswith(f"dropped duplicates: {duplicates} ")
+    assert skipped.startswith("skipped ticks of sync-jobs: 3 ")
+    assert (await raftq("why", "jobs", "--json")).json["skipped_ticks"] == {"sync-jobs": 3}

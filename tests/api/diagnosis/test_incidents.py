@@ -9,6 +9,7 @@ import pytest
 from tests.api.diagnosis.incidents.plan import HEALTHY, INCIDENTS, generate
 from tests.api.diagnosis.incidents.quiet import QUIET_EVENTS, QUIET_INCIDENTS, QuietRun
 from tests.api.diagnosis.incidents.run import Run
+from tests.api.diagnosis.incidents.standstills import STANDSTILL_EVENTS, STANDSTILLS, StandstillRun
 
 
 def _is_cheap_example(seed: int, event: str) -> bool:
@@ -50,4 +51,20 @@ async def test_90_percent_of_the_quiet_incidents_and_2_percent_of_their_twins_ar
     for run in map(QuietRun, range(1000, 1210)):
         (incidents if run.event in QUIET_INCIDENTS else twins).append(await run.is_reported())
     assert sum(incidents) >= 0.9 * len(incidents)
+    assert sum(twins) <= 0.02 * len(twins)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("event", STANDSTILL_EVENTS)
+async def test_a_standstill_stays_reported_and_its_healthy_twin_is_not(event: str) -> None:
+    assert await StandstillRun(STANDSTILL_EVENTS.index(event)).error() is None
+
+
+@pytest.mark.long
+@pytest.mark.extended
+@pytest.mark.timeout(1800)
+async def test_all_standstills_and_2_percent_of_their_twins_are_reported() -> None:
+    errors = [(run.event, await run.error()) for run in map(StandstillRun, range(1000, 1210))]
+    assert [error for event, error in errors if error and event in STANDSTILLS] == []
+    twins = [error is not None for event, error in errors if event not in STANDSTILLS]
     assert sum(twins) <= 0.02 * len(twins)

@@ -7,6 +7,7 @@ import pytest
 
 from raftq.api.diagnosis import certificate_rules, node_rules, recovery_rules
 from raftq.api.diagnosis.older_nodes import ALL_TYPES, OLDER_TYPES
+from raftq.api.diagnosis.voter_rules import VoterWatch
 from raftq.api.state import member_reports
 from raftq.api.state.member_reports import CertificateExpiry, MemberReport, OtherNode
 from raftq.replication.replica import ChangeRefused
@@ -42,12 +43,23 @@ def test_the_old_site_names_its_successor_and_does_not_advise_replacing_it() -> 
     assert list(node_rules.find(seen, NOW_MS, {}, recovery_rules.replaced_by(reports))) == []
 
 
-def test_too_few_voters_are_reported_only_after_a_recovery() -> None:
+def test_too_few_voters_are_reported_at_once_after_a_recovery() -> None:
     two, recovered = status(peer("n2"), standby()), {"n1": MemberReport(recoveries=[RECOVERY])}
-    [found] = recovery_rules.find(two, recovered, NOW_MS)
+    [found] = VoterWatch().find(two, recovered, NOW_MS)
     assert (found.cause.type, found.cause.level, "only 2 voters" in found.cause.text) == ("few-voters", "look", True)
-    assert list(recovery_rules.find(THREE, recovered, NOW_MS)) == []
-    assert list(recovery_rules.find(two, {"n1": MemberReport()}, NOW_MS)) == []
+    assert VoterWatch().find(THREE, recovered, NOW_MS) == []
+
+
+def test_two_voters_are_reported_after_30_seconds() -> None:
+    watch = VoterWatch()
+
+    def texts_at(seconds: int, *others: str) -> list[str]:
+        found = watch.find(status(*map(peer, others), standby()), {"n1": MemberReport()}, NOW_MS + 1000 * seconds)
+        return [finding.cause.text for finding in found]
+
+    assert texts_at(0) == texts_at(60) == texts_at(70, "n2") == texts_at(99, "n2") == []
+    assert texts_at(100, "n2") == ["The cluster has only 2 voters, so it tolerates no failure."]
+    assert texts_at(101, "n2", "n3") == texts_at(102, "n2") == []
 
 
 @pytest.mark.parametrize("member", [peer("n2", 40.0), standby(0, silent=40, node="n2")], ids=["voter", "standby"])

@@ -39,7 +39,9 @@ async def test_a_queue_without_consumers_is_stuck_after_5_minutes(client: Client
     assert found["text"].startswith("No consumer has asked for messages of `jobs` since ")
     assert found["text"].endswith(" UTC. 2 messages wait.")
     assert (found["queue"], found["waiting"]) == ("jobs", 2)
-    await client.lease()
+    [message] = await client.lease()
+    assert await types(client) == await types(client, CAUSES) == ["long-wait look"]
+    await client("POST", "/v1/queues/jobs/ack", {"receipts": [message["receipt"]]})
     assert await types(client) == await types(client, CAUSES) == []
 
 
@@ -431,16 +433,20 @@ async def test_a_job_of_a_few_minutes_raises_no_alert(
     assert await counted_after(61) == [f"{kind} {level}"]
 
 
-async def test_a_job_of_an_hour_that_extends_its_lease_is_no_cause(client: Client) -> None:
+async def test_a_job_of_an_hour_is_no_cause_once_such_a_job_has_finished(client: Client) -> None:
     await client("PUT", "/v1/queues/jobs", {"max_leased_per_group": 1})
     for at in range(3):
         await client("POST", "/v1/queues/jobs/messages", {"body": at, "group": "ada"})
-    [message] = await client.lease(lease_seconds=1200)
-    for _ in range(9):
-        client.replica.later(400)
-        assert await types(client) == []
-        extended = {"receipts": [message["receipt"]], "lease_seconds": 1200}
-        await client("POST", "/v1/queues/jobs/extend", extended)
+    history = client.node.api.shared.history
+    for expected in (["long-wait look"], []):
+        [message] = await client.lease(lease_seconds=1200)
+        receipts = {"receipts": [message["receipt"]]}
+        for _ in range(9):
+            await history.sample_queues()
+            client.replica.later(400)
+            assert await types(client) == expected
+            await client("POST", "/v1/queues/jobs/extend", receipts | {"lease_seconds": 1200})
+        await client("POST", "/v1/queues/jobs/ack", receipts)
 
 
 async def test_a_silent_worker_blocks_the_group_of_its_message(client: Client) -> None:

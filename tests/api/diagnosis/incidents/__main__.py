@@ -9,11 +9,19 @@ from collections import defaultdict
 from tests.api.diagnosis.incidents.plan import HEALTHY
 from tests.api.diagnosis.incidents.quiet import QUIET_INCIDENTS, QuietRun
 from tests.api.diagnosis.incidents.run import Run
+from tests.api.diagnosis.incidents.standstills import STANDSTILLS, StandstillRun
 
 
 async def main(first: int, end: int) -> None:
     rows: dict[str, list[bool]] = defaultdict(list)
     for seed in range(first, end):
+        still = StandstillRun(seed)
+        if error := await still.error():
+            print(f"seed {seed}: {still.event}: {error}", flush=True)
+        if still.event in STANDSTILLS:
+            rows["standstills"].append(error is None)
+        else:
+            rows["twins of standstills"].append(error is not None)
         quiet = QuietRun(seed)
         is_reported, is_incident = await quiet.is_reported(), quiet.event in QUIET_INCIDENTS
         kind = "quiet incidents" if is_incident else "quiet twins"

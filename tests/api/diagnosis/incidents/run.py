@@ -19,6 +19,7 @@ from tests.api.fake_node import LocalNode
 
 _TICK_SECONDS = 0.25
 _ASK_SECONDS = 5
+_SLOW_WORK = ("slower", "burst", "long jobs")
 _FAILURES = {"failing-message", "failing-queue", "failing-worker", "failing-jobs", "crash-loop"}
 _FALSE_REPORTS = _FAILURES | {
     "release-loop",
@@ -106,10 +107,10 @@ class Run(Simulation):
         for worker in service.workers:
             shared.consumers.record_request(service.key, worker.name, self._replica.clock_ms)
         self._node.forget_causes()
-        types = {finding.cause.type for finding in await shared.causes.find_all() if finding.key == service.key}
+        causes = [finding.cause for finding in await shared.causes.find_all() if finding.key == service.key]
         if service.backlog_seconds() > 300:  # a burst makes the new jobs of a small service wait long indeed
-            types.discard("long-wait")
-        return min(types & _fitting_types(service.plan), default=None)
+            causes = [cause for cause in causes if cause.type != "long-wait" or "No job has finished" in cause.text]
+        return min({cause.type for cause in causes} & _fitting_types(service.plan), default=None)
 
     async def results(self) -> list[Result]:
         results = []
@@ -122,7 +123,8 @@ class Run(Simulation):
             for service in self._services:
                 service.flush()
             # Sampling is expensive, and only the rules on slow work read the history.
-            if self.now // 60 != minute and any(service.plan.event in ("slower", "burst") for service in pending):
+            if self.now // 60 != minute and any(service.plan.event in _SLOW_WORK for service in pending):
+                self._node.api.shared.history.sample_cluster()
                 await self._node.api.shared.history.sample_queues()
             if self.now - asked_at >= _ASK_SECONDS:
                 asked_at = self.now
