@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import inspect
 import json
+import logging
 import math
 import mmap
 import os
@@ -31,6 +32,7 @@ from typing import IO, Any, NamedTuple
 from raftq.client.lease_guard import process
 from raftq.client.lease_guard.process import EXTENDED, EXTENDED_AT, HEADER, HELD, MEMORY_BYTES, RECORD_BYTES, TEXT_BYTES
 from raftq.client.log import Log
+from raftq.common.systemd_journal import as_warning
 
 #: Formats and byte offsets for updating a single field of a lease's record in shared memory (`HELD`): the lease number,
 #: the expiry time, and the time after which the lease is no longer extended.
@@ -123,6 +125,14 @@ def shared_file(size_bytes: int = MEMORY_BYTES) -> IO[bytes]:
 
 
 _log = Log("raftq.client")
+#: The helper process cannot call the log handlers of a blocked program, so it writes its warning to stderr. These are
+#: the formats of that line for `strftime`, in UTC.
+_WARNING_FORMATS = {
+    "text": "%Y-%m-%d %H:%M:%S.000 UTC WARNING raftq.client: MESSAGE",
+    "json": '{"time": "%Y-%m-%dT%H:%M:%S.000Z", "level": "warning", "logger": "raftq.client", "event": "MESSAGE"}',
+}
+#: `raftq worker` sets this to its `--log-format`.
+log_format = "text"
 
 
 class ClusterAccess(NamedTuple):
@@ -146,6 +156,7 @@ class LeaseGuard:
         self._shortest_seconds = math.inf
         #: The last line of JSON configuration that was sent to the helper process that extends leases.
         self._last_config = b""
+        self._warning_format = as_warning(_WARNING_FORMATS[log_format])
         with shared_file() as file:
             self.leases = SharedLeases(file)
             self._process = _spawn(file.fileno())
@@ -171,6 +182,9 @@ class LeaseGuard:
         """Record that this process is not blocked, and send the helper process its configuration if that changed."""
         self.leases.heartbeat()
         config = {"process": os.getpid(), "lease_seconds": self._shortest_seconds, **self._access()._asdict()}
+        # If the program was started without stderr, that file descriptor may belong to one of its own files.
+        may_warn = sys.__stderr__ is not None and _log.isEnabledFor(logging.WARNING)
+        config["warning_format"] = self._warning_format if may_warn else None
         line = json.dumps(config).encode() + b"\n"
         if self.close.alive and (line != self._last_config or self._process.poll() is not None):
             self._last_config = line
@@ -215,7 +229,6 @@ def _spawn(file: int) -> subprocess.Popen[bytes] | _NativeProcess:
             [*command, str(file)],
             stdin=subprocess.PIPE,
             stdout=subprocess.DEVNULL,
-            stderr=subprocess.DEVNULL,
             pass_fds=[file],
             bufsize=0,
             cwd="/",
@@ -235,7 +248,7 @@ class _NativeProcess:
         actions = [
             (os.POSIX_SPAWN_DUP2, file, inherited),
             (os.POSIX_SPAWN_DUP2, reader, 0),
-            *((os.POSIX_SPAWN_OPEN, output, os.devnull, os.O_WRONLY, 0) for output in (1, 2)),
+            (os.POSIX_SPAWN_OPEN, 1, os.devnull, os.O_WRONLY, 0),
         ]
         with FileIO(reader):
             self.pid = spawn(command[0], [*command, str(inherited)], os.environ, file_actions=actions)

@@ -31,6 +31,8 @@ SILENT_FRACTION = 0.25
 UNREAD_REMAINING_FRACTION = 0.4
 #: How many times this process checks the leases within the duration of the shortest lease.
 CHECKS_PER_LEASE = 12
+#: A shorter block of the parent process is logged only by the parent, after its end.
+WARNING_SECONDS_MIN = 10.0
 #: Maximum timeout of a request to a node.
 REQUEST_TIMEOUT_SECONDS_MAX = 5.0
 #: A node may first report an epoch of attempts that is itself outdated.
@@ -87,6 +89,32 @@ def overdue_leases(memory: mmap.mmap, now: float) -> Iterator[OverdueLease]:
                 yield found
 
 
+def blocked_since(memory: mmap.mmap, now: float) -> float | None:
+    """Return the time of the parent's last heartbeat, if the parent holds messages and its heartbeat is overdue."""
+    heartbeat_at, end = HEADER.unpack_from(memory)
+    if now - heartbeat_at < WARNING_SECONDS_MIN:
+        return None
+    for offset in range(RECORD_BYTES, end, RECORD_BYTES):
+        number, _, _, lease_seconds, length = HELD.unpack_from(memory, offset)
+        text_at = offset + HELD.size
+        is_request = b" {" in memory[text_at : text_at + length]
+        if number and not is_request and now - heartbeat_at > lease_seconds * SILENT_FRACTION:
+            return float(heartbeat_at)
+    return None
+
+
+def _print_warning(line_format: str, process: int, seconds: float) -> None:
+    """Write in a thread, so that a full pipe cannot delay the extension of leases."""
+    import threading
+
+    text = (
+        f"the event loop of process {process} has been blocked for {seconds:.0f} s, which stops all its queues. "
+        f"If an async handler makes a blocking call, remove `async`. `py-spy dump --pid {process}` shows the call"
+    )
+    line = time.strftime(line_format, time.gmtime()).replace("MESSAGE", text)
+    threading.Thread(target=os.write, args=(2, f"{line}\n".encode()), daemon=True).start()
+
+
 class Guard:
     def __init__(self, memory: mmap.mmap) -> None:
         self._memory = memory
@@ -97,6 +125,9 @@ class Guard:
         self._gone: set[int] = set()
         #: The parts of the header `Rq-Attempt`, see `connection/attempt_ids.py`.
         self._epoch, self._attempt_id, self._attempt_number = 0, os.urandom(8).hex(), 0
+        #: The start of the parent's block at the last check, and the start of the last block that was reported.
+        self._blocked_since: float | None = None
+        self._reported_since: float | None = None
 
     def run(self) -> None:
         """Check the leases periodically, until the parent process has exited."""
@@ -119,6 +150,17 @@ class Guard:
             if self._access and not _is_stopped(self._access["process"]):
                 with suppress(Exception):  # an unexpected response from a node must not crash this process
                     self._handle_overdue()
+                    self._report_block()
+
+    def _report_block(self) -> None:
+        """Warn once for each block. Two checks must see it, because a resumed parent has an old heartbeat too."""
+        now = time.monotonic()
+        since = blocked_since(self._memory, now)
+        is_new = since == self._blocked_since and since != self._reported_since
+        self._blocked_since = since
+        if since is not None and is_new and self._access["warning_format"]:
+            self._reported_since = since
+            _print_warning(self._access["warning_format"], self._access["process"], now - since)
 
     def _handle_overdue(self) -> None:
         grouped: dict[tuple[str, float], list[OverdueLease]] = {}

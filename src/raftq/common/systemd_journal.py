@@ -23,6 +23,11 @@ def as_error(text: str) -> str:
     return _prefixed(text, logging.ERROR) if _is_stderr() else text
 
 
+def as_warning(text: str) -> str:
+    """Return a warning as it must be written to stderr."""
+    return _prefixed(text, logging.WARNING) if _is_stderr() else text
+
+
 def _is_stderr() -> bool:
     """The variable alone proves nothing, because a process whose stderr is redirected inherits it too."""
     try:

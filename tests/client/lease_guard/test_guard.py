@@ -7,10 +7,13 @@ import json
 import mmap
 import os
 import signal
+import socket
 import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from contextlib import closing, suppress
+from functools import partial
 from time import monotonic
 from unittest.mock import AsyncMock, Mock
 
@@ -21,7 +24,14 @@ from raftq.client.consuming.delivery import Delivery
 from raftq.client.consuming.leases import PREFETCHED_LEASES_MAX, Leases, WorkSpec
 from raftq.client.lease_guard import guard as guard_module
 from raftq.client.lease_guard.guard import ClusterAccess, LeaseGuard, SharedLeases, shared_file
-from raftq.client.lease_guard.process import MEMORY_BYTES, RECORDS, SILENT_SECONDS_MAX, Guard, overdue_leases
+from raftq.client.lease_guard.process import (
+    MEMORY_BYTES,
+    RECORDS,
+    SILENT_SECONDS_MAX,
+    Guard,
+    blocked_since,
+    overdue_leases,
+)
 from raftq.client.models import LeasedMessage, NewMessage
 from raftq.client.testing.server import Server
 from raftq.queues import commands
@@ -282,3 +292,50 @@ async def test_the_limit_of_a_prefetched_message_ends_when_its_job_starts(
         later = monotonic() + (PREFETCHED_LEASES_MAX + 5) * delivery.lease_seconds
         receipts = [lease.receipt for lease in overdue_leases(of_guard, later)]
         assert (delivery.own_receipt in receipts) == is_extended
+
+
+@pytest.mark.parametrize("log_format", ["text", "json"])
+async def test_a_blocked_program_is_reported_while_it_is_blocked(
+    capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, log_format: str
+) -> None:
+    monkeypatch.setattr(guard_module, "log_format", log_format)
+    monkeypatch.setattr(guard_module, "monotonic", lambda: monotonic() - 60)
+    guard = LeaseGuard(lambda: ClusterAccess([], JSON, None))
+    try:
+        guard.add("jobs 1.2.3", 0.1, 0.0, 0.0)
+        await until(lambda: os.fstat(2).st_size)
+        await asyncio.sleep(0.1)  # the warning is not repeated
+    finally:
+        guard.close()
+    [line] = capfd.readouterr().err.splitlines()
+    text = json.loads(line)["event"] if log_format == "json" else line.partition(" UTC WARNING raftq.client: ")[2]
+    assert text.startswith(f"the event loop of process {os.getpid()} has been blocked")
+
+
+def test_only_a_program_that_holds_messages_owes_a_heartbeat(
+    frozen_clock: None, memory: tuple[SharedLeases, mmap.mmap]
+) -> None:
+    leases, seen = memory
+    leases.add('jobs {"max": 1}', 30.0, NOW + 30, 0.0)
+    slot = leases.add("jobs 1.2.3", 600.0, NOW + 600, NOW + 5)
+    assert slot is not None
+    assert blocked_since(seen, NOW + 110) is None
+    assert blocked_since(seen, NOW + 160) == NOW
+    leases.remove(slot)
+    assert blocked_since(seen, NOW + 160) is None
+
+
+async def test_a_full_log_pipe_does_not_stop_the_guard(
+    node: Node, client: AsyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await client.enqueue("jobs", [NewMessage(body=1)])
+    [held] = await client.lease("jobs")
+    log, unread = socket.socketpair()
+    with suppress(BlockingIOError):
+        while True:
+            log.send(bytes(4096), socket.MSG_DONTWAIT)
+    monkeypatch.setattr(subprocess, "Popen", partial(subprocess.Popen, stderr=log))
+    monkeypatch.setattr(guard_module, "monotonic", lambda: monotonic() - 60)
+    with log, unread, closing(LeaseGuard(lambda: ClusterAccess([node.url], JSON, None))) as guard:
+        guard.add(f"jobs {held.receipt}", 1.0, 0.0, 0.0)
+        await until(lambda: sum(isinstance(one, commands.Extend) for one in node.replica.applied) >= 3)
