@@ -53,7 +53,7 @@ def keep_busy(cluster: PastCluster, ended: threading.Event) -> None:
         while not ended.wait(0.5):
             try:
                 for name in QUEUES:
-                    work(client, name, 4, 4)
+                    work(client, name, 12 if name == "search" else 4, 4)
             except RaftqError:
                 return
 

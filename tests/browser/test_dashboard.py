@@ -355,6 +355,7 @@ def test_all_found_are_counted_and_later_messages_stay(page: Any, url: str, clie
 def test_a_dialog_ends_with_its_view_and_keeps_nothing_for_the_next(page: Any, url: str, client: Client) -> None:
     for queue in ("left", "right"):
         client.enqueue(queue, [NewMessage(body=queue)])
+        client.define_queue(f"{queue}.source", {"dead_letter_queue": queue})
     open_queue(page, url, "left")
     page.evaluate("location.hash = '#/queues/right'")
     page.get_by_role("heading", name="right").wait_for()

@@ -36,3 +36,13 @@ def test_a_full_disk_stands_before_all_that_suffers_from_it(page: Any, url: str,
     assert all(text in many.inner_text() for text in ("1,802 queues", "No consumer", "jobs-2 and 1,799 more", "3,604"))
     press(page, "Show each")
     see(page, "and 1,783 more")
+
+
+def test_a_backlog_that_outlasts_its_cause_has_not_ended(page: Any, url: str, client: Client) -> None:
+    client.queue("lagging").enqueue(1)
+    causes = [cause("slow-consumers", queue="lagging", waiting=1)]
+    page.route("**/v1/causes", lambda route: route.fulfill(json={"causes": causes}))
+    page.goto(url)
+    page.get_by_text("Consumers are too slow").hover()
+    causes.clear()
+    see(page, "No longer reported, but 1 message still waits.")

@@ -5,7 +5,6 @@ One cluster has all troubles. The last test kills two of its nodes.
 
 from __future__ import annotations
 
-import os
 import re
 import signal
 import time
@@ -14,10 +13,9 @@ from typing import Any
 
 import pytest
 
-from raftq.chaos.clusters import faketime
 from raftq.node.local.polling import wait_until
 from tests.browser.steps import see
-from tests.browser.troubles import PastCluster, make_troubles, work
+from tests.browser.troubles import PastCluster, make_troubles, require_faketime, work
 
 pytestmark = pytest.mark.browser
 
@@ -27,9 +25,7 @@ AGO_SECONDS = 20 * 60
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[PastCluster]:
-    lacking = faketime.why_unavailable()
-    if lacking and os.environ.get("BROWSER_TESTS") != "required":
-        pytest.skip(lacking)
+    require_faketime()
     cluster = PastCluster(tmp_path_factory.mktemp("questions") / "cluster", AGO_SECONDS)
     try:
         with cluster.operator("carla") as client:

@@ -62,3 +62,16 @@ def test_the_leases_of_a_worker_are_ended(page: Any, url: str, client: Client) -
     page.get_by_text("2 messages are ready again.").wait_for()
     page.get_by_role("button", name="End leases").wait_for(state="detached")
     assert client.stats("stuck")["ready"] == 2
+
+
+def test_a_worker_of_several_queues_has_one_row_with_its_worst_status(page: Any, url: str) -> None:
+    worker = {"worker": "web-1", "waiting": False, "leased": 9, "holds": 2, "holds_since_ms": 1, "asked_at_ms": 1}
+    consumers = [worker | {"queue": queue, "silent": queue == "b"} for queue in "abc"]
+    response = {"consumers": consumers, "complete": True, "silent_nodes": []}
+    page.route("**/v1/consumers", lambda route: route.fulfill(json=response))
+    page.goto(f"{url}/#/workers")
+    rows = page.get_by_role("row").filter(has_text="web-1")
+    assert "silent" in rows.inner_text()
+    assert rows.get_by_role("cell").nth(5).inner_text() == "6"
+    page.get_by_role("button", name="3 queues").click()
+    assert rows.count() == 3

@@ -1,8 +1,9 @@
 // The Workers view: the workers of all queues, with their leases and lease rates. Silent and hanging workers come first.
+// A worker has one row, or one for each of its queues while the list is filtered.
 
 import { h, render } from "./dom.js";
 import { endLeases } from "./end_leases.js";
-import { rate } from "./format.js";
+import { count, rate } from "./format.js";
 import { get } from "./http.js";
 import { queueLink, runningJobsLink } from "./links.js";
 import { may } from "./permissions.js";
@@ -51,6 +52,17 @@ const rank = (worker) => {
 
 const state = (worker) => workerState(worker, worker.queue);
 
+/** Merge the rows of one worker. The status and the action are those of the queue that most needs attention. */
+const merge = (rows) => {
+  if (rows.length === 1) return rows[0];
+  const heldSince = (row) => row.holds_since_ms ?? Number.MAX_SAFE_INTEGER;
+  const [worst] = rows.toSorted((a, b) => rank(a) - rank(b) || heldSince(a) - heldSince(b));
+  const sum = (field) => rows.reduce((total, row) => total + row[field], 0);
+  return { ...worst, queues: rows.map((row) => row.queue), totalHolds: sum("holds"), speed: worst.speed === null ? null : sum("speed") };
+};
+
+const holdsCell = (worker) => (worker.queues ? count(worker.totalHolds) : runningJobsLink(worker.queue, worker));
+
 export const allWorkers = ({ filter: initial }) => {
   const measure = rateTracker();
   let workers = [];
@@ -59,6 +71,12 @@ export const allWorkers = ({ filter: initial }) => {
     await endLeases(worker.queue, worker.worker);
     load();
   };
+  const showQueuesOf = (worker) => {
+    filter.value = worker.worker;
+    search();
+  };
+  const queueCell = (worker) =>
+    worker.queues ? h("button", { class: "link", title: worker.queues.join(", "), click: () => showQueuesOf(worker) }, `${count(worker.queues.length)} queues`) : queueLink(worker.queue);
   const table = new Table(
     "Workers",
     [
@@ -71,18 +89,18 @@ export const allWorkers = ({ filter: initial }) => {
       { name: "app", label: "App version", kind: "app-version", value: (worker) => versionSortKey(worker.app_version), cell: (worker) => h("span", { title: worker.app_version }, worker.app_version ?? "–") },
       { name: "started", label: "Started", number: true, kind: "started minor", value: (worker) => worker.started_at_ms, cell: startedAgo },
       { name: "version", label: "raftq", kind: "version", value: (worker) => versionSortKey(worker.version), cell: (worker) => worker.version ?? "–" },
-      { name: "queue", label: "Queue", kind: "short lead", value: (worker) => worker.queue, cell: (worker) => queueLink(worker.queue) },
-      { name: "holds", label: "Leased", number: true, kind: "lead", unit: "leased", value: (worker) => worker.holds, cell: (worker) => runningJobsLink(worker.queue, worker) },
+      { name: "queue", label: "Queue", kind: "short lead", value: (worker) => worker.queue, cell: queueCell },
+      { name: "holds", label: "Leased", number: true, kind: "lead", unit: "leased", value: (worker) => worker.totalHolds ?? worker.holds, cell: holdsCell },
       { name: "speed", label: "Lease rate", number: true, kind: "minor", value: (worker) => worker.speed, cell: (worker) => (worker.speed === null ? "–" : rate(worker.speed)) },
       { name: "asked", label: "Status", kind: "phrase", value: (worker) => worker.holds_since_ms ?? (worker.waiting ? Infinity : worker.asked_at_ms), cell: state },
       {
         name: "actions",
         label: "Action",
-        kind: "action",
+        kind: "action lead",
         cell: (worker) => mayEnd(worker) && h("button", { class: "link", click: () => end(worker) }, "End leases"),
       },
     ],
-    { key: keyOf, sort: initial.sort, descending: initial.order === "down", change: () => saveFilter() },
+    { key: (worker) => (filter.value.trim() ? keyOf(worker) : worker.worker), sort: initial.sort, descending: initial.order === "down", change: () => saveFilter() },
   );
   const status = h("span", { class: "quiet", role: "status" });
   const problem = h("p", { class: "problem", role: "alert" });
@@ -94,7 +112,9 @@ export const allWorkers = ({ filter: initial }) => {
   const saveFilter = () => storeFilter({ text: filter.value.trim(), ...table.order() });
   const update = (resort = false) => {
     const text = filter.value.trim().toLowerCase();
-    table.show(workers.filter((worker) => `${keyOf(worker)} ${worker.app_version ?? ""}`.toLowerCase().includes(text)), resort);
+    const matches = (worker) => `${keyOf(worker)} ${worker.app_version ?? ""}`.toLowerCase().includes(text);
+    const rows = text ? workers.filter(matches) : [...Map.groupBy(workers, (row) => row.worker).values()].map(merge);
+    table.show(rows, resort);
   };
   const load = async () => {
     clearTimeout(timer);
@@ -114,7 +134,7 @@ export const allWorkers = ({ filter: initial }) => {
   load();
   return {
     title: "Workers",
-    element: h("div", { class: "full" }, h("div", { class: "bar" }, filter, status), problem, table.element),
+    element: h("div", { class: "full workers" }, h("div", { class: "bar" }, filter, status), problem, table.element),
     update: () => update(),
     close() {
       clearTimeout(timer);

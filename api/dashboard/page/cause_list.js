@@ -2,7 +2,7 @@
 
 import { alwaysShowsAdvice, causeTitle, quotesError, remedyButton, secondaryLink } from "./cause_types.js";
 import { h, render, showBidiControls } from "./dom.js";
-import { age, count, inLocalTime } from "./format.js";
+import { age, count, inLocalTime, pluralize } from "./format.js";
 import { completeCommands } from "./http.js";
 import { queueLink } from "./links.js";
 import { live } from "./live_state.js";
@@ -52,9 +52,14 @@ const formatSentence = (text) => splitSentence(text).map(escapeControls).map((pa
 /** Return whether the cause was about failed attempts, and its queue's counters still show some. */
 const stillFails = (cause) => /^(failing-|crash-)/.test(cause.type) && recentAttempts(live.queues.get(cause.queue)).failed > 0;
 
+/** These causes can end while their backlog remains. */
+const BACKLOG_TYPES = new Set(["slow-consumers", "long-wait", "starved-priority"]);
+
 const endedText = (cause, isMuted) => {
   if (isMuted) return "Muted.";
   if (isUnknown(cause)) return "Unknown until all nodes respond.";
+  const ready = live.queues.get(cause.queue)?.ready;
+  if (BACKLOG_TYPES.has(cause.type) && ready > 0) return `No longer reported, but ${pluralize(ready, "message still waits", "messages still wait")}.`;
   return stillFails(cause) ? "No longer reported, but attempts have failed in the last minute." : "This has ended.";
 };
 

@@ -1,7 +1,7 @@
 // The Cluster view: each node's role, replication lag and disk space, with actions to add or remove nodes and transfer leadership.
 
 import { field, requestDialog } from "./dialog.js";
-import { h, render, simpleTable } from "./dom.js";
+import { actionTable, h, render } from "./dom.js";
 import { bytes, count, duration } from "./format.js";
 import { get, path } from "./http.js";
 import { live } from "./live_state.js";
@@ -71,7 +71,7 @@ export const cluster = () => {
     render(summary, `Cluster ${status.cluster_id}, term ${status.term}`);
     render(verified, describeVerification(status));
     render(backedUp, backups?.supported ? describeBackups(backups) : "");
-    render(list, simpleTable(columns, status.nodes.map((node, index) => row(node, infos[index], maxApplied, restarts?.nodes.find((entry) => entry.node === node.id)))));
+    render(list, actionTable(columns, status.nodes.map((node, index) => row(node, infos[index], maxApplied, restarts?.nodes.find((entry) => entry.node === node.id)))));
   };
   const transfer = async (node) => {
     await requestDialog({

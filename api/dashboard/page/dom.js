@@ -47,6 +47,15 @@ export const simpleTable = (columns, rows) =>
     h("tbody", {}, rows),
   );
 
+/** Return a table whose last column has buttons. To keep them in view, its cells wrap, and a narrow screen shows each row as a card. */
+export const actionTable = (columns, rows) => {
+  const table = simpleTable(columns, rows);
+  const labels = Object.keys(columns);
+  table.className = "with-actions";
+  for (const cell of table.querySelectorAll("td")) cell.dataset.label = labels[cell.cellIndex];
+  return table;
+};
+
 const events = (node) => Object.keys(node[LISTENERS] ?? {}).join();
 const isReusable = (old, fresh) => old.nodeName === fresh.nodeName && old.dataset?.key === fresh.dataset?.key && events(old) === events(fresh);
 

@@ -1,6 +1,6 @@
 // The Groups tab of a queue: the message counts of each group key, and the worker that holds its first message. Paused and blocked groups come first.
 
-import { h, simpleTable } from "./dom.js";
+import { actionTable, h } from "./dom.js";
 import { endLease } from "./end_leases.js";
 import { age, count } from "./format.js";
 import { get, path } from "./http.js";
@@ -66,7 +66,7 @@ export const groups = (queue) => {
     }
     const rows = stable.stabilize([...byKey.values()]);
     return [
-      rows.length > 0 && scrollRegion("Groups", simpleTable(columns, rows.map((group) => disableIfGone(row(group), stable.isGone(group))))),
+      rows.length > 0 && scrollRegion("Groups", actionTable(columns, rows.map((group) => disableIfGone(row(group), stable.isGone(group))))),
       !rows.length && cursor === null && h("p", { class: "quiet" }, "No message here has a group key."),
       cursor !== null && h("button", { click: more }, "Show more"),
     ];

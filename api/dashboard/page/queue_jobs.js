@@ -8,7 +8,7 @@ import { messages } from "./queue_messages.js";
 import { urlOf, withFilter } from "./routing.js";
 
 const POLL_MS = 2000;
-const ROWS = 10;
+const ROWS = 5;
 
 const latestFinished = (queue) => {
   if (!mayReadArchive(queue)) return { element: h("p", { class: "quiet" }, NO_RIGHTS) };
@@ -26,7 +26,7 @@ const latestFinished = (queue) => {
 export const jobs = (queue, filter) => {
   const waiting = messages(queue, filter);
   const finished = latestFinished(queue);
-  // The list of messages is short until the user works with it, so that the finished jobs are in view.
+  // The list of messages is short until the user works with it, so that the finished jobs are near.
   const element = h("div", { class: Object.keys(filter).length ? null : "glance" });
   for (const event of ["click", "input", "keyup"]) waiting.element.addEventListener(event, () => element.classList.remove("glance"));
   element.append(waiting.element, h("section", { class: "latest" }, h("h2", {}, "Latest finished jobs"), finished.element));

@@ -5,7 +5,7 @@ import { deadLetterCounts, deadLetterSources, formatEstimate } from "./dead_lett
 import { fact, h, render } from "./dom.js";
 import { age, bytes, count, duration, elapsed, rate } from "./format.js";
 import { queueCharts } from "./history_charts.js";
-import { get, path } from "./http.js";
+import { get, getAll, path } from "./http.js";
 import { queueLink } from "./links.js";
 import { live, rateOf } from "./live_state.js";
 import { menu } from "./menu.js";
@@ -18,6 +18,8 @@ import { undoOffer } from "./replays.js";
 import { urlOf, withFilter } from "./routing.js";
 
 const POLL_MS = 3000;
+/** The skipped ticks are loaded less often, because that lists all schedules. */
+const SCHEDULES_POLL_MS = 30000;
 /** Maximum number of source queues that a dead-letter queue names. */
 const ORIGINS_MAX = 12;
 const largeScreen = matchMedia("(min-width: 720px) and (min-height: 900px)");
@@ -47,6 +49,13 @@ const statFacts = (stats, holdsDeadLetters) => [
   fact("backlog", backlogTrend(stats)),
 ];
 
+/** Return the totals of messages that never entered the queue, which may otherwise look idle. */
+const droppedFacts = (duplicates, schedules) => {
+  const skipped = schedules.reduce((sum, schedule) => sum + schedule.skipped, 0);
+  const title = schedules.map((schedule) => `${schedule.name}: ${count(schedule.skipped)}`).join(", ");
+  return [duplicates > 0 && fact("dropped duplicates", count(duplicates)), skipped > 0 && fact("skipped ticks", h("a", { href: urlOf("schedules"), title }, count(skipped)))];
+};
+
 const timingFacts = (kind, percentiles) =>
   Object.entries({ median: "p50", p99: "p99" }).map(([label, field]) =>
     fact(`${label} ${kind}`, percentiles ? elapsed(percentiles[field] * 1000) : h("span", { class: "zero" }, "–")),
@@ -68,6 +77,8 @@ export const queue = (name, { parts, filter }) => {
   let settings = null;
   let causes = [];
   let muted = [];
+  let duplicates = 0;
+  let schedules = [];
   let tab = null;
   let opened = null;
   const numbers = h("dl", { class: "facts" });
@@ -94,11 +105,16 @@ export const queue = (name, { parts, filter }) => {
       settings = await get(path`v1/queues/${name}`);
       const [stats, diagnosis] = await Promise.all([get(path`v1/queues/${name}/stats`), get(path`v1/queues/${name}/causes`)]);
       ({ causes, muted } = diagnosis);
+      duplicates = stats.totals.duplicates;
       showTimings(stats);
       render(problem);
     } catch (error) {
       render(problem, error.message);
     }
+  };
+  const loadSchedules = async () => {
+    const all = await getAll("schedules").catch(() => schedules);
+    schedules = all.filter((schedule) => schedule.queue === name && schedule.skipped > 0);
   };
   const act = (action) => async () => {
     await action();
@@ -128,7 +144,7 @@ export const queue = (name, { parts, filter }) => {
     const sources = deadLetterSources(name);
     if (sources.length > 1) shares.refresh([name]);
     const origins = sources.length > 0 && fact("dead letters of", sources.length > 1 ? originLinks(name, sources, shares.of(name)) : queueLink(sources[0]));
-    render(numbers, origins, stats.paused && fact("state", pauseText(settings?.pause)), statFacts(stats, sources.length > 0));
+    render(numbers, origins, stats.paused && fact("state", pauseText(settings?.pause)), statFacts(stats, sources.length > 0), droppedFacts(duplicates, schedules));
     showButtons(sources.length > 0, stats);
   };
   const menuItems = [
@@ -161,7 +177,9 @@ export const queue = (name, { parts, filter }) => {
   };
 
   const timer = setInterval(load, POLL_MS);
+  const schedulesTimer = setInterval(loadSchedules, SCHEDULES_POLL_MS);
   load();
+  loadSchedules();
   navigate({ parts, filter });
   return {
     title: name,
@@ -188,7 +206,7 @@ export const queue = (name, { parts, filter }) => {
         // Only partitions list messages, so a filter, such as the running jobs of a worker, is passed on to them.
         const link = (partition, index) => [index > 0 && ", ", h("a", { class: "name", href: withFilter(urlOf("queues", partition), filter) }, partition)];
         const state = partitions.length ? fact("partitions", partitions.map(link)) : fact("state", "There is no such queue now.");
-        if (live.complete) render(numbers, state);
+        if (live.complete) render(numbers, state, partitions.length > 0 && droppedFacts(duplicates, schedules));
         if (live.complete && !partitions.length) render(timings);
         return;
       }
@@ -196,6 +214,7 @@ export const queue = (name, { parts, filter }) => {
     },
     close() {
       clearInterval(timer);
+      clearInterval(schedulesTimer);
       charts.close();
       redrive.close();
       undo.close();

@@ -1,6 +1,6 @@
 // The Workers tab of a queue: the workers that request its messages, with their leases, followed by the producers.
 
-import { h, simpleTable } from "./dom.js";
+import { actionTable, h, simpleTable } from "./dom.js";
 import { endLeases } from "./end_leases.js";
 import { age, count } from "./format.js";
 import { get, path } from "./http.js";
@@ -41,7 +41,7 @@ export const workers = (queue) => {
     const [{ consumers }, producerSection] = await Promise.all([get(path`v1/queues/${queue}/consumers`), producers(queue)]);
     const rows = stable.stabilize(consumers);
     const none = h("p", { class: "quiet" }, "No worker has requested its messages in the last ten minutes.");
-    const table = scrollRegion("Workers", simpleTable(COLUMNS, rows.map((worker) => disableIfGone(row(worker), stable.isGone(worker)))));
+    const table = scrollRegion("Workers", actionTable(COLUMNS, rows.map((worker) => disableIfGone(row(worker), stable.isGone(worker)))));
     return [rows.length ? [h("p", { class: "quiet" }, workerSummary(consumers)), table] : none, producerSection];
   });
   return tab;

@@ -1,7 +1,7 @@
 // The Schedules view: lists schedules with their next ticks and latest runs, and can create, run, pause and delete them.
 
 import { field, notice, requestDialog } from "./dialog.js";
-import { h, render, simpleTable } from "./dom.js";
+import { actionTable, h, render } from "./dom.js";
 import { count, duration, time } from "./format.js";
 import { getAll, idempotentSender, path, putIfMissing } from "./http.js";
 import { queueLink, topicLink } from "./links.js";
@@ -13,6 +13,14 @@ import { disableIfGone, stableRows } from "./freeze_rows_on_hover.js";
 const POLL_MS = 5000;
 
 const times = (schedule) => (schedule.cron ? `${schedule.cron} (${schedule.time_zone})` : `every ${duration(schedule.interval_seconds)}`);
+
+const relativeTime = (milliseconds) => {
+  if (!milliseconds) return "–";
+  const seconds = Math.round((milliseconds - Date.now()) / 1000);
+  return h("time", { title: time(milliseconds) }, seconds > 0 ? `in ${duration(seconds)}` : `${duration(-seconds)} ago`);
+};
+
+const nextTime = (milliseconds) => (milliseconds && milliseconds < Date.now() + 1000 ? "due" : relativeTime(milliseconds));
 
 export const schedules = () => {
   let items = [];
@@ -71,8 +79,8 @@ export const schedules = () => {
       h("td", { class: "latest-runs" }, runs.cell(schedule)),
       h("td", {}, times(schedule)),
       h("td", {}, schedule.queue ? queueLink(schedule.queue) : topicLink(schedule.topic)),
-      h("td", {}, schedule.left === 0 ? "ended" : time(schedule.next_at_ms), schedule.left > 0 && h("small", {}, `${count(schedule.left)} left`)),
-      h("td", {}, time(schedule.last_at_ms), schedule.failure && h("small", { class: "problem" }, schedule.failure)),
+      h("td", {}, schedule.left === 0 ? "ended" : nextTime(schedule.next_at_ms), schedule.left > 0 && h("small", {}, `${count(schedule.left)} left`)),
+      h("td", {}, relativeTime(schedule.last_at_ms), schedule.failure && h("small", { class: "problem" }, schedule.failure)),
       h("td", { class: "number" }, count(schedule.ticks), schedule.skipped > 0 && h("small", {}, `${count(schedule.skipped)} skipped`)),
       h(
         "td",
@@ -96,7 +104,7 @@ export const schedules = () => {
     render(
       list,
       rows.length
-        ? simpleTable(columns, rows.map((schedule) => disableIfGone(row(schedule), stable.isGone(schedule))))
+        ? actionTable(columns, rows.map((schedule) => disableIfGone(row(schedule), stable.isGone(schedule))))
         : h("p", { class: "quiet" }, "There are no schedules. A schedule enqueues a message at set times."),
     );
   };

@@ -11,6 +11,7 @@ const IDLE_AFTER_MS = 10000;
 /** A queue does not keep up if its workers need this long for the ready messages, once the oldest has waited for `BEHIND_AFTER_MS`. */
 const LONG_WAIT_SECONDS = 600;
 const BEHIND_AFTER_MS = 30000;
+const NAMES_MAX = 3;
 
 const isBehind = (queue) => {
   const acks = Math.max(rateOf(queue, "acked"), recentAttempts(queue).attempts / 60);
@@ -61,6 +62,13 @@ const headline = (stuck, healthy, queues) => {
   return healthy === 1 ? "The only queue keeps up" : `All ${count(healthy)} queues keep up`;
 };
 
+/** Name the queues with the most ready messages, as in "a, b, c and 2 more queues". */
+const largestQueues = (queues) => {
+  const parts = queues.toSorted((a, b) => b.ready - a.ready).slice(0, NAMES_MAX).map((queue) => queueLink(queue.name));
+  if (queues.length > NAMES_MAX) parts.push(pluralize(queues.length - NAMES_MAX, "more queue"));
+  return parts.flatMap((part, index) => [index > 0 && (index < parts.length - 1 ? ", " : " and "), part]);
+};
+
 /** Return the headline and a summary sentence for these causes. `causes` is null until they have loaded. */
 export const statusHeadline = (causes) => {
   if (!live.complete || !causes) return h("h1", {}, "Reading the queues …");
@@ -76,7 +84,7 @@ export const statusHeadline = (causes) => {
   // An idle queue still keeps up if it has had deliveries: its workers may run periodically, and the cluster reports a cause if they are late.
   const healthy = others.length - idle.filter((item) => !item.totals.delivered).length - others.filter(isBehind).length;
   const waiting = idle.reduce((total, item) => total + item.ready, 0);
-  const where = idle.length === 1 ? queueLink(idle[0].name) : `${count(idle.length)} queues`;
+  const where = largestQueues(idle);
   const speed = (name) => rate(sum((item) => rateOf(item, name)));
   return [
     h("h1", {}, headline(stuck, healthy, queues)),

@@ -1,7 +1,7 @@
 // The Tokens view: create, list and revoke tokens.
 
 import { field, requestDialog } from "./dialog.js";
-import { h, render, simpleTable } from "./dom.js";
+import { actionTable, h, render } from "./dom.js";
 import { time } from "./format.js";
 import { getAll, path } from "./http.js";
 import { disableIfGone, stableRows } from "./freeze_rows_on_hover.js";
@@ -23,7 +23,7 @@ export const tokens = () => {
     render(
       list,
       rows.length
-        ? simpleTable(columns, rows.map((token) => disableIfGone(row(token), stable.isGone(token))))
+        ? actionTable(columns, rows.map((token) => disableIfGone(row(token), stable.isGone(token))))
         : h("p", { class: "quiet" }, "There are no tokens: anyone who reaches a node has full access."),
     );
   };
