@@ -9,9 +9,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from raftq.common import text_files
 from raftq.node.exit_codes import Exit, Fatal
-from raftq.node.settings.config_file import explain_toml_error
+from raftq.node.settings.config_file import explain_toml_error, read_toml_text
 
 Table = dict[str, Any]
 #: The keys that lead to a value, such as ("queues", "mails", "rate_limit").
@@ -62,8 +61,7 @@ def dotted(path: KeyPath) -> str:
 def _read(file: Path) -> _Source:
     text = ""
     try:
-        # The final newline makes tomllib report a line number for an error at the very end.
-        text = text_files.read(file).replace("\r\n", "\n").replace("\r", "\n") + "\n"
+        text = read_toml_text(file)
         return _Source(file, text, tomllib.loads(text))
     except OSError as error:
         raise Fatal(Exit.FILE_REFUSED, f"cannot read {file}: {error.strerror}") from error

@@ -19,6 +19,7 @@ from raftq.cli.common.foreign_refusals import ForeignRefusal, for_commands
 from raftq.cli.common.local_node_check import require_local_node
 from raftq.cli.common.option_types import FILE
 from raftq.cli.common.output import echo, echo_exact
+from raftq.cli.common.similar_queue import with_similar_queue
 from raftq.cli.common.suggested_commands import complete_commands
 from raftq.client.encoding.body_encoding import encode_json
 from raftq.client.errors import (
@@ -222,6 +223,7 @@ _ROUTE_TO_COMMAND = (
 
 #: Hint for the user when a node's certificate is signed by an unknown CA.
 _CA_HINT = "add --ca FILE or set RAFTQ_CA, with the CA certificate of the nodes"
+_NO_URL_HINT = "check that the cluster runs, or add --url"
 
 
 class ErrorHints(NamedTuple):
@@ -229,7 +231,7 @@ class ErrorHints(NamedTuple):
     lost.
     """
 
-    unavailable: str = "check that the cluster runs, or add --url"
+    unavailable: str = _NO_URL_HINT
     unknown: str = "check whether it happened before you repeat it"
 
 
@@ -261,9 +263,9 @@ def call_cluster(
         ) as client:
             client._caller.convert_foreign = for_commands
             if url or click.get_current_context().meta.get("raftq.url"):
-                return await operation(client)
+                return await with_similar_queue(client, operation)
             async with require_local_node(lambda: _read_local_cluster(LOCAL_CLUSTER)):
-                return await operation(client)
+                return await with_similar_queue(client, operation)
 
     with errors_as_fatal(hints or ErrorHints()), _warnings_on_stderr():
         return asyncio.run(run())
@@ -287,6 +289,14 @@ def _warnings_on_stderr() -> Iterator[None]:
         log.removeHandler(handler)
 
 
+def _unavailable_hint(hints: ErrorHints) -> str:
+    context = click.get_current_context(silent=True)
+    has_url = context is not None and context.meta.get("raftq.url")
+    if has_url and hints.unavailable == _NO_URL_HINT:
+        return "check the URL, and that the cluster runs"
+    return hints.unavailable
+
+
 @contextlib.contextmanager
 def errors_as_fatal(hints: ErrorHints) -> Iterator[None]:
     """Turn the client's errors into Fatal, with their exit codes."""
@@ -297,7 +307,7 @@ def errors_as_fatal(hints: ErrorHints) -> Iterator[None]:
     except Unavailable as error:
         message = str(error)
         if "is not trusted" not in message:
-            message += f": {hints.unavailable}"
+            message += f": {_unavailable_hint(hints)}"
         elif "check the CA file" in message:
             message += f": {_CA_HINT}"
         raise Fatal(Exit.UNAVAILABLE, complete_commands(message)) from error

@@ -12,6 +12,7 @@ import logging
 import re
 import shlex
 from collections.abc import Iterator
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -70,6 +71,14 @@ def check(source: SourceFile, form: LineFormat) -> Iterator[None]:
         yield from _check_csv(source, start)
     if warning := _encoding_warning(source.path, start) or _carriage_return_warning(source.path, start):
         _log.warning(warning)
+
+
+def count_blank_lines(file: Path) -> int:
+    """Return the number of lines that have only white space, or 0 if the file can no longer be read."""
+    with suppress(OSError, FileRefused), closing(SourceFile(file)) as source:
+        chunks = (chunk for chunk in _iter_chunks(source) if isinstance(chunk, Chunk))
+        return sum(not line.strip() for chunk in chunks for line in chunk.lines)
+    return 0
 
 
 def _unreadable_reason(file: Path, start: bytes) -> str | None:

@@ -121,7 +121,9 @@ def write(queue: str, file: Path, again: bool, json_lines: bool, as_is: bool, ba
         where = f"was written into {queue} earlier" if written.queue_replaced else f"is already in {queue}"
         echo(f"{file} {where}, {written.lines:,} lines: to write it once more, add --again")
     elif written.finished:
-        echo(f"wrote {written.lines:,} lines of {file} into {queue}")
+        blank = file_checks.count_blank_lines(file) if form == "bytes" and not as_is else 0
+        note = f", {blank:,} of them blank" if blank else ""
+        echo(f"wrote {written.lines:,} lines of {file} into {queue}{note}")
     if not written.finished:
         raise Fatal(Exit.UNFINISHED, f"stopped after {written.lines:,} lines of {file}: {resume_hint()}")
 

@@ -11,9 +11,9 @@ from contextlib import suppress
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from raftq.common import text_files
 from raftq.common.node_process import spawn_node
 from raftq.node.local.cluster_file import LocalClusterState, LocalNode
+from raftq.node.settings.config_file import read_toml_text
 
 HOST = "127.0.0.1"
 _LOG_BYTES_MAX = 64 << 20
@@ -39,7 +39,7 @@ def spawn(state: LocalClusterState, node: LocalNode, flags: Sequence[str]) -> su
 def _file_sets_archive(config_file: str | None) -> bool:
     """Return whether the user's settings file has `archive_seconds`, which a variable would override."""
     with suppress(OSError, ValueError):  # the node reports a file that it cannot read
-        return bool(config_file) and "archive_seconds" in tomllib.loads(text_files.read(Path(config_file or "")))
+        return bool(config_file) and "archive_seconds" in tomllib.loads(read_toml_text(Path(config_file or "")))
     return False
 
 

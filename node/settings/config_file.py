@@ -20,14 +20,29 @@ from raftq.node.settings import addresses
 #: If a key under [members] is at least this similar to a setting's name (difflib's ratio, 0 to 1), it is treated as a
 #: misplaced setting.
 _SIMILARITY_MIN = 0.85
+#: Matches a comment, a string in one of TOML's four forms, or a no-break space outside of these.
+_TEXT_OR_NO_BREAK_SPACE = re.compile(
+    r'#[^\n]*|"{3}(?:\\.|[^\\])*?"{3,5}|"(?:\\.|[^"\\\n])*"'
+    r"|'{3}.*?'{3,5}|'[^'\n]*'|\xa0",
+    re.DOTALL,
+)
+
+
+def read_toml_text(file: Path) -> str:
+    """Return the text of a TOML file as tomllib needs it. Raises OSError and ValueError.
+
+    The file may have any line ends, and no-break spaces from a web page. Strings keep their no-break spaces.
+    """
+    text = text_files.read(file).replace("\r\n", "\n").replace("\r", "\n")
+    # The final newline makes tomllib report a line number for an error at the very end.
+    return _TEXT_OR_NO_BREAK_SPACE.sub(lambda found: " " if found[0] == "\xa0" else found[0], text) + "\n"
 
 
 def read(file: Path, names: Collection[str]) -> dict[str, Any]:
     """Return the settings in `file`. Only the keys in `names` are allowed. Raises Fatal(CONFIG)."""
     try:
-        text = text_files.read(file).replace("\xa0", " ")  # text copied from a web page may contain no-break spaces
-        # Append a newline, because tomllib gives no line number for an error at the very end of the text.
-        values = tomllib.loads(f"{text}\n", parse_float=str)  # floats stay text: the `units` module parses them
+        text = read_toml_text(file).replace("\xa0", " ")  # unlike a message body, no setting needs a no-break space
+        values = tomllib.loads(text, parse_float=str)  # floats stay text: the `units` module parses them
     except OSError as error:
         raise Fatal(Exit.CONFIG, f"cannot read the configuration {file}: {error.strerror}") from error
     except tomllib.TOMLDecodeError as error:
@@ -103,11 +118,9 @@ def explain_toml_error(text: str, message: str) -> str:
     position = re.search(r"\(at line (\d+), column \d+\)", message)
     if position is None:
         return message
-    lines = text.splitlines()
+    lines = text.removesuffix("\n").splitlines()
     number = min(int(position[1]), len(lines))  # an error at the end of the text may be reported one line past the end
     line = lines[number - 1].strip()
-    if "\xa0" in lines[number - 1]:
-        return f"line {number}, {line!r}, has a no-break space, as text from a web page may: type a plain space instead"
     if "overwrite" in message or "twice" in message:
         return f"line {number}, {line!r}, repeats a line above: delete one of them"
     return f"line {number} is {line!r}: {_syntax_hint(line, message) or message}"

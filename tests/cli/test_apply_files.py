@@ -107,7 +107,6 @@ def test_an_error_names_the_file_the_line_and_the_cause(tmp_path: Path, text: st
         (b"name: shop", "not YAML"),
         (b"<<<<<<< HEAD", "resolve the merge conflict"),
         (b'name = "a"\n[queues.q]\n[queues.q]', "line 3, '[queues.q]', repeats a line above"),
-        ('name =\xa0"a"'.encode(), "has a no-break space"),
         (CLEAN.encode("cp1252"), "line 7 is not UTF-8"),
     ],
 )

@@ -24,7 +24,7 @@ def source(raftq: Raftq) -> Path:
 
 
 async def test_a_file_goes_through_a_queue(raftq: Raftq, source: Path) -> None:
-    assert await raftq("write", "jobs", "in") == (0, "wrote 6 lines of in into jobs\n", "")
+    assert await raftq("write", "jobs", "in") == (0, "wrote 6 lines of in into jobs, 1 of them blank\n", "")
     assert await raftq("read", "jobs", "out", "--until-empty", "0") == (0, "out has 6 lines of jobs\n", "")
     assert (raftq.folder / "out").read_bytes() == CONTENT
     again = await raftq("write", "jobs", "in")
@@ -42,7 +42,11 @@ async def test_the_refusal_of_a_large_body_names_its_line(raftq: Raftq) -> None:
 
 async def test_a_file_goes_through_a_queue_of_another_namespace(raftq: Raftq, source: Path) -> None:
     assert (await raftq("write", "jobs", "in")).code == 0
-    assert await raftq("write", "jobs", "in", "--namespace", "billing") == (0, "wrote 6 lines of in into jobs\n", "")
+    assert await raftq("write", "jobs", "in", "--namespace", "billing") == (
+        0,
+        "wrote 6 lines of in into jobs, 1 of them blank\n",
+        "",
+    )
     raftq.environment["RAFTQ_NAMESPACE"] = "billing"
     assert await raftq("read", "jobs", "out", "--until-empty", "0") == (0, "out has 6 lines of jobs\n", "")
     refused = await raftq("read", "jobs", "out", "--namespace", "default")
