@@ -396,7 +396,7 @@ class Batches:
         for part in batch.parts:
             part.result = b""
         last_ms = (batch.final_state.ended_ms or 0) + real_batches.BATCH_RETENTION_MS
-        if batch.due_ms < last_ms:
+        if (batch.due_ms or 0) < last_ms:
             batch.due_ms = last_ms
             return 0
         self.stored.remove(batch)
