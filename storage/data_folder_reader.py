@@ -43,3 +43,10 @@ class FolderReader(Database):
     def close(self) -> None:
         super().close()
         os.close(self._lock)
+
+
+class TablesReader(FolderReader):
+    """Opens a folder whose log is unusable. Its `log` is empty."""
+
+    def _after_open(self) -> None:
+        self.log = LogReader(self.folder, 0)  # the data folder itself has no segments

@@ -46,11 +46,12 @@ def _lines(backup: OfflineBackup, file: str | None, size: int) -> Iterator[str]:
     head, failed = backup.head, backup.failed
     yield f"saved cluster {head.cluster_id} at entry {head.index:,} to {file or 'standard output'}: {size:,} bytes"
     when = f", and the state of {format_utc(wall_ms)}" if (wall_ms := backup_time_ms(head)) else ""
-    yield f"It has the tables of {backup.tables_from}, the log of {backup.log_from}{when}."
+    log = f"the log of {backup.log_from}" if backup.has_log else "no log"
+    yield f"It has the tables of {backup.tables_from}, {log}{when}."
     for skipped in backup.voided:
         yield f"Left out: entries {skipped[0]:,} to {skipped[-1]:,}, which the cluster had voided."
     if failed is None:
-        if head.index == backup.last_index:
+        if backup.has_log and head.index == backup.last_index:
             yield "The log was replayed to its end."
         return
     yield (

@@ -18,13 +18,15 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 import lmdb
+from xxhash import xxh3_64_hexdigest
 
-from raftq.node import data_folders
+from raftq.node import data_folders, identity
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.local.cluster_file import ClusterFile
 from raftq.node.offline import recovery
 from raftq.node.offline.offline_replay import Entry, FailedEntry, Replay
 from raftq.node.offline.recovery import FolderSummary
+from raftq.node.reseed import member_file
 from raftq.replication import entries
 from raftq.replication.commands import UnknownCommand
 from raftq.replication.halts import promises
@@ -35,10 +37,10 @@ from raftq.replication.raft.metadata_keys import MEMBERSHIP
 from raftq.replication.replica import MEMORY_ERROR
 from raftq.storage import checkpoint, digest, snapshot
 from raftq.storage.checkpoint import Checkpoint
-from raftq.storage.data_folder_reader import FolderReader
+from raftq.storage.data_folder_reader import FolderReader, TablesReader
 from raftq.storage.database import Database, from_u64, u64
 from raftq.storage.environment import discard
-from raftq.storage.errors import EnvironmentDamaged, commit_failure
+from raftq.storage.errors import EnvironmentDamaged, StorageError, commit_failure
 from raftq.storage.snapshot import SnapshotHead
 
 #: Maximum total size and number of log entries that are read at once.
@@ -63,6 +65,8 @@ class OfflineBackup(NamedTuple):
     later_commands: int
     #: Reasons why acknowledged changes may be missing, and damage that was found.
     warnings: list[str]
+    #: False if the log of `log_from` is unusable.
+    has_log: bool
 
 
 class _Folder(NamedTuple):
@@ -142,6 +146,7 @@ class _Unusable(Exception):
 def _open_folders(folders: Sequence[Path], stack: ExitStack, warnings: list[str]) -> list[_Folder]:
     """Open and lock the readable folders. Raises Fatal if one is in use, or if they belong to different clusters."""
     opened = []
+    without_log: dict[Path, str] = {}
     for folder in folders:
         try:
             summary = recovery.inspect_folder(folder)
@@ -152,10 +157,20 @@ def _open_folders(folders: Sequence[Path], stack: ExitStack, warnings: list[str]
                 raise Fatal(error.code, line) from error
             if error.code is not Exit.DAMAGED:
                 raise
-            warnings.append(f"{folder} was not used: {error}")
+            without_log[folder] = str(error)
         else:
             if summary.damage:
                 warnings.append(f"{folder} is damaged: {summary.damage}")
+    for folder, damage in without_log.items():
+        if (tables := _open_tables(folder, stack, damage, needs_owner=bool(opened))) is None:
+            warnings.append(f"{folder} was not used: {damage}")
+            continue
+        opened.append(tables)
+        warnings.append(
+            f"the log of {folder} was not used: {damage}. Its tables end with entry {tables.summary.last_index:,}. "
+            "Unless another folder has the later entries, messages from then on are missing, and jobs that finished "
+            "then run again. After a crash, that is normally at most the last 10 seconds"
+        )
     if first_cluster := [folder for folder in opened if not folder.summary.is_second_cluster]:
         others = [folder.summary.folder for folder in opened if folder.summary.is_second_cluster]
         warnings += [f"{folder} was not used: it is a second cluster, so back it up alone" for folder in others]
@@ -171,6 +186,23 @@ def _open_folders(folders: Sequence[Path], stack: ExitStack, warnings: list[str]
             Exit.USAGE, f"these folders were restored from different backups ({listed}): name only those of one"
         )
     return opened
+
+
+def _open_tables(folder: Path, stack: ExitStack, damage: str, *, needs_owner: bool) -> _Folder | None:
+    """Open a folder without its log. Return None if its tables are unreadable too.
+
+    The log names the folder's cluster. Tables of an unknown cluster must not be combined with another folder's log.
+    """
+    with suppress(StorageError):
+        stack.enter_context(data_folders.keep_owner(folder))
+        member = member_file.salvage(folder, "")
+        reader = stack.enter_context(closing(TablesReader(folder)))
+        if reader.value("applied_term") is None or (member is None and needs_owner):
+            return None
+        unknown = identity.new(f"unknown-{xxh3_64_hexdigest(reader.value(MEMBERSHIP) or b'')[:8]}", folder.name)
+        owner = unknown if member is None else member.identity
+        return _Folder(recovery.summarize_tables(reader, owner, damage), reader)
+    return None
 
 
 def _preference(folder: _Folder) -> tuple[bool, bool, int]:
@@ -209,6 +241,7 @@ def _write_from(source: _Folder, folders: list[_Folder], work: Path, file: Path,
         failed,
         sum(len(entries.decode(content, 1)[1]) for content, _, _ in later if content[:1] == REGULAR),
         warnings + _missing_majority(newest, folders),
+        has_log=not isinstance(tail.folder.reader, TablesReader),
     )
 
 

@@ -207,6 +207,31 @@ def _summarize(reader: FolderReader) -> FolderSummary:
     )
 
 
+def summarize_tables(reader: FolderReader, owner: Identity, damage: str) -> FolderSummary:
+    """Summarize a folder as if its log ended with the last entry that its tables include."""
+    stored = reader.value(MEMBERSHIP)
+    clocks = decode_clocks(reader.value("clocks"))
+    term = from_u64(reader.value("applied_term") or u64(0))
+    return FolderSummary(
+        folder=reader.folder,
+        identity=owner,
+        term=term,
+        last_index=reader.applied(),
+        last_term=term,
+        committed_index=reader.applied(),
+        configuration=membership.decode_base(stored)[1] if stored else None,
+        clocks=clocks,
+        changed_ms=clocks.wall_ms,
+        committed_ms=clocks.wall_ms,
+        exclusion="",
+        is_second_cluster=bool(second_cluster.verdict(reader.folder, owner.node_uuid)),
+        damage=damage,
+        torn=None,
+        is_standby=False,
+        recovery_point_ms=None,
+    )
+
+
 def _commands(log: LogReader | Format1Log, index: int) -> Iterator[bytes]:
     while index <= log.last:
         chunk = log.entries(index, _READ_BYTES, _READ_ENTRIES)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
@@ -15,6 +16,7 @@ from raftq.cli.main import run
 from raftq.node import identity
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.offline.offline_replay import Replay
+from raftq.node.reseed import member_file
 from raftq.queues import commands, message_format
 from raftq.queues.command_base import HANDLERS
 from raftq.queues.commands import Enqueue, EnqueuePart, PurgeQueue
@@ -242,3 +244,25 @@ def test_folders_that_were_restored_from_different_backups_are_not_combined(tmp_
     assert backup(first, unknown)[0] == [b"1"]
     with pytest.raises(Fatal, match="restored from different backups"):
         backup(first, second)
+
+
+@pytest.mark.parametrize("cluster", ["c1", "unknown"])
+@pytest.mark.parametrize("damage", ["a wrong byte", "no segment", "no log folder"])
+def test_intact_tables_are_saved_without_their_log(tmp_path: Path, backup: Backup, damage: str, cluster: str) -> None:
+    log = entry(put(b"1")), entry(put(b"2"))
+    folder = folder_of(tmp_path / "n1", *log, applied=3)
+    if cluster == "c1":  # a single node has no such file
+        member_file.write(folder, member_file.salvage(folder, "c1"))
+    segment = max(folder.glob("log.*/*.wal"))
+    if damage == "a wrong byte":
+        content = bytearray(segment.read_bytes())
+        content[40] ^= 1
+        segment.write_bytes(content)
+    elif damage == "no segment":
+        segment.unlink()
+    else:
+        shutil.rmtree(segment.parent)
+    bodies, result = backup(folder)
+    assert (bodies, result["cluster_id"].partition("-")[0]) == ([b"1"], cluster)
+    assert "Its tables end with entry 3" in result["warnings"][0]
+    assert backup(folder, folder_of(tmp_path / "n2", *log))[0] == [b"1", b"2"]
