@@ -32,6 +32,8 @@ from raftq.storage.fsync import sync_folder
 
 #: If the data folder is a mount point, the data of an old node moves into a subfolder whose name begins with this.
 MOVED_PREFIX = "moved-aside."
+#: A file among the settings of a node that was installed for a restore, and has not been started with data since.
+AWAITS_RESTORE = "awaits-restore"
 
 
 class Step(NamedTuple):
@@ -80,6 +82,7 @@ class Installation:
         if self.config.data == copied.data:  # the service user can write any path into the installed settings
             self._plan_data()
         self._plan_files()
+        self._plan_restore_marker(start)
         self._plan_restart(copied)
         if machine.has_systemd():
             self._plan_service(start)
@@ -208,6 +211,19 @@ class Installation:
             self.steps.append(Step(f"check the new settings as the user {USER}", self._check_new_settings))
         elif self.steps or self._restarts or not self._is_running:
             self.steps.append(Step(f"check the settings and certificates as the user {USER}", self._run_doctor))
+
+    def _plan_restore_marker(self, start: bool) -> None:
+        """Nodes that start before their restore would form an empty cluster, which accepts messages."""
+        marker = self._etc / AWAITS_RESTORE
+        is_empty = not self._is_running and not (self._data / "data.mdb").exists()
+        if not start and self._is_first and is_empty and not self.config.join:
+            self.steps.append(Step(f"write {marker}", partial(self._write_private, marker, b"")))
+        elif start and marker.exists():
+            if is_empty:
+                line = f"the node was installed with --no-start, and nothing was restored into {self.config.data}"
+                advice = f"To start without data instead, delete {ETC / AWAITS_RESTORE} there"
+                raise Fatal(Exit.CONFIG, f"{line}: run raftq restore on its machine. {advice}")
+            self.steps.append(Step(f"delete {marker}", marker.unlink))
 
     def _plan_restart(self, copied: Config) -> None:
         """The node stops before its settings change, so that the next run starts it after an interruption."""

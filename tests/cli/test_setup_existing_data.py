@@ -29,6 +29,7 @@ def test_a_mistyped_address_does_not_stop_the_node_of_another_cluster(sites):
 @pytest.mark.parametrize("has_run", [True, False])
 def test_rebuilt_machines_do_not_create_a_cluster_that_a_stopped_node_has_been_in(new, has_run):
     new.setup("deploy orders --no-start")  # so the folder never sees the cluster run
+    (new["10.0.0.3"].etc / "awaits-restore").unlink()
     if has_run:
         bootstrap_record.add(new["10.0.0.3"].etc / "bootstrap-record", "orders", "uuid")
     rebuilt = ("10.0.0.1", "10.0.0.2")
@@ -53,3 +54,13 @@ def test_a_failback_warns_of_stranded_messages(sites, has_missed_rotation):
     for options in ("--dry-run", ""):
         assert "Bring over stranded messages" in sites.setup(f"deploy orders --move-aside {options}")
     assert "Bring over" not in sites.setup("deploy orders --move-aside")
+
+
+def test_a_deploy_starts_no_node_whose_restore_never_began(new):
+    new.setup("deploy orders --no-start")
+    new.refuses("deploy orders", "n1: .*nothing was restored")
+    assert not any(machine.states for machine in new.machines.values())
+    for machine in new.machines.values():
+        (machine.root / "var/lib/raftq/data.mdb").touch()
+    assert "the cluster orders runs" in new.setup("deploy orders")
+    assert not any((machine.etc / "awaits-restore").exists() for machine in new.machines.values())

@@ -100,6 +100,7 @@ def test_a_local_cluster(file: Path, tmp_path: Path) -> None:
     state, head = restore.restore_local_cluster(file, folder, 2, 21000)
     assert head.index == 4
     assert ClusterFile(folder).read() == state
+    assert state.archive, "a purge in the restored cluster can be undone"
     assert [(node.id, node.api_url) for node in state.nodes] == [
         ("n1", "http://127.0.0.1:21000"),
         ("n2", "http://127.0.0.1:21001"),
