@@ -141,6 +141,10 @@ class Archive(Protocol):
         """Return the size of the largest queue whose purge fits into the budget, and onto the disk as it is now."""
         ...
 
+    def spare_purge_room(self) -> int:
+        """Like `purge_room`, for a purge that evicts no earlier purge."""
+        ...
+
     async def coverage(self) -> dict[int, list[Span]]:
         """Wait briefly until all applied entries are written, and return the log entries that each stream covers."""
         ...

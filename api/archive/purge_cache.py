@@ -23,7 +23,8 @@ from raftq.queues.archive.queries import Position
 from raftq.queues.archive.records import Leftover, Messages
 from raftq.queues.blocks import Block, encode_block
 from raftq.queues.features.queue_export import MessageCopy
-from raftq.queues.features.replace_keys import REPLACE_KEY
+from raftq.queues.features.replace_keys import REPLACE_KEY, FirstEnqueue, decode_key
+from raftq.queues.views.view import View
 
 #: A request waits this long for the rebuild, which goes on in the background afterwards.
 _WAIT_SECONDS: Final = 2.0
@@ -75,10 +76,10 @@ class PurgedQueue:
     ) -> None:
         self._places = sorted(places)
         self._keys = {
-            item.value.decode() for item in remains if isinstance(item, Leftover) and item.key[:1] == REPLACE_KEY
+            decode_key(item.value)[0] for item in remains if isinstance(item, Leftover) and item.key[:1] == REPLACE_KEY
         }
-        #: Replace key of the purge -> partition -> enqueue time of the newest message with it that has finished since.
-        self._finished: dict[str, dict[int | None, int]] = {}
+        #: Replace key of the purge -> (partition, clock) -> the newest message with that key that has finished since.
+        self._finished: dict[str, dict[tuple[int | None, int | str], FirstEnqueue]] = {}
         self._finished_index = purge.events[0].index
         #: Number of the purge's messages that the archive lacks.
         self.missing = purge.messages - sum(
@@ -103,25 +104,28 @@ class PurgedQueue:
 
     async def update_finished_keys(self, reader: ArchiveReader) -> None:
         if self._keys and self._finished_index < reader.whole.last:
-            async for key, partition, enqueued_at_ms in reader.finished_keys(self._finished_index):
+            async for key, partition, first in reader.finished_keys(self._finished_index):
                 if key in self._keys:
                     times = self._finished.setdefault(key, {})
-                    times[partition] = max(times.get(partition, -1), enqueued_at_ms)
+                    if times.setdefault((partition, first.clock), first).is_before(first):
+                        times[partition, first.clock] = first
             self._finished_index = reader.whole.last
 
-    def finished_keys(self, page: list[MessageCopy], partitions: int | None) -> dict[str, int]:
-        """Return `FromArchive.finished_keys` for a page of one partition. `partitions` is the queue's number now.
+    def has_successor(self, view: View, copy: MessageCopy, first: FirstEnqueue, *, counts_live: bool) -> bool:
+        """Return whether a strictly newer message with the copy's key has finished in the purged queue. With
+        `counts_live`, it may also still be there.
 
         A key replaces only within its partition, unless the queue was created again with other partitions.
         """
-        is_comparable = partitions in (None, self.source.info.partitions)
-        found: dict[str, int] = {}
-        for copy in page:
-            if (key := copy.replace_key) is not None:
-                for partition, at_ms in self._finished.get(key, {}).items():
-                    if not is_comparable or copy.partition is None or partition in (None, copy.partition):
-                        found[key] = max(found.get(key, -1), at_ms)
-        return found
+        if copy.replace_key is None:
+            return False
+        info = self.source.info
+        others = [(partition, other) for (partition, _), other in self._finished.get(copy.replace_key, {}).items()]
+        if counts_live:
+            others += view.first_enqueues(info.key, copy.replace_key).items()
+        if copy.partition is not None and view.partitions(info.key) in (None, info.partitions):
+            others = [(partition, other) for partition, other in others if partition in (None, copy.partition)]
+        return any(first.is_before(other) for _, other in others)
 
     def _place_of(self, copy: MessageCopy) -> _BlockPlace:
         wanted = copy.queue_number, copy.message.number

@@ -285,7 +285,9 @@ def _settings_response(ctx: RequestContext, mode: ArchiveMode) -> Response:
     archive = ctx.shared.archive
     if archive is None or not archive.enabled:
         return ctx.respond(schemas.ArchiveSettings(mode, enabled=False, keep_seconds=0, purge_bytes_max=0))
-    return ctx.respond(schemas.ArchiveSettings(mode, True, archive.keep_seconds, archive.purge_room()))
+    return ctx.respond(
+        schemas.ArchiveSettings(mode, True, archive.keep_seconds, archive.purge_room(), archive.spare_purge_room())
+    )
 
 
 async def forget(ctx: RequestContext) -> Response:

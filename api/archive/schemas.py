@@ -38,6 +38,8 @@ class ArchiveSettings(ResponseStruct):
     #: The purge or deletion of a queue with more bytes than this is not recorded, and cannot be undone. It is
     #: lower while the disk is nearly full, and 0 while the node cannot write its archive.
     purge_bytes_max: Count
+    #: The purge or deletion of a queue with more bytes than this may evict earlier purges, which ends their undo.
+    spare_purge_bytes: Count = 0
 
 
 class ArchiveGap(ResponseStruct):

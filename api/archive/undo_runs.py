@@ -1,11 +1,11 @@
-"""The saved states that belong to one purge or deletion."""
+"""The saved state of the undo of one purge or deletion."""
 
 from __future__ import annotations
 
 from typing import Literal
 
 from raftq.api.archive.reader import Purge
-from raftq.api.archive.runs import R, Run, RunStore
+from raftq.api.archive.runs import Run, RunStore
 from raftq.api.request.context import RequestContext
 
 
@@ -15,14 +15,13 @@ class UndoRun(Run, kw_only=True):
     #: Whether the undo gives the queue its old settings, and whether that step is behind it.
     defines_queue: bool
     is_prepared: bool = False
-    keeps_dedup_ids: bool
-    #: Only nodes of 0.5.0 read this field, and they require it.
-    keeps_replace_keys: bool
     #: The name of the queue that gets the messages, if it is another one.
     to: str | None = None
-    #: True if an undo of this or an earlier purge has run since this purge. Its copies look newer than they are, so
-    #: they must not count as replacements.
-    follows_undo: bool = False
+    #: The cluster's id at the start, so that a recovery changes no identity, and the wall time of the start.
+    cluster_id: str = ""
+    started_ms: int = 0
+    #: Number of messages that were enqueued before a pass that completes a partial undo.
+    enqueued_before: int = 0
     #: Number of messages that this pass has read.
     passed: int = 0
     #: The wall time that decides which messages of the saved page have expired.
@@ -31,10 +30,6 @@ class UndoRun(Run, kw_only=True):
     has_signals: bool = False
 
 
-class Refill(Run, kw_only=True):
-    """Exists if the purge has removed messages of an undo, a replay or a restore, which has enqueued them again."""
-
-
-def store_of_purge(ctx: RequestContext, kind: type[R], key: str, purge: Purge) -> RunStore[R]:
+def store_of_purge(ctx: RequestContext, key: str, purge: Purge) -> RunStore[UndoRun]:
     event = purge.events[0]
-    return RunStore(ctx, ctx.node.replica.stale(), kind, [key, event.purge_id, event.index])
+    return RunStore(ctx, ctx.node.replica.stale(), UndoRun, [key, event.purge_id, event.index])

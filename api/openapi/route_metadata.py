@@ -206,7 +206,7 @@ PROBLEM_NOTES: Final = {
 #: table.
 PROBLEMS: Final[dict[str, tuple[str, ...]]] = {
     "POST /v1/queues/{queue}/messages": ("unknown-batch", "queue-full", "disk-reserve"),
-    "POST /v1/queues/{queue}/copies": ("unknown-batch", "queue-full", "disk-reserve"),
+    "POST /v1/queues/{queue}/copies": ("unknown-batch", "conflict", "queue-full", "disk-reserve"),
     "GET /v1/queues/{queue}/messages": ("conflict",),
     "GET /v1/archive": ("overloaded",),
     "GET /v1/queues/{queue}/archive/messages": ("overloaded",),

@@ -247,4 +247,7 @@ async def _undo_sentence(client: AsyncClient, queue: str) -> str:
         return f"This cannot be undone, because the archive of {queue} is set to {settings.mode}."
     if size > settings.purge_bytes_max:
         return "This cannot be undone, because the queue is too large for the archive or for the free disk space."
-    return f"For {format_duration(settings.keep_seconds)}, {suggest('queues undelete', queue)} can undo this."
+    promise = f"For {format_duration(settings.keep_seconds)}, {suggest('queues undelete', queue)} can undo this"
+    if settings.spare_purge_bytes is not None and size > settings.spare_purge_bytes:
+        return f"{promise}, but it may push earlier purges out of the archive, which then cannot be undone."
+    return f"{promise}, unless later purges fill the archive."

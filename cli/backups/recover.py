@@ -15,7 +15,7 @@ from raftq.cli.backups.backup_age import standby_warning, voter_warning
 from raftq.cli.common.option_types import FOLDER, PATH
 from raftq.cli.common.output import echo
 from raftq.cli.common.suggested_commands import suggest
-from raftq.cli.common.table_output import print_table
+from raftq.cli.common.table_output import format_utc, print_table
 from raftq.common import text_files
 from raftq.node import bootstrap_record, data_folders
 from raftq.node.exit_codes import Exit, Fatal
@@ -175,9 +175,13 @@ def _serve_again(data: Path) -> None:
     except OSError as error:
         raise Fatal(Exit.CONFIG, f"cannot write to {data}: {error.strerror}. Run this as the node's user") from error
     which = "all recoveries so far" if overruled is None else f"the recovery as {overruled.cluster_id}"
+    since = "RECOVERY_POINT" if overruled is None else f"'{format_utc(overruled.point_ms)}'"
     echo(
         f"The node of {data} serves clients again, despite {which}. A later recovery can stop it. Repeat this on the "
-        "other nodes.\nWhile the recovered cluster runs too, both deliver the same messages."
+        "other nodes.\nWhile the recovered cluster runs too, both deliver the same messages.\n"
+        "Warning: this cluster lacks all messages that the recovered cluster has confirmed. Keep that cluster's data, "
+        "back it up, and bring them over with:\n"
+        f"  raftq restore FILE --stranded --since {since}"
     )
 
 

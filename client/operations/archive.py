@@ -125,6 +125,8 @@ class ArchiveSettings(Model, kw_only=True):
     keep_seconds: float
     #: The purge or deletion of a queue with more bytes than this is not recorded.
     purge_bytes_max: int
+    #: A larger purge may evict earlier purges, which ends their undo. None from nodes up to 0.10.0.
+    spare_purge_bytes: int | None = None
 
 
 class ArchiveForgotten(Model, kw_only=True):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime, timedelta
-from typing import Any, TypeVar, Unpack
+from typing import Any, Literal, TypeVar, Unpack
 
 import msgspec
 
@@ -169,7 +169,14 @@ class ReplayOperations(ArchiveOperations):
         fixed = {"purge": plan.purge.id, "messages_per_second": messages_per_second}
         return await self._take_steps(path, body | fixed, plan, on_progress)
 
-    async def begin_restore(self, queue: str, restore_id: str, *, again: bool = False) -> dict[str, Any]:
+    async def begin_restore(
+        self,
+        queue: str,
+        restore_id: str,
+        *,
+        again: bool = False,
+        stage: Literal["begin", "repeat", "end"] | None = None,
+    ) -> dict[str, Any]:
         """Begin or continue a restore, as `raftq restore --queue` does. It needs the scope `produce`.
 
         Returns the response of `POST /v1/queues/{queue}/restores`.
@@ -177,9 +184,17 @@ class ReplayOperations(ArchiveOperations):
         Args:
             restore_id: The start of the request ids with which the restore calls `enqueue_copies`.
             again: Go on although messages of an earlier run may have run before the queue was purged or deleted.
+            stage: Give it if the copies can carry identities. They may do so only if the response has a `salt`.
         """
         request = ApiRequest("POST", f"/v1/queues/{queue_name(queue)}/restores", idempotent=True)
-        return await self._exchange(request, dict[str, Any], {"id": restore_id, "again": again})
+        body = {"id": restore_id, "again": again}
+        if stage is not None:
+            try:
+                return await self._exchange(request, dict[str, Any], body | {"stage": stage})
+            except Refused as error:
+                if unknown_field(error) != "stage":  # a node of 0.10.0 does not know the field
+                    raise
+        return await self._exchange(request, dict[str, Any], body)
 
     async def enqueue_copies(
         self,

@@ -27,7 +27,7 @@ from raftq.queues.archive.records import (
     PURGED,
     REMAINS,
     Cleared,
-    KeyedMessage,
+    KeyedCopy,
     Leftover,
     Messages,
     Record,
@@ -46,7 +46,7 @@ _SEARCH_WORK: Final = 4
 _CACHED_SEGMENTS, _CACHED_CHUNKS = 6, 25_000
 
 _DECODERS: Final[dict[int, Callable[[bytes], Sequence[Record]]]] = {
-    FINISHED: msgspec.msgpack.Decoder(list[KeyedMessage]).decode,
+    FINISHED: msgspec.msgpack.Decoder(list[KeyedCopy]).decode,
     PURGED: msgspec.msgpack.Decoder(list[Messages]).decode,
     EVENTS: msgspec.msgpack.Decoder(list[Cleared]).decode,
     REMAINS: msgspec.msgpack.Decoder(list[Leftover]).decode,

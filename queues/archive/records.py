@@ -11,6 +11,7 @@ import msgspec
 
 from raftq.queues.features.pauses import Pause
 from raftq.queues.features.queue_export import SubscriptionCopy
+from raftq.queues.features.replace_keys import FirstEnqueue
 from raftq.queues.records import QueueRecord
 from raftq.requests import ArchiveMode, ArchiveOutcome
 
@@ -66,6 +67,12 @@ class KeyedMessage(Messages, array_like=True, gc=False):
     """A finished message that had a replace key. This struct and `Messages` can each decode the other's records."""
 
     replace_key: str = ""
+
+
+class KeyedCopy(KeyedMessage, array_like=True, gc=False):
+    """A `KeyedMessage` that was copied, moved or edited, and so is older than its block."""
+
+    first_enqueue: FirstEnqueue | None = None
 
 
 class QueueDefinition(msgspec.Struct):

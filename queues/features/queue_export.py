@@ -19,12 +19,13 @@ from raftq.queues.features import message_ttl, unique_jobs
 from raftq.queues.features.archive_options import ArchiveOptions, ModeRecord
 from raftq.queues.features.batches import cancellations
 from raftq.queues.features.batches.batches import BATCH, PARTS, Batches, decode_batch, decode_parts
+from raftq.queues.features.copy_records import ANONYMOUS, OriginLookup
 from raftq.queues.features.groups.group_pauses import paused_groups
 from raftq.queues.features.message_options import FollowUp
 from raftq.queues.features.metadata import QueueMetadata
 from raftq.queues.features.pauses import Pause, Pauses
 from raftq.queues.features.redrives import REDRIVE, decode_redrive
-from raftq.queues.features.replace_keys import REPLACE_KEY
+from raftq.queues.features.replace_keys import REPLACE_KEY, UNKNOWN_CLOCK, FirstEnqueue, decode_key
 from raftq.queues.features.results import JOB, OUTCOME, JobRecord, decode_job, decode_outcome
 from raftq.queues.features.signals import SignalCopy, Signals, copy_of
 from raftq.queues.features.topics.topics import Topics
@@ -63,6 +64,13 @@ class MessageCopy(NamedTuple):
     blocks_group: bool
     #: Why the message must not be delivered again, or None.
     obsolete: Obsolete | None
+    #: The first enqueue of a message that was copied, or that was moved or edited with a replace key.
+    first: FirstEnqueue | None = None
+    #: The identity of its original, if the message is a recorded copy.
+    identity: bytes | None = None
+
+    def first_enqueue(self, own_clock: int) -> FirstEnqueue:
+        return self.first or FirstEnqueue(own_clock, self.message.enqueued_at_ms)
 
 
 class SubscriptionCopy(NamedTuple):
@@ -124,13 +132,23 @@ class CopyReads(Reads):
             paused_groups=sorted({group for group, pause in pauses if (pause.until_ms or keys.MS_MAX) > now_ms}),
             archive_mode=state.component(ArchiveOptions).modes.get(key, ModeRecord()).mode,
             messages=(
-                self._with_batch_cancellation(
-                    self._copy_of(queue, None if info.partitions is None else offset, message, ids[offset][0], now_ms)
-                )
+                copy
                 for offset, queue in enumerate(queues)
-                for message in self._all_messages(queue)
+                for copy in self._copies(queue, None if info.partitions is None else offset, ids[offset][0], now_ms)
             ),
         )
+
+    def _copies(
+        self, queue: QueueRecord, partition: int | None, dedup_ids: Mapping[int, str], now_ms: int
+    ) -> Iterator[MessageCopy]:
+        origins = OriginLookup(self._state, queue)
+        for message in self._all_messages(queue):
+            copy = self._with_batch_cancellation(self._copy_of(queue, partition, message, dedup_ids, now_ms))
+            if (origin := origins.find(message.number)) is not None:
+                identity, first_ms = origin
+                first = copy.first or FirstEnqueue(UNKNOWN_CLOCK, first_ms)  # only a replace key needs the clock
+                copy = copy._replace(first=first, identity=None if identity == ANONYMOUS else identity)
+            yield copy
 
     def _signals(self, queue: QueueRecord, now_ms: int) -> list[SignalCopy]:
         prefix = self._state.component(Signals).stored_key(queue, "")
@@ -181,6 +199,10 @@ class CopyReads(Reads):
             return self._copy_of(queue, None, message, {}, now_ms)
         except _UNREADABLE:
             return None
+
+    def follow_up_queues(self, batch_number: int) -> list[str]:
+        """Return the keys of the queues that get a message when the batch completes."""
+        return sorted({follow_up.queue for follow_up in self._state.component(Batches).read(batch_number).then})
 
     def subscription_copies(self, key: str) -> list[SubscriptionCopy]:
         """Return the subscriptions of the queue and of its partitions."""
@@ -233,7 +255,8 @@ class CopyReads(Reads):
         txn, position = self._state.txn, (queue.number, message.priority, message.number)
         dedup_id = dedup_ids.get(message.number)
         until = unique_jobs.until_of(dedup_id)
-        replace_key = txn.get(keys.position_key(REPLACE_KEY, *position)) if queue.with_replace_key else None
+        stored_key = txn.get(keys.position_key(REPLACE_KEY, *position)) if queue.with_replace_key else None
+        replace_key, first = decode_key(stored_key) if stored_key else (None, None)
         value = txn.get(keys.position_key(JOB, *position))
         job = JobRecord() if value is None else decode_job(value)
         expires_ms = self._expires_ms(queue, message)
@@ -247,13 +270,14 @@ class CopyReads(Reads):
             partition,
             dedup_id if dedup_id is None or until is None else dedup_id.removeprefix(unique_jobs.PREFIXES[until]),
             until,
-            replace_key.decode() if replace_key else None,
+            replace_key,
             expires_ms,
             then,
             batch,
             job.progress,
             blocks_group=is_retry and has_limit,
-            obsolete=_why_obsolete(is_cancelled=job.cancelled, is_replaced=replace_key == b"", is_expired=is_expired),
+            obsolete=_why_obsolete(is_cancelled=job.cancelled, is_replaced=stored_key == b"", is_expired=is_expired),
+            first=first,
         )
 
     def _with_pending_signal(self, queue: QueueRecord, message: PeekedMessage) -> PeekedMessage:

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from raftq.cli.backups import restore_queue
+from raftq.cli.backups.identified_pages import Provenance
 from raftq.client.client import AsyncClient
 from raftq.client.models import NewMessage
 from raftq.queues import message_format
@@ -20,6 +21,7 @@ from tests.storage.helpers import MADE
 JOBS = "default/jobs"
 #: Lends its header to the tables that a test has built.
 BACKUP = str(MADE[-1] / "backup.raftq")
+PROVENANCE = Provenance("backup", "c1", 0, JOBS)
 
 
 class Scene:
@@ -60,6 +62,12 @@ class Scene:
 
     async def enqueue(self, *messages: NewMessage) -> list[str]:
         return [one.id for one in (await self.client.enqueue("jobs", messages)).messages]
+
+
+def as_command_of_0_10(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let restores send no identities, as if the command or the nodes were of 0.10.0."""
+    begin = AsyncClient.begin_restore
+    monkeypatch.setattr(AsyncClient, "begin_restore", lambda *arguments, again, **_: begin(*arguments, again=again))
 
 
 @pytest.fixture

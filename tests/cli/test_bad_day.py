@@ -10,6 +10,7 @@ from tests.api.archive.conftest import cluster  # noqa: F401 - a fixture
 from tests.api.conftest import serve  # noqa: F401 - a fixture
 from tests.cli.bad_day_helpers import BadDay
 from tests.cli.bad_transfer_helpers import BadTransfer
+from tests.cli.bad_week_helpers import BadWeek
 from tests.cli.repairs_helpers import site  # noqa: F401 - a fixture
 
 #: In the last two, the only message of a page that has options expires between two runs of a restore.
@@ -30,3 +31,11 @@ async def test_a_repeated_repair_loses_and_doubles_nothing_and_counts_truly(site
 )
 async def test_a_repeated_file_transfer_loses_and_doubles_nothing_and_counts_truly(site, monkeypatch, seed) -> None:
     await BadTransfer(site, monkeypatch, seed).check()
+
+
+@pytest.mark.parametrize(
+    "seed",
+    [*range(16), *(pytest.param(seed, marks=[pytest.mark.long, pytest.mark.extended]) for seed in range(16, 200))],
+)
+async def test_after_each_repair_a_message_is_present_finished_superseded_or_reported(site, monkeypatch, seed) -> None:
+    await BadWeek(site, monkeypatch, seed).check()

@@ -45,7 +45,14 @@ from raftq.queues.features.topics.topics import SubscriptionRecord
 from raftq.queues.records import QueueRecord
 from raftq.queues.views.view import PeekedMessage
 from tests.cli.conftest import Raftq
-from tests.cli.queue_copy_helpers import BACKUP, JOBS, Scene, scene  # noqa: F401 - fixtures
+from tests.cli.queue_copy_helpers import (  # noqa: F401 - fixtures
+    BACKUP,
+    JOBS,
+    PROVENANCE,
+    Scene,
+    as_command_of_0_10,
+    scene,
+)
 
 # How a copy treats each field: RESTORED, a kind of `queue_copy.LEFT_OUT`, or INTERNAL for what follows from the
 # others or belongs to no queue. Before you add a name here, add it to `queues/features/queue_export.py` and
@@ -97,7 +104,7 @@ def test_every_field_is_restored_or_printed_as_left_out(kind: Any) -> None:
 
 
 def without_place(one: MessageCopy) -> MessageCopy:
-    return one._replace(message=one.message._replace(number=0), queue_number=0)
+    return one._replace(message=one.message._replace(number=0), queue_number=0, first=None, identity=None)
 
 
 async def test_messages_have_every_field_again(scene: Scene) -> None:
@@ -297,20 +304,21 @@ async def test_purged_messages_return_although_the_queue_remembers_their_dedup_i
     assert scene.bodies() == [b"1"]
 
 
-async def test_an_existing_queue_keeps_its_newer_messages_settings_and_notes(scene: Scene) -> None:
+async def test_an_existing_queue_keeps_its_newer_messages_settings_and_notes(scene: Scene, raftq: Raftq) -> None:
     scene.apply(DefineQueueWithMetadata(JOBS, QueueSettings(lease_ms=5_000), metadata={"tag.team": "red"}))
     held = NewMessage(body=2, dedup_id="a", dedup_until="done")
     await scene.enqueue(NewMessage(body=1, replace_key="key"), held)
     await scene.lose()
     scene.apply(DefineQueueWithMetadata(JOBS, QueueSettings(), metadata={"tag.team": "blue"}))
+    raftq.node.replica.later(1)
     await scene.enqueue(NewMessage(body=3, replace_key="key"), held)
     assert await scene.restore("--add") == {
-        "duplicate": 1,
+        "dedup_id": 1,
         "replaced": 1,
         "setting": ["lease_seconds was 5.0"],
         "note": ["tag.team was red, the existing queue keeps its own"],
     }
-    assert (scene.bodies(), scene.copy().metadata) == ([b"3", b"2"], {"tag.team": "blue"})
+    assert (scene.bodies(), scene.copy().metadata) == ([b"3", b"2", b"2"], {"tag.team": "blue"})
 
 
 @pytest.mark.parametrize(("partitions", "may_read"), [(None, True), (2, True), (None, False)])
@@ -331,6 +339,7 @@ async def test_a_continued_restore_counts_only_the_messages_that_it_adds(
         raise KeyboardInterrupt
 
     if not may_read:
+        as_command_of_0_10(monkeypatch)
         monkeypatch.setattr(AsyncClient, "peek", refuse)
     with monkeypatch.context() as patch:
         patch.setattr("raftq.cli.backups.queue_copy.paginate", interrupted)
@@ -387,6 +396,7 @@ def lose_route(monkeypatch: pytest.MonkeyPatch) -> None:
     async def refuse(*_arguments: Any, **_options: Any) -> None:
         raise Refused(404, {})
 
+    as_command_of_0_10(monkeypatch)
     monkeypatch.setattr(AsyncClient, "enqueue_copies", refuse)
 
 
@@ -432,7 +442,7 @@ async def test_stranded_messages_complete_the_queue_of_an_interrupted_run(scene:
     source = source._replace(messages=iter(list(source.messages)))
     await scene.lose()
     await scene.client.define_queue("jobs", {})
-    await QueueCopier(scene.client, source, "jobs", "backup").add_stranded()
+    await QueueCopier(scene.client, source, "jobs", PROVENANCE).add_stranded()
     assert (scene.copy().subscriptions, scene.copy().info.settings.max_messages) == (source.subscriptions, 1)
 
 
@@ -495,6 +505,7 @@ async def test_an_earlier_restore_does_not_count_once_its_queue_is_emptied(scene
     await scene.enqueue(NewMessage(body=1))
     await scene.lose()
     if not may_read:
+        as_command_of_0_10(monkeypatch)
         monkeypatch.setattr(AsyncClient, "peek", refuse)
     for _ in range(3):
         # Without an archive, nothing says whether the messages of a deleted queue have run.
@@ -514,6 +525,7 @@ async def test_a_repeated_restore_refills_a_purged_partition(scene, monkeypatch,
     await scene.lose()
     await scene.client.define_queue("jobs", {"partitions": 3})
     if not may_read:
+        as_command_of_0_10(monkeypatch)
         monkeypatch.setattr(AsyncClient, "peek", refuse)
     await scene.restore("--add")
     for partition in 1, 2, 1:

@@ -8,7 +8,7 @@ from raftq import AsyncClient, NewMessage
 from raftq.cli.backups.queue_copy import QueueCopier
 from raftq.client.errors import error_for_refusal
 from tests.api.token_helpers import bearer
-from tests.cli.queue_copy_helpers import scene  # noqa: F401 - fixtures
+from tests.cli.queue_copy_helpers import PROVENANCE, scene  # noqa: F401 - fixtures
 
 
 def refuse_once(monkeypatch, method, status):
@@ -73,6 +73,6 @@ async def test_a_token_that_may_only_produce_counts_what_it_has_added(scene, raf
     raftq.node.tokens_required = True
     async with AsyncClient(raftq.node.url, token=token) as client:
         for expected in (2, 0), (0, 2):
-            copier = QueueCopier(client, scene.copy(), "other", "backup")
+            copier = QueueCopier(client, scene.copy(), "other", PROVENANCE)
             await copier.add()
             assert (copier.report.messages, copier.report.restored_before) == expected

@@ -11,7 +11,7 @@ from raftq.client.models import NewMessage
 from raftq.node.exit_codes import Exit
 from raftq.node.offline import restore
 from tests.cli.conftest import Raftq
-from tests.cli.queue_copy_helpers import Scene, scene  # noqa: F401 - a fixture
+from tests.cli.queue_copy_helpers import Scene, as_command_of_0_10, scene  # noqa: F401 - a fixture
 from tests.cli.restore_queue_helpers import BACKUP
 from tests.cli.stranded_messages_helpers import recovery
 
@@ -100,7 +100,7 @@ async def test_all_signals_that_repeated_jobs_wait_for_are_listed_at_once(scene,
 
 
 @pytest.fixture
-async def restored_once(scene, raftq, monkeypatch):  # noqa: F811
+async def restored_once(scene, raftq, monkeypatch, first_release):  # noqa: F811
     """Bring over one stranded message. From then on, the file is a later backup that has this message too."""
     recorded = recovery(raftq.node.replica.clock_ms, raftq.node.replica.clock_ms + 2000)
     raftq.node.replica.later(1)
@@ -108,11 +108,28 @@ async def restored_once(scene, raftq, monkeypatch):  # noqa: F811
     await scene.lose()
     monkeypatch.setattr(stranded_messages, "open_backup", restore_queue.open_backup)
     raftq.node.api.shared.members.own = lambda: MemberReport(recoveries=[recorded])
-    assert (await raftq("restore", str(BACKUP), "--stranded")).code == 0
+    with monkeypatch.context() as patch:
+        if first_release == "0.10.0":
+            as_command_of_0_10(patch)
+        assert (await raftq("restore", str(BACKUP), "--stranded")).code == 0
     later = replace(restore.verify_backup(BACKUP), digest="0" * 32)
     monkeypatch.setattr(restore, "verify_backup", lambda *_: later)
 
 
+@pytest.mark.parametrize("first_release", ["this"])
+@pytest.mark.parametrize("options", [["--stranded"], ["--stranded", "--again"], ["--queue", "jobs", "--add"]])
+async def test_the_messages_of_another_backup_are_recognized(scene, raftq, restored_once, options) -> None:  # noqa: F811
+    ended = await raftq("restore", str(BACKUP), *options)
+    assert (ended.code, ended.error, scene.bodies()) == (0, "", [b"1"])
+
+
+@pytest.mark.parametrize("first_release", ["this"])
+async def test_another_backup_stops_if_a_purge_has_erased_the_records(scene, raftq, restored_once) -> None:  # noqa: F811
+    await scene.client.purge_queue("jobs")
+    assert ((await raftq("restore", str(BACKUP), "--stranded")).code, scene.bodies()) == (Exit.REFUSED, [])
+
+
+@pytest.mark.parametrize("first_release", ["0.10.0"])
 async def test_another_backup_of_the_old_site_doubles_nothing_without_again(scene, raftq, restored_once) -> None:  # noqa: F811
     ended = await raftq("restore", str(BACKUP), "--stranded")
     assert (ended.code, "another backup" in ended.error, scene.bodies()) == (Exit.REFUSED, True, [b"1"])
@@ -121,6 +138,7 @@ async def test_another_backup_of_the_old_site_doubles_nothing_without_again(scen
         assert (ended.code, "may run twice" in ended.error, scene.bodies()) == (0, bool(options), [b"1", b"1"])
 
 
+@pytest.mark.parametrize("first_release", ["0.10.0"])
 async def test_add_warns_that_it_does_not_recognize_the_messages_of_another_backup(raftq, restored_once) -> None:
     for warns in (True, False):
         ended = await raftq("restore", str(BACKUP), "--queue", "jobs", "--add")
@@ -256,7 +274,7 @@ async def test_the_copy_from_an_earlier_backup_does_not_replace_a_newer_message(
     await scene.client.define_queue("jobs", {})
     await scene.client.enqueue_copies("jobs", [older])
     await raftq("restore", str(BACKUP), "--stranded", "--again")
-    assert scene.bodies() == [b"1", b"2"]
+    assert scene.bodies() == [b"2"]
 
 
 async def test_leaving_out_a_dead_letter_in_the_second_run_doubles_no_other(scene, raftq, lose_standby) -> None:  # noqa: F811

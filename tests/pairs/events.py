@@ -198,13 +198,14 @@ def restore(scenario: Scenario, queue: str) -> None:
         # A program has created the queue again, and `--add` keeps the settings of an existing queue.
         scenario.settings = scenario.admin.change_queue(queue, {"dead_letter_queue": scenario.dead})
     words = ["restore", str(scenario.folder / "backup"), "--queue", queue, *(["--add"] if adds else [])]
+    scenario.count(queue, lambda: scenario.command(*words)["messages"])
 
-    def run() -> int:
-        report = scenario.command(*words)
-        scenario.has_lost_dedup_ids = is_new and "dedup_id" in report["left_out"]
-        return report["messages"]
 
-    scenario.count(queue, run)
+def restore_and_undo(scenario: Scenario, queue: str) -> None:
+    """The undo recognizes each message that the restore has brought back."""
+    restore(scenario, queue)
+    undone = scenario.admin.undelete_queue(queue, with_parts=True)
+    assert (undone.enqueued, undone.skipped) == (0, undone.purge.messages), undone
 
 
 def export_and_apply(scenario: Scenario, queue: str) -> None:
@@ -307,7 +308,7 @@ EVENT = {
     ),
     "edit in place": Steps(edit_all),
     "delete + restore": Steps(back_up_and(delete), restore),
-    "purge + restore": Steps(back_up_and(purge), restore),
+    "purge + restore": Steps(back_up_and(purge), restore_and_undo),
 }
 #: The steps come between those of the event, and after them.
 MEANWHILE = {

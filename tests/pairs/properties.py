@@ -54,11 +54,14 @@ def check_delivery(scenario: Scenario) -> None:
 def _check_messages(scenario: Scenario, handled: list[Any]) -> None:
     """Any one message of a dedup id is handled, and the last message of a replace key."""
     has_window = scenario.rows["queue"] != "no dedup window"
+    # The id of a unique job never leaves a copy out, so both jobs run if a producer takes the id before the repair.
+    is_repaired = scenario.rows["event"].endswith(("undo", "restore"))
+    takes_id_first = is_repaired and scenario.rows["meanwhile"] == "producer"
     jobs, survivors = {}, {}
     for n in scenario.sent:
         options = scenario.options(n)
-        is_remembered = has_window and not (n == LATE and scenario.has_lost_dedup_ids)
-        jobs[n] = options.get("dedup_id", n) if is_remembered or "dedup_until" in options else n
+        is_remembered = not (n == LATE and takes_id_first) if "dedup_until" in options else has_window
+        jobs[n] = options.get("dedup_id", n) if is_remembered else n
         survivors[options.get("replace_key", jobs[n])] = jobs[n]
     expect("handled", sorted([jobs.get(n, n) for n in handled], key=str), sorted(survivors.values(), key=str))
 

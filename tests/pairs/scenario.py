@@ -84,7 +84,6 @@ class Scenario(Program):
         #: The ids that the rejected messages had in their queue.
         self.rejected_ids: list[str] = []
         #: Whether a restore has reported that the old messages have lost their dedup ids.
-        self.has_lost_dedup_ids = False
         self._runner = stack.enter_context(asyncio.Runner())
         for client in self.clients:
             stack.callback(lambda client=client: self.await_(client.close()))

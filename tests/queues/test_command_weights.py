@@ -20,6 +20,7 @@ from raftq.queues.commands import (
     DefineQueueWithOptions,
     DefineTopic,
     Enqueue,
+    EnqueueCopies,
     EnqueuePart,
     EnqueueSingles,
     Extend,
@@ -27,6 +28,7 @@ from raftq.queues.commands import (
     Lease,
     LeaseSingles,
     Nack,
+    Origin,
     Publish,
     QueueSettings,
     Reject,
@@ -35,6 +37,7 @@ from raftq.queues.commands import (
     Subscribe,
     Transact,
 )
+from raftq.queues.features.replace_keys import FirstEnqueue
 from tests.queues.command_weights_helpers import GROUPED, PLAIN, enqueue, part, work
 from tests.queues.conftest import QUEUE, Driver
 
@@ -77,6 +80,11 @@ def ack_singles(driver: Any) -> AckSingles:
     return AckSingles(QUEUE, leased.queue_number, receipts, None, list(map(str, range(len(receipts)))), 1_000)
 
 
+def copies(**options: Any) -> EnqueueCopies:
+    origins = [Origin(bytes([1 + at]) * 24, FirstEnqueue(0, at)) for at in range(MANY)]
+    return EnqueueCopies(QUEUE, [part(MANY, **options)], origins=origins)
+
+
 def cases() -> Iterator[Any]:
     def case(name: str, define: Command, make: Callable[[Driver], Command]) -> Any:
         return pytest.param(define, make, id=name)
@@ -87,6 +95,8 @@ def cases() -> Iterator[Any]:
         yield case(f"{kind} enqueue with dedup ids", define, lambda _: enqueue(MANY, ids=True))
         yield case(f"{kind} enqueue with replace keys", define, lambda _: enqueue(MANY, keys=True))
         yield case(f"{kind} enqueue with all", define, lambda _: enqueue(MANY, ids=True, keys=True, delay_ms=9))
+        yield case(f"{kind} copies", define, lambda _: copies())
+        yield case(f"{kind} copies with ids and keys", define, lambda _: copies(ids=True, keys=True))
         many = [part(1, delay_ms=at) for at in range(1, MANY)]
         yield case(f"{kind} enqueue with a delay each", define, lambda _, many=many: Enqueue(QUEUE, many))
         yield case(f"{kind} transaction", define, lambda _: Transact("default", [enqueue(MANY), enqueue(MANY)]))

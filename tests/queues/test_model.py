@@ -106,6 +106,7 @@ from tests.queues.model.age_rules import AgeRules
 from tests.queues.model.archive_rules import ArchiveRules
 from tests.queues.model.batch_rules import BatchRules
 from tests.queues.model.coalescing_rules import CoalescingRules
+from tests.queues.model.copy_rules import CopyRules
 from tests.queues.model.edit_rules import EditRules
 from tests.queues.model.fair_queue_rules import TurnRules
 from tests.queues.model.lease_limit_rules import LeaseLimitRules
@@ -147,6 +148,7 @@ class MachineModel(
     ArchiveRules,
     BatchRules,
     CoalescingRules,
+    CopyRules,
     EditRules,
     LeaseLimitRules,
     OptionRules,
@@ -1145,6 +1147,7 @@ def test_the_state_machine_equals_the_model_through_crashes(monkeypatch: pytest.
     monkeypatch.setattr("raftq.queues.features.groups.fair_schedule.NUMBERS_MAX", 6)
     monkeypatch.setattr("raftq.queues.features.groups.fair_schedule.PREFETCH_COUNT", 2)
     monkeypatch.setattr("raftq.queues.features.topics.publishing.COPIES_MAX", 60)
+    monkeypatch.setattr("raftq.queues.features.copy_records.KEEP_MS", 3_000)
     monkeypatch.setattr("raftq.queues.features.tokens.TOKENS_MAX", 2)
     monkeypatch.setattr("raftq.queues.features.tokens.FIRST_TOKENS_MAX", 2)
     monkeypatch.setattr("raftq.queues.features.tokens.EXPIRED_KEPT_MS", 700)

@@ -30,6 +30,15 @@ from raftq.queues.replies import LeasedRange, RedriveProgress, Reply
 MessageId = tuple[int, int, int]
 
 
+class ReceivedCopy(NamedTuple):
+    identity: bytes
+    first_ms: int
+    at_ms: int
+    outcome: int
+    #: Its sequence number, or None if it was left out.
+    number: int | None
+
+
 class CachedReply(NamedTuple):
     """The reply to the first attempt of a request, cached to make retries idempotent."""
 
@@ -203,6 +212,11 @@ class Message:
     moved_to: str | None = None
     #: For a message that waits for a signal: the queue that it was restored from.
     restored_from: str | None = None
+    #: (clock, time) of the first enqueue, if the message was copied, moved or edited.
+    first: tuple[int | str, int] | None = None
+
+    def first_enqueue(self, incarnation: int) -> tuple[int | str, int]:
+        return self.first or (incarnation, self.enqueued_at_ms)
 
     @property
     def age_start_ms(self) -> int:
@@ -325,6 +339,8 @@ class Queue:
     dedup: dict[str, tuple[int, int, int, int]] = field(default_factory=dict)
     #: Dedup ids of messages with lower sequence numbers are ignored, because a purge has reset them.
     dedup_from_number: int = 0
+    #: The copies that the queue has got since its last purge, also those that it has left out.
+    copies: list[ReceivedCopy] = field(default_factory=list)
     requests: ReplyCache = field(default_factory=dict)
     redrive: RedriveState | None = None
     #: The queue's earlier redrives, newest first.

@@ -21,6 +21,7 @@ import msgspec
 from raftq.chaos.simulation.reference import (
     age_audit,
     batch_audit,
+    copy_audit,
     derived_tables_audit,
     fair_queue_audit,
     message_history_audit,
@@ -64,7 +65,7 @@ from raftq.queues.features.quarantine.quarantines import QUARANTINE
 from raftq.queues.features.queue_moves import MOVE, decode_move
 from raftq.queues.features.queue_options import OPTIONS_TABLE, RATE_MS
 from raftq.queues.features.redrives import REDRIVE, decode_redrive
-from raftq.queues.features.replace_keys import NEWEST, REPLACE_KEY
+from raftq.queues.features.replace_keys import NEWEST, REPLACE_KEY, decode_key
 from raftq.queues.features.results import JOB, OUTCOME, JobRecord, decode_job, decode_outcome
 from raftq.queues.features.schedules.schedules import (
     REPEAT_LIMIT,
@@ -158,6 +159,7 @@ def check(txn: Tables, *, from_version_10: bool = False) -> None:
     _expect_equal("timers by wall time", _read_timers(txn, keys.WALL_TIMER), _expected_wall_timers(txn))
     ends = Counter((decode_outcome(value).expires_ms, key) for key, value in _table(txn, OUTCOME))
     ends.update(batch_audit.expected_cleanup_timers(txn))
+    ends.update(copy_audit.expected_cleanup_timers(txn))
     shared = [(key, decode_shared(value)) for key, value in _table(txn, keys.REQUEST) if is_shared(key)]
     ends.update((cleanup_ms(item.expires_ms), key) for key, item in shared)
     ends.update(timer for timer in _read_timers(txn, keys.CLEANUP_TIMER) if timer[1] == keys.REMOVED)
@@ -171,6 +173,7 @@ def check(txn: Tables, *, from_version_10: bool = False) -> None:
     batch_audit.check(txn, unmoved, from_version_10=from_version_10)
     message_options.check(txn, live)
     signal_audit.check(txn, live)
+    copy_audit.check(txn)
     message_history_audit.check(txn, live)
 
 
@@ -546,7 +549,7 @@ class _QueueAudit:
             if position not in self.live or not aside or block is None or block.count != 1:
                 raise_invariant_broken(f"replace key {replace_key!r} of {position} in {self.queue.key}")
             if replace_key:
-                newest[keys.queue_prefix(NEWEST, self.queue.number) + replace_key] = key
+                newest[keys.queue_prefix(NEWEST, self.queue.number) + decode_key(replace_key)[0].encode()] = key
             elif position in waiting:
                 raise_invariant_broken(f"{position} in {self.queue.key} waits, and was superseded")
         _expect_equal(f"replace keys of {self.queue.key}", dict(self._scan_table(NEWEST)), newest)

@@ -15,8 +15,9 @@ from raftq.api.http.problems import Problem
 from raftq.api.queue_copy import DefinitionCopier
 from raftq.client.errors import Refused
 from raftq.queues import commands, message_format
+from raftq.queues.archive.records import PURGED
 from raftq.queues.features.replay_states import KEEP_MS
-from tests.api.archive.conftest import Cluster
+from tests.api.archive.conftest import BUDGET, Cluster
 from tests.api.archive.helpers import finish
 from tests.api.archive.purges_helpers import JOBS, PATH
 from tests.api.archive.replays_helpers import REPLAY, UNDO, bodies, bodies_of, library, live, purge  # noqa: F401
@@ -167,7 +168,7 @@ async def test_the_copy_of_an_older_purge_does_not_replace_a_newer_value(
         await purge(cluster)
     for item in reversed((await library.archived_purges("jobs")).purges):
         await library.undelete_queue("jobs", purge_id=item.id)
-    assert bodies(cluster) == ["old", "new"]
+    assert bodies(cluster) == ["new"]
 
 
 async def test_partial_restores_the_messages_without_the_setting(cluster: Cluster, library: AsyncClient) -> None:
@@ -365,3 +366,32 @@ async def test_the_first_json_lease_of_a_copy_has_its_progress(cluster: Cluster,
         await client("PUT", f"/v1/queues/{queue}")
         await finish(cluster, f"{PATH}/move", to=queue)
     assert [message.get("progress") for message in await client.lease(queue, max=3)] == [None, {"rows": 500}, None]
+
+
+@pytest.mark.parametrize("meanwhile", ["nothing", "purge", "six days"])
+async def test_a_partial_undo_is_completed_once_the_gap_has_closed(cluster: Cluster, meanwhile: str) -> None:
+    client = await cluster.start(2, BUDGET._replace(seconds=30 * 86_400))
+    await client("PUT", PATH, {"max_messages": 3})
+    for body in "abc":
+        await client.enqueue(body)
+    await client("POST", f"{PATH}/purge", {})
+    await cluster.flush()
+    cluster.apply(commands.Expire(1))
+    cluster.members[0].archive.lose(PURGED)
+    await cluster.flush()
+    cluster.expire()
+    peers = client.replica.members
+    client.replica.members = []
+    partial = await finish(cluster, UNDO, purge=1, partial=True)
+    assert (bodies(cluster), partial["left_out"]["gap"]["count"]) == (["b", "c"], 1)
+    client.replica.members = peers
+    if meanwhile == "purge":
+        await purge(cluster)
+    elif meanwhile == "six days":
+        client.replica.later(6 * 86_400)
+    before = bodies(cluster)
+    result = await finish(cluster, UNDO, purge=1)
+    if meanwhile == "nothing":
+        assert (bodies(cluster), result["enqueued"], result["left_out"].keys()) == (["b", "c", "a"], 3, {"identity"})
+    else:  # the queue may have forgotten which messages it has got
+        assert (bodies(cluster), "gap" in result["left_out"]) == (before, True)

@@ -224,7 +224,7 @@ async def test_an_undo_needs_partial_if_a_part_of_the_purge_is_missing(cluster, 
     detail = await conflict(cluster, UNDO, "archive-gap", purge=purge_id)
     assert f"lacks a part of what jobs had at {DAY} 12:00:00 UTC. If nodes are down, start them." in detail
     [warning] = (await preview(cluster, UNDO, purge=purge_id, partial=True))["warnings"]
-    assert warning.startswith("A partial undo cannot be completed later")
+    assert warning.startswith("If the gap closes")
     result = await finish(cluster, UNDO, purge=purge_id, partial=True)
     assert (result["enqueued"], result["left_out"]["gap"]["count"]) == (0, 2)
 

@@ -8,7 +8,9 @@ import msgspec
 
 from raftq.queues import commands as c
 from raftq.queues import message_format
+from raftq.queues.features.copy_records import IDENTITY_BYTES
 from raftq.queues.features.message_ttl import Expires
+from raftq.queues.features.replace_keys import FirstEnqueue
 from raftq.queues.features.signals import SignalCopy
 from raftq.queues.receipt_checks import check_of
 from raftq.requests import DIED_ALONE
@@ -25,6 +27,20 @@ def enqueue(load: Workload, kind: Any) -> Any:
 def enqueue_with(load: Workload, kind: Any) -> Any:
     parts, options = messages.parts_with_options(load)
     return kind(load.queue(), parts, load.request(), options=options)
+
+
+@generates(c.EnqueueCopies, c.EnqueuePlainCopies, weight=4)
+def enqueue_copies(load: Workload, kind: Any) -> Any:
+    parts, options = messages.parts_with_options(load) if kind is c.EnqueueCopies else (messages.parts(load), [])
+    origins = [_origin(load) for part in parts for _ in range(message_format.count(part.blob))]
+    return kind(load.queue(), parts, load.request(), options=options, origins=origins)
+
+
+def _origin(load: Workload) -> c.Origin:
+    identity = load.random.randrange(load.pick(4, 1_000)).to_bytes(IDENTITY_BYTES, "big")
+    clock = load.pick(load.view.own_clock, load.view.own_clock, "other", "")
+    at_ms = max(load.replicas.wall_ms - load.pick(-1, 0, 1, 100, 400_000), 0)
+    return c.Origin(identity, FirstEnqueue(clock, at_ms), load.random.random() < 0.05)
 
 
 @generates(c.EnqueueSingles, weight=4)

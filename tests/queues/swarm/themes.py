@@ -50,7 +50,11 @@ _CANCELLED_BATCHES = Theme(
     {c.CreateBatch: 4, c.EnqueueWithOptions: 4, c.CancelBatch: 3, c.CloseBatch: 0, c.LeaseBy: 2, c.LeaseGroups: 1},
     {"no batch": 0.2},
 )
-THEMES = (_NONE, _NONE, _BUSY_FAIR_QUEUES, _FAILING_BATCHES, _FAILING_CHAINS, _CANCELLED_BATCHES)
+_REPAIRS = Theme(
+    dict.fromkeys([c.EnqueueCopies, c.EnqueuePlainCopies, c.MoveMessages, c.EditMessage, c.PurgeQueue], 2),
+    {"replace keys": 0.7, "dedup ids": 0.5, "held ids": 0.2},
+)
+THEMES = (_NONE, _NONE, _BUSY_FAIR_QUEUES, _FAILING_BATCHES, _FAILING_CHAINS, _CANCELLED_BATCHES, _REPAIRS)
 _WAITS = Theme(
     dict.fromkeys([c.SendSignal, c.CopySignals, c.MoveMessages, c.EditMessage, c.Transact, c.Ack], 2)
     | dict.fromkeys([c.CreateBatch, c.CloseBatch], 2),

@@ -123,6 +123,7 @@ from raftq.queues.commands import (
 from raftq.queues.features.batches.follow_ups import SendCondition
 from raftq.queues.features.message_ttl import Expires
 from raftq.queues.features.queue_moves import SHORT_STEP_MESSAGES_MAX
+from raftq.queues.features.replace_keys import FirstEnqueue
 from raftq.queues.features.signals import SignalCopy
 from raftq.queues.features.unique_jobs import PREFIXES, HoldsId
 from raftq.queues.machine import Machine
@@ -253,9 +254,24 @@ class Story:
             await self._do(Enqueue("default/forked", sent_parts, request))
         await self._matched_publish()
         await self._retried_deletions()
+        await self._copies()
         await self._do(CreateBatch("default/monthly", [], MONTH_MS, MONTH_MS))
         await self._do(commands.CloseBatch("default/monthly"))
         await self._do(TakeDigest())
+
+    async def _copies(self) -> None:
+        """Copies with each outcome, and a moved message that keeps its first enqueue time."""
+        name = "default/repaired"
+        part = msgspec.structs.replace(_part("copy"), replace_keys=["price"], dedup_ids=["order"])
+        await self._do(DefineQueue(name, QueueSettings()))
+        copies = (1, "old", 5), (1, "old", 5), (2, "old", 4), (3, "old", 6), (4, "", 10**12), (5, "", 0)
+        for index, (original, clock, at_ms) in enumerate(copies):
+            origins = [commands.Origin(bytes([original]) * 24, FirstEnqueue(clock, at_ms), has_successor=not at_ms)]
+            kind = commands.EnqueuePlainCopies if clock else commands.EnqueueCopies
+            request = RequestKey(f"copy-{index}", 60 * MINUTE_MS)
+            options = [AppliedOption(_raw(commands.CopiedProgress(b"1")))]
+            await self._do(kind(name, [part], request, False, options, origins))
+        await self._do(commands.MoveMessages(name, "default/repaired-moved"))
 
     async def _retried_deletions(self) -> None:
         """Cached replies that have outlived their queue, topic, subscription and schedule."""

@@ -32,9 +32,9 @@ def check_limits(model: ModelState, parts: list[EnqueuePart], queue: Queue) -> R
     sizes, known = list[int](), set[str]()
     for _, part in queue_state.split_into_singles(parts):
         dedup_id = part.dedup_ids[0] if part.dedup_ids else None
-        if dedup_id is None or (dedup_id not in known and _find_duplicate(model, queue, dedup_id) is None):
+        if dedup_id is None or (dedup_id not in known and find_duplicate(model, queue, dedup_id) is None):
             sizes.append(len(message_format.unpack(part.blob)[0]))
-        known |= {dedup_id} if dedup_id is not None and _dedup_applies(queue, dedup_id) else set()
+        known |= {dedup_id} if dedup_id is not None and dedup_applies(queue, dedup_id) else set()
     most = settings.max_messages, settings.max_bytes
     has = len(queue.messages), size_of(queue.messages)
     for limit, before, new in zip(most, has, (len(sizes), sum(sizes)), strict=True):
@@ -68,8 +68,8 @@ def _store_one(model: ModelState, meta: Meta, queue: Queue, part: EnqueuePart) -
     [data], settings = message_format.unpack(part.blob), queue.settings
     dedup_id = part.dedup_ids[0] if part.dedup_ids else None
     replace_key = part.replace_keys[0] if part.replace_keys else None
-    if dedup_id is not None and _dedup_applies(queue, dedup_id):
-        if (first := _find_duplicate(model, queue, dedup_id)) is not None:
+    if dedup_id is not None and dedup_applies(queue, dedup_id):
+        if (first := find_duplicate(model, queue, dedup_id)) is not None:
             queue.counts["duplicates"] += 1
             return (first[0], first[1], True), first[2]
         if not dedup_id.startswith(HELD_PREFIX):
@@ -86,14 +86,14 @@ def _store_one(model: ModelState, meta: Meta, queue: Queue, part: EnqueuePart) -
     return (message.priority, message.number, False), queue.number
 
 
-def _dedup_applies(queue: Queue, dedup_id: str) -> bool:
+def dedup_applies(queue: Queue, dedup_id: str) -> bool:
     return queue.settings.dedup_window_ms > 0 or dedup_id.startswith(HELD_PREFIX)
 
 
-def _find_duplicate(model: ModelState, queue: Queue, dedup_id: str) -> tuple[int, int, int] | None:
+def find_duplicate(model: ModelState, queue: Queue, dedup_id: str) -> tuple[int, int, int] | None:
     """Return (priority, sequence number, queue number) of the earlier message with this dedup id, or None."""
     if not dedup_id.startswith(HELD_PREFIX):
-        found = queue.find_duplicate(dedup_id) if _dedup_applies(queue, dedup_id) else None
+        found = queue.find_duplicate(dedup_id) if dedup_applies(queue, dedup_id) else None
         return None if found is None or _is_cancelled_part(model, queue, (found[2], *found[:2])) else found
     message = model.message_options.holder(queue, dedup_id)
     return None if message is None else (message.priority, message.number, queue.number)

@@ -10,7 +10,7 @@ from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.refusals import TOO_EARLY
 from raftq.chaos.simulation.reference.queue_model.signals import wake_if_signalled
 from raftq.chaos.simulation.reference.queue_state import Message, Queue, size_of
-from raftq.queues import message_format
+from raftq.queues import message_format, versions
 from raftq.queues.commands import EditMessage, EnqueuePart
 from raftq.queues.features import redrives
 from raftq.queues.replies import MessageEdited, Refused, Reply
@@ -53,6 +53,8 @@ def edit_message(model: ModelState, meta: Meta, command: EditMessage, queue: Que
     queue.update_round_robin()
     if not any(other.replace_key == replace_key and not other.superseded for other in target.messages):
         message.replace_key = replace_key
+    if model.version >= versions.COPY_ORIGINS:
+        message.first = older.first_enqueue(model.incarnation)
     older.progress = b"" if command.drops_progress else older.progress
     counts = older.failures, older.deliveries, older.enqueued_at_ms, meta.wall_ms
     origin = message_format.DeadLetter(queue.key, *message_id, redrives.EDITED, *counts)

@@ -18,6 +18,7 @@ from raftq.chaos.simulation.reference.queue_model.attempts import check_attempts
 from raftq.chaos.simulation.reference.queue_model.backups import update_backups
 from raftq.chaos.simulation.reference.queue_model.bulk_actions import manage_messages, remove_message
 from raftq.chaos.simulation.reference.queue_model.control_commands import incarnate, skip_ids
+from raftq.chaos.simulation.reference.queue_model.copies import enqueue_copies
 from raftq.chaos.simulation.reference.queue_model.enqueue import (
     check_limits,
     check_options,
@@ -128,6 +129,8 @@ class Model(ModelState):
         if request is None:
             return apply_with_quarantines(self, meta, command)
         kind = next((base for base in _BASE_COMMANDS if isinstance(command, base)), type(command))
+        if isinstance(command, commands.EnqueueCopies):
+            kind = Enqueue if isinstance(command, commands.EnqueuePlainCopies) else commands.EnqueueWithOptions
         request_id = request.id
         if isinstance(command, commands.Transact):
             request_id = f"{command.namespace}\0{request_id}"
@@ -243,6 +246,8 @@ class Model(ModelState):
                 return TOO_EARLY if self.version < command.since else self.batches.close(meta, command)
             case commands.EnqueueWithOptions() if refused := check_options(self, command):
                 return refused
+            case commands.EnqueueCopies():
+                return enqueue_copies(self, meta, command)
             case commands.EnqueueSingles() | commands.LeaseSingles() | commands.AckSingles() if (
                 command.queue in self.partitioned
             ):

@@ -54,6 +54,7 @@ def purge_queue(model: ModelState, command: commands.PurgeQueue, queue: Queue) -
         queue.number = model.last_queue
         queue.messages, queue.leases, queue.retention_check_ms = [], {}, None
         queue.redrive, queue.redrives = None, []
+        queue.copies = []
         queue.counts["removed"] += count
     return replies.Purged(count)
 

@@ -131,6 +131,8 @@ def _copy(model: ModelState, meta: Meta, queue: Queue, older: Message, target_ke
         message.failures, message.deliveries = counts
     if not any(other.replace_key == replace_key and not other.superseded for other in target.messages):
         message.replace_key = replace_key
+    if model.version >= versions.COPY_ORIGINS:
+        message.first = older.first_enqueue(model.incarnation)
     is_redrive = message_format.extension_of(older.data).dead is None
     add_successor(model, meta, target, message, (queue, older), origin, is_redrive=is_redrive)
     if expires_ms is not None:

@@ -1,0 +1,80 @@
+"""Sends the pages of a restore with the origin of each copy, by which the target decides whether it needs the copy."""
+
+from __future__ import annotations
+
+import secrets
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import msgspec
+
+from raftq.api import copy_identities
+from raftq.api.archive.restores import RestoreTarget
+from raftq.api.page_sender import Outgoing, PageSender
+from raftq.api.queue_copy import CopyReport, identified_fields
+from raftq.api.routes.messages.copies import WITH_IDENTITIES, CopyResult
+from raftq.client.errors import Forbidden, Refused
+from raftq.queues.features.copy_records import KEEP_MS
+from raftq.queues.features.queue_export import MessageCopy
+from raftq.queues.features.replace_keys import FirstEnqueue
+
+if TYPE_CHECKING:
+    from raftq.client.client import AsyncClient
+
+
+class Provenance(NamedTuple):
+    """Where the messages of a restore come from."""
+
+    #: Equal ids mean equal messages.
+    content_id: str
+    cluster_id: str
+    #: `View.own_clock` of the backup.
+    clock: int
+    #: The key of the queue. For a partition, the key of its whole queue.
+    queue: str
+
+
+@dataclass
+class IdentifiedPages:
+    _client: AsyncClient
+    _target: str
+    _source_name: str
+    _state: RestoreTarget
+    _report: CopyReport
+    _restore_id: str
+    _provenance: Provenance
+
+    def fields(self, copy: MessageCopy) -> dict[str, Any]:
+        source = self._provenance
+        salt = self._state.salt or ""
+        first = copy.first_enqueue(source.clock)
+        if isinstance(first.clock, int) and source.cluster_id != self._state.cluster_id:
+            first = FirstEnqueue(f"{source.cluster_id}/{first.clock}", first.at_ms)
+        identity = copy_identities.of_copy(copy, source.cluster_id, source.queue, salt)
+        return identified_fields(copy, time.time() * 1000, identity, first, is_again=bool(salt))
+
+    async def send(
+        self, _page: Sequence[MessageCopy], outgoing: Sequence[Outgoing | None], _page_id: str, _partition: int | None
+    ) -> None:
+        # The cached reply gives a retry the right counts, and shows a later run that this one has sent messages.
+        request_id = f"{self._restore_id}{WITH_IDENTITIES}{secrets.token_hex(8)}"
+        await PageSender(self._enqueue, Refused, self._report).send(outgoing, request_id)
+        self._report.restored_before += self._report.counts.pop("repeated", 0)
+
+    async def finish(self) -> None:
+        await self._client.begin_restore(self._target, self._restore_id, stage="end")
+
+    async def _enqueue(self, queue: str, copies: list[dict[str, Any]], request_id: str) -> list[CopyResult]:
+        send = partial(
+            self._client.enqueue_copies, source=self._source_name, request_id=request_id, request_seconds=KEEP_MS / 1000
+        )
+        try:
+            results = await send(queue, copies)
+        except Forbidden:  # a dead letter can name its queue only if the token may send to that queue
+            for fields in copies:
+                fields["dead_letter"] = None
+            results = await send(queue, copies)
+        return msgspec.convert(results, list[CopyResult])

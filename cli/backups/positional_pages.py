@@ -1,0 +1,180 @@
+"""Sends the pages of a restore whose copies cannot carry identities. `api.archive.restores` says when that is so.
+
+Each request id is derived from the source and the position within it, as in releases up to 0.10.0. So any release can
+continue the restore, but only with the same backup.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import time
+from collections.abc import Mapping, Sequence
+from dataclasses import KW_ONLY, dataclass
+from functools import partial
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from raftq.api.archive.restores import RestoreTarget
+from raftq.api.http import identifiers
+from raftq.api.page_sender import Outgoing, PageSender
+from raftq.api.queue_copy import CopyReport, as_new_message, message_fields
+from raftq.api.routes.messages.copies import CopyResult
+from raftq.cli.backups import restore_target
+from raftq.cli.backups.shared_jobs import SharedJobs
+from raftq.client.errors import Refused
+from raftq.client.models import NewMessage, NextMessage
+from raftq.node.exit_codes import Exit, Fatal
+from raftq.queues.features.queue_export import MessageCopy
+from raftq.queues.features.replay_states import KEEP_MS
+
+if TYPE_CHECKING:
+    from raftq.client.client import AsyncClient
+
+#: How long the cluster remembers the id of an enqueue request, so that a rerun adds no duplicates. As for an undo.
+_REQUEST_SECONDS: Final = KEEP_MS / 1000
+
+
+@dataclass
+class PositionalPages:
+    _client: AsyncClient
+    _target: str
+    _source_name: str
+    _state: RestoreTarget
+    _report: CopyReport
+    _shared_jobs: SharedJobs
+    _: KW_ONLY
+    again: bool
+    is_stranded: bool
+    #: The statistics of the target before the restore, or None if the restore has created it.
+    stats: Mapping[str, Any] | None
+
+    def __post_init__(self) -> None:
+        stats = self.stats
+        # Dedup ids are remembered even after a purge. A stranded message needs its id to meet a producer's repetition.
+        self._keeps_dedup_ids = stats is None or self.is_stranded or not stats["totals"]["enqueued"]
+        self._keeps_replace_keys = stats is None or not stats["ready"] + stats["delayed"] + stats["leased"]
+        #: False if the nodes are too old for the route of copies, or if the token may only enqueue.
+        self._sends_copies = True
+        #: For each queue number: the sequence number that the next message would have got before this run added any.
+        self._first_new_sequence = {item.number: item.next_sequence for item in self._state.partitions if item.number}
+
+    def fields(self, copy: MessageCopy) -> dict[str, Any]:
+        fields = message_fields(copy, time.time() * 1000, keeps_dedup_id=self._keeps_dedup_ids)
+        if self.again and self.is_stranded and not self._keeps_replace_keys:
+            fields["replace_key"] = None  # an older message would win if another backup has added it since
+        return fields
+
+    async def send(
+        self, page: Sequence[MessageCopy], outgoing: Sequence[Outgoing | None], page_id: str, partition: int | None
+    ) -> None:
+        suffix = self._state.suffix if partition is None else self._state.partitions[partition].suffix
+        ids = await self._send_outgoing(page, outgoing, page_id, f"-{suffix}")
+        newest = max(self._first_new_sequence, default=0)
+        if newest and any(int(new_id.partition("-")[0]) > newest for new_id in ids):
+            raise restore_target.emptied_meanwhile(self._target)
+        self._count_repeated(sum(map(self._existed_before, ids)))
+
+    async def finish(self) -> None:
+        # older nodes, and a token that cannot read messages: use the `enqueued` counter to tell how many are new
+        if self.stats is not None and not self._first_new_sequence:
+            added = (await self._client.stats(self._target))["totals"]["enqueued"] - self.stats["totals"]["enqueued"]
+            self._count_repeated(max(self._report.messages - max(added, 0), 0))
+
+    def _count_repeated(self, count: int) -> None:
+        self._report.messages -= count
+        self._report.restored_before += count
+
+    async def _send_outgoing(
+        self, page: Sequence[MessageCopy], outgoing: Sequence[Outgoing | None], request_id: str, suffix: str
+    ) -> list[str]:
+        """Return the ids of the new messages.
+
+        Each run decides anew which origins' dead letters it leaves out, so each origin has its own request id. They go
+        first, because their jobs are older than the others.
+        """
+        enqueue = partial(self._enqueue_or_refill, has_expired=any(item.obsolete == "expired" for item in page))
+        origins = [self._shared_jobs.origin(item.source) if item and item.source else None for item in outgoing]
+        ids: list[str] = []
+        for origin in [*dict.fromkeys(filter(None, origins)), None]:
+            part = [item if own == origin else None for item, own in zip(outgoing, origins, strict=True)]
+            part_id = request_id if origin is None else f"{request_id}-o{origin[1]}"
+            ids += await PageSender(enqueue, Refused, self._report).send(part, part_id, suffix)
+        return ids
+
+    async def _enqueue_or_refill(
+        self, queue: str, copies: list[dict[str, Any]], request_id: str, *, has_expired: bool
+    ) -> list[CopyResult]:
+        """Enqueue the copies, also those that an earlier run has put into a partition that was purged since.
+
+        The request id stays the same if the target routes the messages itself, or if the purge came during that run.
+        """
+        results = await self._enqueue(queue, copies, request_id, has_expired=has_expired)
+        purged: dict[int, list[int]] = {}
+        newest = max(self._first_new_sequence, default=0)
+        # Dedup ids outlast a purge, so a copy can count as a duplicate of the earlier run's purged copy.
+        outcomes = ("enqueued", "duplicate") if self._state.continues else ("enqueued",)
+        for index, result in enumerate(results):
+            position = identifiers.parse_message_id(result.id or "") if result.outcome in outcomes else None
+            if position is not None and position[0] < newest and position[0] not in self._first_new_sequence:
+                purged.setdefault(position[0], []).append(index)
+        if purged and len(results) > len(copies):  # messages have expired since, so the positions no longer match
+            is_whole_page = [len(indexes) for indexes in purged.values()] == [len(results)]
+            if not is_whole_page and not self.again:
+                line = (
+                    f"messages have expired, so it is unknown which of a page the purge of {self._target} has removed"
+                )
+                raise Fatal(Exit.REFUSED, f"{line}: add --again, which may add some messages twice")
+            request_id += "" if is_whole_page else " all"
+            purged = {max(purged): list(range(len(copies)))}
+        for number, indexes in purged.items():
+            for index in indexes:
+                if copies[index]["dedup_until"] is None:
+                    copies[index]["dedup_id"] = None
+            refill_id = hashlib.sha256(f"{request_id} {number}".encode()).hexdigest()
+            refilled = await self._enqueue_or_refill(
+                queue, [copies[index] for index in indexes], refill_id, has_expired=has_expired
+            )
+            for index, result in zip(indexes, refilled, strict=False):
+                results[index] = result
+        return results
+
+    async def _enqueue(
+        self, queue: str, copies: list[dict[str, Any]], request_id: str, *, has_expired: bool
+    ) -> list[CopyResult]:
+        needs_copies = any("signal_json" in fields for fields in copies)  # no enqueue can set a signal's value
+        if self._sends_copies or needs_copies:
+            try:
+                results = await self._client.enqueue_copies(
+                    queue, copies, source=self._source_name, request_id=request_id, request_seconds=_REQUEST_SECONDS
+                )
+                return msgspec.convert(results, list[CopyResult])
+            except Refused as error:
+                if needs_copies or error.status not in (HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND):
+                    raise
+                self._sends_copies = False
+        if has_expired and self._state.continues and not self.again:
+            # An ordinary enqueue is recognized as a repetition only if both attempts have message options, or none.
+            line = f"messages have expired, so this token cannot tell what the earlier run has put into {self._target}"
+            raise Fatal(Exit.REFUSED, f"{line}: use a token with admin, or add --again, which may add messages twice")
+        for fields in copies:
+            fields["dead_letter"] = None
+            fields.pop("progress_json", None)
+            if not self._keeps_replace_keys:  # an ordinary enqueue would replace a newer message
+                fields["replace_key"] = None
+        messages = [NewMessage(**_with_next_messages(as_new_message(fields))) for fields in copies]
+        sent = await self._client.enqueue(queue, messages, request_id=request_id, request_seconds=_REQUEST_SECONDS)
+        return [CopyResult("duplicate" if item.duplicate else "enqueued", item.id) for item in sent.messages]
+
+    def _existed_before(self, message_id: str) -> bool:
+        """Return whether an earlier run enqueued this message.
+
+        A repeated request responds with the original message ids.
+        """
+        parsed_id = identifiers.parse_message_id(message_id)
+        return parsed_id is not None and parsed_id[2] < self._first_new_sequence.get(parsed_id[0], 0)
+
+
+def _with_next_messages(fields: Mapping[str, Any]) -> dict[str, Any]:
+    return {**fields, "then": [NextMessage(**_with_next_messages(item)) for item in fields.get("then", ())]}

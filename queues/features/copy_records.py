@@ -1,0 +1,171 @@
+"""Records which originals a queue has got a copy of, and the origin of each copy. `copies` has the rule.
+
+The records contain numbers, times and identities, but no body, key or id of a client. They last for `KEEP_MS`, and are
+never evicted. A copy keeps its identity as long as it keeps its position: a move, an edit or a redrive gives it a new
+one.
+
+Owns the tables COPIED, COPY_PAGE and COPY_COUNT. Invariant: each record in COPIED is listed in one page, which has the
+timer, and whose removal removes the record.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+import msgspec
+
+from raftq.queues import keys, records
+from raftq.queues.expiry import CLEANUP_HANDLERS, GLOBAL_TIMER_HANDLERS, TIMER_LOOKUPS, ExpiryStep
+from raftq.queues.records import QueueRecord
+from raftq.queues.state import State
+
+#: Table: (`owner_of` the queue, identity) -> CopiedRecord. All partitions share the key, because a copy without a
+#: routing key may go to any of them.
+COPIED: Final = keys.table(b"\xf0")
+#: Table: (queue, sequence number of the first stored copy, counter) -> PageRecord, for the copies of one command.
+COPY_PAGE: Final = keys.table(b"\xf1", cleanup_order=241)
+#: Table with a single record: the number of copies in all pages. It exists only while there are pages.
+COPY_COUNT: Final = keys.table(b"\xf2")
+
+KEEP_MS: Final = 7 * 86_400_000
+#: Maximum number of recorded copies in a cluster.
+RECORDS_MAX = 50_000_000
+IDENTITY_BYTES: Final = 24
+#: The identity of a copy whose sender has named no original.
+ANONYMOUS: Final = bytes(IDENTITY_BYTES)
+
+#: (identity, first enqueue time) of one copy.
+_ENTRY: Final = struct.Struct(f">{IDENTITY_BYTES}sQ")
+_PAGE_KEY: Final = struct.Struct(">cIQQ")
+
+
+class CopiedRecord(msgspec.Struct, array_like=True, gc=False):
+    #: The queue or partition that got the copy. Once a purge has renumbered it, the record has no effect.
+    queue_number: int
+    expires_ms: int
+    #: The outcome that later copies of the original get.
+    outcome: int
+
+
+class PageRecord(msgspec.Struct, array_like=True, gc=False):
+    expires_ms: int
+    owner: int
+    #: The first `stored` entries belong to consecutive sequence numbers. The other copies were left out.
+    stored: int
+    entries: bytes
+
+    def record_keys(self) -> Iterator[bytes]:
+        """Yield the key in COPIED for each entry."""
+        prefix = keys.queue_prefix(COPIED, self.owner)
+        return (prefix + identity for identity, _ in _ENTRY.iter_unpack(self.entries))
+
+
+decode_copied = msgspec.msgpack.Decoder(CopiedRecord).decode
+decode_page = msgspec.msgpack.Decoder(PageRecord).decode
+
+
+def owner_of(state: State, queue: QueueRecord) -> int:
+    """Return a number that all partitions of a queue share, and that a purge does not change."""
+    whole = state.partitioned.get(state.whole_queue_key(queue.key))
+    return queue.ids_number if whole is None else whole.number
+
+
+def find(state: State, owner: int, identity: bytes) -> int | None:
+    """Return the recorded outcome if the queue has got a copy of this original."""
+    value = state.txn.get(keys.queue_prefix(COPIED, owner) + identity)
+    if value is None:
+        return None
+    record = decode_copied(value)
+    is_purged = state.queues.peek_number(record.queue_number) is None
+    return None if is_purged or record.expires_ms <= state.cluster.wall_ms else record.outcome
+
+
+def count(state: State) -> int:
+    value = state.txn.get(COPY_COUNT)
+    return 0 if value is None else records.decode_int(value)
+
+
+def _change_count(state: State, change: int) -> None:
+    if total := count(state) + change:
+        state.txn.put(COPY_COUNT, records.encode(total))
+    else:
+        state.txn.delete(COPY_COUNT)
+
+
+def add(state: State, queue: QueueRecord, copies: Sequence[tuple[bytes, int, int]], stored: int) -> None:
+    """Record (identity, first enqueue time, outcome) of copies. The first `stored` are the queue's next messages."""
+    entries = b"".join([_ENTRY.pack(identity, first_ms) for identity, first_ms, _ in copies])
+    page = PageRecord(keys.after(state.cluster.wall_ms, KEEP_MS), owner_of(state, queue), stored, entries)
+    for key, (identity, _, outcome) in zip(page.record_keys(), copies, strict=True):
+        if identity != ANONYMOUS:
+            state.txn.put(key, records.encode(CopiedRecord(queue.number, page.expires_ms, outcome)))
+    last_key = _page_key_at(state, queue, queue.next_number)
+    counter = 0 if last_key is None else _PAGE_KEY.unpack(last_key)[3] + 1
+    page_key = _PAGE_KEY.pack(COPY_PAGE, queue.number, queue.next_number, counter)
+    state.txn.put(page_key, records.encode(page))
+    state.cleanup_timers.add(page.expires_ms, page_key)
+    _change_count(state, len(copies))
+
+
+def _page_key_at(state: State, queue: QueueRecord, number: int) -> bytes | None:
+    """Return the key of the last page that begins at or before this sequence number."""
+    end = _PAGE_KEY.pack(COPY_PAGE, queue.number, number + 1, 0)
+    return next(state.txn.keys(keys.queue_prefix(COPY_PAGE, queue.number), end, reverse=True), None)
+
+
+class OriginLookup:
+    """Finds the origins of a queue's messages. It caches a page, so use it only while the tables do not change."""
+
+    def __init__(self, state: State, queue: QueueRecord) -> None:
+        self._state = state
+        self._queue = queue
+        self._has_pages = _page_key_at(state, queue, queue.next_number) is not None
+        self._key = b""
+        self._numbers = range(0)
+        self._entries = b""
+
+    def find(self, number: int) -> tuple[bytes, int] | None:
+        """Return (identity, first enqueue time) if the message with this sequence number is a recorded copy."""
+        if self._has_pages and number not in self._numbers:
+            self._load(number)
+        if number not in self._numbers:
+            return None
+        return _ENTRY.unpack_from(self._entries, (number - self._numbers.start) * _ENTRY.size)
+
+    def _load(self, number: int) -> None:
+        key = _page_key_at(self._state, self._queue, number)
+        if key is None or key == self._key:
+            return
+        page = decode_page(self._state.txn.get(key) or b"")
+        first = _PAGE_KEY.unpack(key)[2]
+        has_expired = page.expires_ms <= self._state.cluster.wall_ms
+        self._key = key
+        self._numbers = range(first, first if has_expired else first + page.stored)
+        self._entries = page.entries
+
+
+def _on_page_due(step: ExpiryStep, key: bytes) -> None:
+    value = step.state.txn.get(key) or b""
+    step.remove(step.state.cleanup_timers, decode_page(value).expires_ms, key)
+    _after_page_delete(step, key, value)
+
+
+def _after_page_delete(step: ExpiryStep, page_key: bytes, page_value: bytes) -> None:
+    """Remove the page's records, except those that a later copy of the same original has overwritten."""
+    txn = step.state.txn
+    page = decode_page(page_value)
+    record_keys = list(page.record_keys())
+    for key in record_keys:
+        if (value := txn.get(key)) is not None:
+            record = decode_copied(value)
+            if record.queue_number == keys.queue_of(page_key) and record.expires_ms == page.expires_ms:
+                txn.delete(key)
+    step.budget -= len(record_keys)
+    _change_count(step.state, -len(record_keys))
+
+
+GLOBAL_TIMER_HANDLERS[COPY_PAGE] = _on_page_due
+CLEANUP_HANDLERS[COPY_PAGE] = _after_page_delete
+TIMER_LOOKUPS[COPY_PAGE] = lambda state, value: (decode_page(value).expires_ms, state.cleanup_timers)

@@ -1,0 +1,284 @@
+"""An operator's bad week: purges, backups, different repairs, a failover and a failback, while producers keep sending.
+
+The seed decides everything. The oracle knows each confirmed message by its body, which counts the messages in their
+true order. It sees only the bodies in the queue and the output of the commands, and no identity or time of raftq.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from contextlib import nullcontext
+from datetime import UTC, datetime
+from random import Random
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
+
+from raftq.api import queue_copy
+from raftq.api.state.member_reports import MemberReport
+from raftq.cli.backups import restore_queue, stranded_messages
+from raftq.node.exit_codes import Exit
+from raftq.node.offline import restore
+from raftq.queues import commands, message_format
+from raftq.queues.features.unique_jobs import PREFIXES
+from raftq.queues.machine import Machine
+from raftq.replication.commands import Incarnate
+from tests.cli.restore_queue_helpers import BACKUP
+from tests.cli.stranded_messages_helpers import recovery
+
+JOBS = "default/jobs"
+_WINDOW_MS = 300_000
+
+
+class Sent(NamedTuple):
+    cluster: str
+    at_ms: int
+    replace_key: str | None
+    #: None for a unique job too, whose id never excuses a missing message.
+    plain_id: str | None
+
+
+class Backup(NamedTuple):
+    cluster: str
+    index: int
+    tables: Any
+    bodies: Counter[int]
+
+
+class BadWeek:
+    def __init__(self, site, monkeypatch, seed):
+        self.site = site
+        self.monkeypatch = monkeypatch
+        self.random = Random(seed)
+        self.partitions = self.random.choice([None, None, 2])
+        self.cluster = "c1"
+        self.sent: list[Sent] = []
+        self.backups: list[Backup] = []
+        #: Id -> bodies of the purges and deletions that are not undone yet.
+        self.purges: dict[int, Counter[int]] = {}
+        #: The messages that the present cluster has ever held, those that it has held since its last purge, and those
+        #: that a repair has brought since then.
+        self.seen = set()
+        self.unpurged = set()
+        self.copied = set()
+        self.acked = set()
+        #: The messages that may have a second identity, from a move, `--again` or another cluster.
+        self.renamed = set()
+        #: The messages of which a copy has given up its key, because the original was there too.
+        self.keyless = set()
+        self.story = []
+
+    async def check(self):
+        status = self.site.replica.status
+        self.monkeypatch.setattr(self.site.replica, "status", lambda: replace(status(), cluster_id=self.cluster))
+        self.monkeypatch.setattr(queue_copy, "PAGE_MESSAGES", 3)
+        self.head = restore.verify_restorable(BACKUP)
+        self._define()
+        try:
+            await self._do(self.produce, self.back_up)
+            await self._do(*self.random.choices([self.produce, self.back_up, self.ack, self.move], k=3))
+            await self._do(self.random.choice([self.purge, self.delete]))
+            await self._days(6)
+            while self.purges:
+                await self._do(self.undo)
+            if self.random.random() < 0.6:
+                await self._do(self.fail_over)
+        except AssertionError as error:
+            error.add_note(", ".join(self.story))
+            raise
+
+    async def _days(self, count):
+        events = [self.produce, self.back_up, self.ack, self.wait, self.move, self.delete]
+        await self._do(*self.random.choices([*events, *[self.purge, self.undo, self.restore] * 2], k=count))
+
+    async def _do(self, *events):
+        for event in events:
+            self.story.append(event.__name__)
+            await event()
+
+    # Producers, workers and mistakes
+
+    def _define(self):
+        self.site.cluster.apply(commands.DefineQueue(JOBS, commands.QueueSettings(), partitions=self.partitions))
+
+    def _send(self):
+        name = self.random.choice("ab")
+        kind = self.random.choice(["none", "key", "key", "key", "id", "id", "key and id", "done", "leased"])
+        replace_key = name if "key" in kind else None
+        plain_id = name if "id" in kind else None
+        dedup_id = PREFIXES[kind] + name if kind in PREFIXES else plain_id
+        blob = message_format.pack([message_format.pack_message(b"%d" % len(self.sent))])
+        done = self.site.cluster.apply(
+            commands.Enqueue(JOBS, [commands.EnqueuePart(0, 0, blob, None, [dedup_id], [replace_key])])
+        )
+        if not done.reply.messages()[0][3]:
+            self.sent.append(Sent(self.cluster, done.wall_ms, replace_key, plain_id))
+        self._present()
+
+    async def produce(self):
+        for _ in range(self.random.randint(3, 8)):
+            self._send()
+
+    async def ack(self):
+        for message in await self.site.client.lease("jobs", max=self.random.choice([2, 20])):
+            await self.site.client.ack("jobs", [message.receipt])
+            self.acked.add(message.body)
+
+    async def wait(self):
+        self.site.replica.later(self.random.choice([100, 400]))
+        self.site.cluster.expire()
+
+    async def move(self):
+        """Moved messages arrive later than messages that are newer."""
+        self.renamed |= set(self._present())
+        await self.site.client.move_messages("jobs", to="aside")
+        await self.site.client.move_messages("aside", to="jobs")
+
+    async def back_up(self):
+        tables = self.site.cluster.members[0].copy_of_tables()
+        self.backups.append(Backup(self.cluster, self.site.replica.index, tables, self._present()))
+
+    async def purge(self):
+        await self._empty(self.site.client.purge_queue)
+
+    async def delete(self):
+        await self._empty(self.site.client.delete_queue)
+
+    async def _empty(self, remove):
+        if bodies := self._present():
+            await remove("jobs")
+            self.site.cluster.expire()
+            self._define()
+            self.purges[(await self.site.client.archived_purges("jobs")).purges[0].id] = bodies
+            self.unpurged.clear()
+            self.copied.clear()
+
+    # Repairs
+
+    async def undo(self):
+        if self.purges:
+            purge_id = self.random.choice(list(self.purges))
+            await self._repair(self.purges.pop(purge_id), "queues", "undelete", "jobs", "--yes", f"--purge={purge_id}")
+
+    async def restore(self):
+        backup = self.random.choice(self.backups)
+        await self._restore(backup, backup.bodies, "--queue", "jobs", "--add")
+
+    async def _restore(self, backup, bodies, *options):
+        head = replace(self.head, cluster_id=backup.cluster, digest=f"{backup.index:032x}")
+        self.monkeypatch.setattr(restore, "verify_restorable", lambda _file: head)
+        for module in restore_queue, stranded_messages:
+            self.monkeypatch.setattr(module, "open_backup", lambda _file: nullcontext(Machine(backup.tables).view()))
+        await self._repair(bodies, "restore", str(BACKUP), *options)
+
+    async def fail_over(self):
+        """The old site goes on for a while, perhaps with a clock that is ahead, and is backed up twice."""
+        await self._do(self.produce)
+        replica = self.site.replica
+        parted_ms = replica.clock_ms
+        standby = self._state()
+        shared = len(self.sent)
+        self.renamed |= set(range(shared))
+        replica.clock_ms += self.random.choice([0, 30_000])
+        await self._do(self.ack, self.produce, self.back_up, self.produce, self.back_up)
+        old_site = self._state()
+        old_backups = self.backups[-2:]
+        await self._switch("c2", standby, parted_ms + 3000)
+        self.site.cluster.apply(Incarnate())
+        self.site.cluster.apply(commands.SkipIds())
+        record = replace(recovery(parted_ms, parted_ms + 2000), cluster_id="c2", old_cluster_id="c1")
+        self.site.raftq.node.api.shared.members.own = lambda: MemberReport(recoveries=[record])
+        await self._do(*self.random.choices([self.produce, self.ack], k=self.random.randrange(2)))
+        for backup in self.random.sample(old_backups, 2):
+            self.story.append("stranded")
+            await self._restore(backup, Counter(body for body in backup.bodies if body >= shared), "--stranded")
+        await self._days(2)
+        await self._do(self.produce, self.back_up)
+        self.story.append("failback")
+        await self._switch("c1", old_site, replica.clock_ms + 60_000)
+        confirmed = Counter(body for body in self.backups[-1].bodies if self.sent[body].cluster == "c2")
+        since = f"{datetime.fromtimestamp(record.point_ms // 1000, UTC):%Y-%m-%d %H:%M:%S}"
+        for _ in range(2):
+            await self._restore(self.backups[-1], confirmed, "--stranded", "--since", since)
+
+    def _state(self):
+        tables = self.site.cluster.members[0].copy_of_tables()
+        return tables, set(self.seen), set(self.unpurged), set(self.copied), set(self.acked)
+
+    async def _switch(self, cluster, state, clock_ms):
+        member = self.site.cluster.members[0]
+        tables, self.seen, self.unpurged, self.copied, self.acked = state
+        self.cluster = cluster
+        self.site.replica.clock_ms = clock_ms
+        member.folder = member.folder.with_name(f"{member.folder.name}-{cluster}")
+        await member.restart(tables)
+
+    async def _repair(self, source, *command):
+        before = self._present()
+        first_new = len(self.sent)
+        propose = self.site.replica.propose
+        rate = self.random.choice([0, 0.5, 1])
+
+        def after_producers(proposed, *others):
+            """These messages are in the log before the copies, but were in no table when the node looked."""
+            if isinstance(getattr(proposed, "command", proposed), commands.Enqueue) and self.random.random() < rate:
+                self._present()
+                self._send()
+            return propose(proposed, *others)
+
+        with self.monkeypatch.context() as patch:
+            patch.setattr(self.site.replica, "propose", after_producers)
+            ended = await self.site.raftq(*command, "--json")
+            if ended.code == Exit.REFUSED and "--again" in ended.error:
+                self.story.append("--again")
+                assert self._present() == before, ended
+                self.renamed |= set(source)
+                ended = await self.site.raftq(*command, "--json", "--again")
+        assert ended.code == 0, ended
+        self._judge(source, before, before + Counter(range(first_new, len(self.sent))), ended)
+
+    # The oracle
+
+    def _judge(self, source, before, live, ended):
+        """`live` has the messages from `before`, and those that were sent during the repair."""
+        present = self._present()
+        counts = Counter({kind: entry["count"] for kind, entry in ended.json["left_out"].items()})
+        for body in live - present:
+            assert self._is_superseded(body, present), f"{body} was removed, and no newer message has its key: {ended}"
+        missing = [body for body in source if body not in present and body not in self.acked]
+        repetitions = [body for body in missing if not self._is_superseded(body, self.seen)]
+        for body in repetitions:
+            assert self._is_repeated(body), f"{body} is lost, {self.sent[body]}: {ended}"
+        assert len(repetitions) <= counts["duplicate"], f"{repetitions} are not reported: {ended}"
+        for body, count in (present - live).items():
+            if body in source and body not in self.renamed:
+                assert count + (body in self.copied) == 1, f"{body} is doubled: {ended}"
+        if "fail_over" not in self.story:  # all times are from one clock
+            holders = [_body(copy) for copy in self.site.copy("jobs").messages if copy.replace_key is not None]
+            outdated = [body for body in present - live if self._is_superseded(body, set(holders) & set(before))]
+            assert set(outdated) <= self.keyless, f"{outdated} run after their successors: {ended}"
+        if "queues" not in ended.json:  # --stranded prints no total of earlier runs
+            reported = sum(ended.json.get(name, 0) for name in ("messages", "enqueued", "restored_before"))
+            assert reported + counts["repeated"] + counts["replaced"] + counts["duplicate"] == source.total(), ended
+        self.copied |= set(present - live)
+        self.keyless |= {_body(copy) for copy in self.site.copy("jobs").messages if copy.replace_key is None}
+
+    def _is_superseded(self, body, others):
+        key = self.sent[body].replace_key
+        return key is not None and any(other > body and self.sent[other].replace_key == key for other in others)
+
+    def _is_repeated(self, body):
+        own = self.sent[body]
+        others = [self.sent[other] for other in self.unpurged if other != body]
+        is_near = [other.plain_id == own.plain_id and abs(other.at_ms - own.at_ms) < _WINDOW_MS for other in others]
+        return own.plain_id is not None and any(is_near)
+
+    def _present(self):
+        present = Counter(map(_body, self.site.copy("jobs").messages))
+        self.seen |= set(present)
+        self.unpurged |= set(present)
+        return present
+
+
+def _body(copy):
+    return int(message_format.unpack_message(copy.message.data).body)

@@ -1,0 +1,220 @@
+"""Undos and restores give each copy its origin, also next to older releases. `test_bad_day` generates the sequences."""
+
+# ruff: noqa: F811 - imported fixtures
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from raftq import AsyncClient, NewMessage, NextMessage
+from raftq.api import copy_identities, queue_copy
+from raftq.api.archive.runs import RunStore
+from raftq.cli.backups.identified_pages import IdentifiedPages
+from raftq.cli.backups.restore_queue import open_backup
+from raftq.client.errors import NotFound, Refused
+from raftq.node.exit_codes import Exit
+from raftq.node.offline import restore
+from raftq.queues import commands, message_format, versions
+from raftq.replication.commands import SetVersion
+from tests.api.archive.conftest import cluster  # noqa: F401 - a fixture
+from tests.api.conftest import serve  # noqa: F401 - a fixture
+from tests.cli.queue_copy_helpers import BACKUP, as_command_of_0_10, scene  # noqa: F401 - a fixture
+from tests.cli.repairs_helpers import site  # noqa: F401 - a fixture
+from tests.storage.helpers import MADE
+
+BEFORE_ORIGINS = pytest.mark.machine_version(versions.COPY_ORIGINS - 1)
+
+
+def bodies(site):
+    return [int(message_format.unpack_message(copy.message.data).body) for copy in site.copy("jobs").messages]
+
+
+def test_identities_differ_in_each_part_of_their_position_and_never_change():
+    plain = ["c1", "default/jobs", 1, 2, 3]
+    others = [[*plain[:at], value, *plain[at + 1 :]] for at, value in enumerate(["c2", "team/jobs", 9, 9, 9])]
+    assert len({copy_identities.of_position(*position) for position in [plain, *others]}) == 6
+    assert copy_identities.of_position(*plain).hex() == "6721539e3d0a727646ce0000000000000002000000000003"
+
+
+async def test_an_undo_does_not_replace_a_newer_message_that_is_still_in_the_log(site, monkeypatch):
+    await site.send(replace_key="price")
+    await site.cause_need_for("undo of a purge")
+    newer = commands.EnqueuePart(0, 0, message_format.pack([message_format.pack_message(b"2")]), replace_keys=["price"])
+    propose = site.replica.propose
+
+    def after_producer(command, *others):
+        if isinstance(getattr(command, "command", command), commands.Enqueue):
+            site.cluster.apply(commands.Enqueue("default/jobs", [newer]))
+        return propose(command, *others)
+
+    monkeypatch.setattr(site.replica, "propose", after_producer)
+    assert ((await site.client.undelete_queue("jobs")).left_out["replaced"].count, bodies(site)) == (1, [2])
+
+
+async def test_an_undo_after_a_restore_adds_only_the_later_messages(site):
+    await site.send(dedup_id="a")
+    site.back_up()
+    await site.client.enqueue("jobs", [NewMessage(body=2)])
+    await site.client.delete_queue("jobs")
+    site.cluster.expire()
+    await site.repair("restore")
+    undone = await site.client.undelete_queue("jobs")
+    assert (undone.enqueued, undone.left_out["repeated"].count, bodies(site)) == (1, 1, [1, 2])
+    await site.client.undelete_queue("jobs", again=True)
+    assert bodies(site) == [1, 2, 1, 2]
+
+
+async def test_a_finished_copy_supersedes_only_what_is_older_than_its_original(site):
+    for body in 1, 2, 3:
+        await site.client.enqueue("jobs", [NewMessage(body=body, replace_key="price")])
+        await site.cause_need_for("undo of a purge")
+    third, second, first = (await site.client.archived_purges("jobs")).purges
+    await site.client.undelete_queue("jobs", purge_id=second.id)
+    await site.client.ack("jobs", [message.receipt for message in await site.client.lease("jobs")])
+    for purge, expected in (first, []), (third, [3]):
+        await site.client.undelete_queue("jobs", purge_id=purge.id)
+        assert bodies(site) == expected
+
+
+async def test_a_copy_by_an_older_release_does_not_pass_for_a_newer_message(site, monkeypatch):
+    for body in 1, 2:
+        await site.client.enqueue("jobs", [NewMessage(body=body, replace_key="price")])
+        await site.cause_need_for("undo of a purge")
+    save = RunStore.save
+
+    def as_new(copy, now_ms, identity, _first, **_):
+        fields = queue_copy.message_fields(copy, now_ms, keeps_dedup_id=True)
+        return fields | {"enqueued_at_ms": now_ms, "identity": identity.hex()}
+
+    with monkeypatch.context() as patch:
+        patch.setattr(RunStore, "save", lambda store, run: save(store, msgspec.structs.replace(run, salt=None)))
+        patch.setattr(queue_copy, "identified_fields", as_new)
+        await site.client.undelete_queue("jobs", purge_id=(await site.client.archived_purges("jobs")).purges[1].id)
+    await site.client.undelete_queue("jobs")
+    assert bodies(site) == [1, 2]
+
+
+async def test_again_repeats_a_finished_restore_and_continues_an_interrupted_one(scene, monkeypatch):
+    await scene.enqueue(NewMessage(body=1, dedup_id="a"))
+    await scene.lose()
+    await scene.restore()
+
+    async def fail(_pages):
+        raise Refused(507, {})
+
+    with monkeypatch.context() as patch:
+        patch.setattr(IdentifiedPages, "finish", fail)
+        assert (await scene.run("--add", "--again")).code != 0
+    for options, count in (["--again"], 2), ([], 2), (["--again"], 3):
+        await scene.restore("--add", *options)
+        assert scene.bodies() == [b"1"] * count
+
+
+async def test_a_backup_of_another_cluster_replaces_nothing_and_gives_way_to_nothing(scene, raftq, monkeypatch):
+    await scene.enqueue(NewMessage(body=1, replace_key="price"))
+    await scene.lose()
+    raftq.node.replica.later(1)
+    await scene.enqueue(NewMessage(body=2, replace_key="price"))
+    verify = restore.verify_restorable
+    monkeypatch.setattr(
+        restore, "verify_restorable", lambda file: msgspec.structs.replace(verify(file), cluster_id="x")
+    )
+    assert (await scene.restore("--add"), scene.bodies()) == ({"replace_key": 1}, [b"2", b"1"])
+
+
+@BEFORE_ORIGINS
+async def test_a_restore_that_began_before_the_upgrade_is_continued(scene):
+    await scene.enqueue(NewMessage(body=1), NewMessage(body=2, replace_key="price"))
+    await scene.lose()
+    await scene.enqueue(NewMessage(body=3, replace_key="price"))
+    await scene.restore("--add")
+    scene.apply(SetVersion(versions.COPY_ORIGINS))
+    assert ((await scene.run("--add", "--json")).json["restored_before"], scene.bodies()) == (1, [b"3", b"1"])
+
+
+@BEFORE_ORIGINS
+async def test_a_copy_with_an_identity_is_refused_before_the_upgrade(serve):
+    client = await serve()
+    await client.enqueue(1)
+    reply = await client("POST", "/v1/queues/jobs/copies", {"messages": [{"body": 1, "identity": "a" * 48}]})
+    assert (reply.status, reply.json["reason"]) == (409, "version")
+
+
+@pytest.mark.parametrize("tool", ["undo", "replay"])
+async def test_an_undo_or_a_replay_waits_for_the_upgrade_of_all_nodes(site, monkeypatch, tool):
+    await site.send()
+    await site.cause_need_for("undo of a purge")
+    monkeypatch.setattr(commands.EnqueueCopies, "since", versions.VERSION_MAX + 1)
+    index = site.replica.index
+    reply = await site.cluster.client("POST", f"/v1/queues/jobs/archive/{tool}", {})
+    assert (reply.status, "upgrade the older nodes" in reply.json["detail"], site.replica.index) == (409, True, index)
+
+
+async def test_a_released_command_gets_no_new_field_because_it_would_refuse_it(scene):
+    await scene.enqueue(NewMessage(body=1, dedup_id="a", dedup_until="done"))
+    target = await scene.client.begin_restore("jobs", "restore-a-1")
+    [result] = await scene.client.enqueue_copies("jobs", [{"body": 2, "dedup_id": "a", "dedup_until": "done"}])
+    assert (target.keys(), result.keys()) == ({"partitions", "suffix", "continues", "warnings"}, {"outcome", "id"})
+
+
+@pytest.mark.parametrize("release", ["0.9.0", "0.10.0"])
+async def test_an_older_command_does_not_double_a_restore_with_identities(scene, monkeypatch, release):
+    await scene.enqueue(NewMessage(body=1))
+    await scene.lose()
+    await scene.restore()
+
+    async def skip(*_, **__):
+        raise NotFound(404, {})
+
+    as_command_of_0_10(monkeypatch)
+    if release == "0.9.0":
+        monkeypatch.setattr(AsyncClient, "begin_restore", skip)
+    ended = await scene.run("--add")
+    assert (ended.code, "newer than 0.10.0" in ended.error, scene.bodies()) == (Exit.REFUSED, True, [b"1"])
+
+
+@pytest.mark.parametrize("folder", [each for each in MADE if (each / "backup.raftq").exists()], ids=lambda f: f.name)
+async def test_the_backup_of_each_release_is_restored_once(raftq, folder):
+    with open_backup(folder / "backup.raftq") as view:
+        count = len(list(view.copy("default/jobs", 0).messages))
+    command = "restore", str(folder / "backup.raftq"), "--queue", "jobs", "--add", "--json"
+    results = [(await raftq(*command)).json for _ in range(2)]
+    assert [(each["messages"], each["restored_before"]) for each in results] == [(count, 0), (0, count)]
+    assert count
+
+
+async def test_a_stranded_batch_is_named_with_its_follow_up(site):
+    for name in "shared", "untouched":
+        await site.client.batch(name, then=NextMessage(queue="reports", body=1)).create()
+    site.lose_standby()
+    await site.client.batch("month-end", then=NextMessage(queue="invoices", body=1)).create()
+    await site.send(batch="shared")
+    await site.cause_need_for("restore --stranded")
+    new, shared = (await site.repair("restore --stranded", "--json")).json["left_out"]["stranded_batch"]["details"]
+    assert (new, shared.startswith("shared: follow-up to reports (")) == ("month-end: follow-up to invoices", True)
+
+
+async def test_since_needs_stranded_and_a_backup_that_reaches_that_time(raftq):
+    assert (await raftq("restore", BACKUP, "--queue", "jobs", "--since", "1h")).code == Exit.USAGE
+    assert "before --since" in (await raftq("restore", BACKUP, "--stranded", "--since", "2200-01-01")).error
+
+
+async def test_a_failback_from_too_late_a_time_reports_what_stays_behind(site):
+    await site.send()
+    site.cluster.apply(commands.SkipIds())
+    await site.send()
+    site.replica.later(60)
+    await site.send()
+    await site.cause_need_for("restore --stranded")
+    result = (await site.repair("restore --stranded", "--json", "--since", "2027-01-15 08:00:30Z")).json
+    assert (result["queues"], result["left_out"]["before_since"]["count"]) == ({"jobs": 1}, 1)
+
+
+async def test_the_prompt_of_a_purge_says_that_it_may_end_an_earlier_undo(site):
+    site.cluster.members[0].archive.purge_bytes_max = 1100
+    for warns in False, True:
+        await site.client.enqueue("jobs", [NewMessage(body="x" * 1000)])
+        assert ("may push earlier purges out" in (await site.raftq("queues", "purge", "jobs")).error) == warns
+        await site.cause_need_for("undo of a purge")
+        await site.cluster.flush()
