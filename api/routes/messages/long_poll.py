@@ -22,6 +22,9 @@ from raftq.queues import commands
 from raftq.queues.views.view import View
 from raftq.replication.replica import Committed, NothingReady, NotLeader, Overloaded
 
+#: A read also fails if the connection to the leader was lost, and is already restored.
+READ_RETRIES = 2
+
 
 class LongPoll:
     __slots__ = ("_ctx", "_deadline", "_request", "_waiter")
@@ -128,8 +131,11 @@ class LongPoll:
         except (NotLeader, Overloaded):  # the lease has had no effect, so the poll continues
             return None
 
-    async def _confirmed_view(self) -> View | None:
-        """Return a linearizable view. Without a leader, wait for one and return None, or raise NotLeader on timeout."""
+    async def _confirmed_view(self, retries: int = READ_RETRIES) -> View | None:
+        """Return a linearizable view. Without a leader, wait for one and return None.
+
+        Raises NotLeader on timeout, or if this node has a leader and yet cannot read, as before a copy of the data.
+        """
         ctx = self._ctx
         try:
             await linearizable_view(ctx)
@@ -137,9 +143,11 @@ class LongPoll:
             auth.check_token_still_valid(ctx)
             return ctx.node.replica.stale()
         except NotLeader:
-            # A node that has a leader and cannot read, as before a copy of the data, has nothing to wait for.
-            if self._has_timed_out() or ctx.node.replica.accepts_commands():
+            has_leader = ctx.node.replica.accepts_commands()
+            if self._has_timed_out() or (has_leader and not retries):
                 raise
+        if has_leader:
+            return await self._confirmed_view(retries - 1)
         await ctx.shared.waiters.wait(self._waiter, self._deadline)  # a new leader wakes the waiter
         return None
 

@@ -93,7 +93,9 @@ async def enqueue_and_fail_three_times(node: Node, client: AsyncClient) -> None:
         await client.nack(QUEUE, [message.receipt], reason="no answer")
 
 
-async def test_a_message_that_has_failed_too_often_before_gets_a_last_attempt(node: Node, client: AsyncClient) -> None:
+async def test_a_message_that_has_failed_too_often_before_gets_a_last_attempt_alone(
+    node: Node, client: AsyncClient
+) -> None:
     await enqueue_and_fail_three_times(node, client)
     worker = Worker(client)
 
@@ -108,7 +110,7 @@ async def test_a_message_that_has_failed_too_often_before_gets_a_last_attempt(no
 
 
 @pytest.mark.machine_version(versions.EXPIRY_REASONS - 1)
-async def test_a_message_that_was_nacked_too_often_before_gets_a_last_attempt_in_an_older_cluster_too(
+async def test_a_message_that_has_failed_too_often_before_is_given_up_with_its_last_reason_by_an_older_cluster(
     node: Node, client: AsyncClient
 ) -> None:
     """For example, since its handler has fewer retries after a deployment."""
@@ -116,7 +118,9 @@ async def test_a_message_that_was_nacked_too_often_before_gets_a_last_attempt_in
     worker = Worker(client)
     worker.handler(QUEUE, retries=1)(lambda delivery: None)
     await worker.run(signals=False, until_empty=True)
-    assert (await client.stats(QUEUE))["totals"]["acked"] == 1
+    [letter] = (await client.peek("dead")).messages
+    assert letter.dead_letter is not None
+    assert letter.dead_letter.reason == "rejected: no answer"
 
 
 async def test_a_long_reason_of_a_delivery_is_cut_between_two_characters(client: AsyncClient) -> None:
