@@ -178,6 +178,17 @@ class Consumer:
         """Whether the queue has a rate limit or `max_leased`, as of the last lease response."""
         return self._prefetcher._is_rate_limited
 
+    async def _next_if_ready(self) -> Delivery:
+        """Like `anext`, but without a long poll. Raises TimeoutError if the queue has no message for it now.
+
+        No other task may be waiting for a message.
+        """
+        try:
+            async with asyncio.timeout(IDLE_SECONDS) as self._prefetcher.short_poll:
+                return await anext(self)
+        finally:
+            self._prefetcher.short_poll = None
+
     def suspend_prefetch(self) -> None:
         """Release the prefetched messages except the next one, and lease only for waiting tasks until
         `resume_prefetch`.
@@ -283,6 +294,8 @@ class _Prefetcher:
         self._task: asyncio.Task[None] | None = None
         self._closing: asyncio.Task[None] | None = None
         self._checking = asyncio.Lock()
+        #: The timeout of a task in `Consumer._next_if_ready`. An empty response ends its wait.
+        self.short_poll: asyncio.Timeout | None = None
         #: The lease request in flight, if any.
         self._request: _Request | None = None
 
@@ -419,7 +432,10 @@ class _Prefetcher:
                 if (free := self._free_capacity()) > 0:
                     acks = self._take_acks(free)
                     await self._fetch(min(max(free, self.request_size_min), MESSAGES_MAX), acks)
-                    self._fetch_if_needed()
+                    if self.short_poll is None:
+                        self._fetch_if_needed()
+                    elif self._ready.empty() and not self.short_poll.expired():
+                        self.short_poll.reschedule(0)
         except Exception as error:
             self._ready.put_nowait(error)
 
@@ -443,7 +459,7 @@ class _Prefetcher:
             arguments["wait_for_queue"] = True
         suspended_seconds = self._client.leases.check_suspension()
         request = self._request = _Request(arguments, asyncio.get_running_loop().time(), suspended_seconds, acks)
-        wait_seconds = min(WAIT_SECONDS, self._lease_seconds * WAIT_FRACTION)
+        wait_seconds = 0.0 if self.short_poll else min(WAIT_SECONDS, self._lease_seconds * WAIT_FRACTION)
         pause_seconds = PAUSE_SECONDS
         with self._client.leases.guard_request(self._queue, request.sent_at, arguments):
             messages = None if acks is None else await self._lease_with_acks(request, acks)

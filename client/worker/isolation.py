@@ -204,10 +204,8 @@ class Isolation:
             return known
         retries = await job.retries()
         treatment = poison.treatment(delivery, delivery.queue, await job.queue_settings(), retries)
-        if treatment in ("alone", "lease again"):
-            with suppress(RaftqError):
-                if not (await job.client.stats(delivery.queue))["totals"]["expired"]:
-                    return "none"  # no lease has expired in this queue, so all failures were nacks and not crashes
+        if treatment in ("alone", "lease again") and not await _may_have_been_in_a_crash(job):
+            return "none"
         return treatment
 
     def _remember(self, job: Work, treatment: poison.Treatment) -> None:
@@ -347,6 +345,18 @@ async def record_lone_attempt(
         return "give up" if poison.gives_up_unrecorded(delivery, refusal, retries) else "run"
     except RaftqError:
         return "release"
+
+
+async def _may_have_been_in_a_crash(job: Work) -> bool:
+    """Return False if the cluster shows that the message's recent failures were all nacks."""
+    delivery = job.delivery
+    with suppress(RaftqError):
+        if not (await job.client.stats(delivery.queue))["totals"]["expired"]:
+            return False
+        if not poison.may_have_crashed(delivery):
+            history = await job.client.story(delivery.id)
+            return any(event.did == "expired" for event in history.events)
+    return True
 
 
 async def _give_up(job: Work) -> DeliveryOutcome:

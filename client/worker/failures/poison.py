@@ -1,7 +1,7 @@
 """The rule that tells a poison message, which crashes workers, from the good messages that those workers held too.
 
 A crash counts a failure for every message that the worker held, so the count of failures proves nothing. A message
-whose retries are used up, and whose last failure may be a crash, is a *suspect*. It gets a *lone attempt*:
+whose retries are used up, perhaps in part by crashes, is a *suspect*. It gets a *lone attempt*:
 
 1. The consumer releases its prefetched messages, and leases no others.
 2. It waits until no other job runs in its process. Only then is the attempt alone, however long the wait was.
@@ -61,12 +61,14 @@ def failure_limit(settings: Mapping[str, Any]) -> float:
 
 
 def treatment(message: Leased, queue: str, settings: Mapping[str, Any], retries: int | None = None) -> Treatment:
-    """settings: the queue's settings, or empty if they are unknown.
+    """Return how to treat the message if any of its failures may have been a crash.
+
+    settings: the queue's settings, or empty if they are unknown.
     retries: the consumer's own limit, if it has one.
     """
     limit = failure_limit(settings)
     is_retried_forever = bool(settings) and limit == math.inf
-    if is_retried_forever or not may_have_crashed(message):
+    if is_retried_forever or not message.failures:
         return "none"
     is_last = message.failures + 1 >= limit
     if not is_last and (retries is None or message.failures <= retries):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from itertools import pairwise
 
 import pytest
 
@@ -13,11 +14,16 @@ from tests.client.worker.memory_worker import dead_bodies, drain, with_memory_no
 
 
 @pytest.mark.parametrize("nacks", [False, True])
+@pytest.mark.parametrize("was_in_crash", [False, True])
 @with_memory_node
-async def test_the_last_attempt_after_an_ordinary_failure_stops_no_other_job(client, nacks, caplog):
+async def test_a_last_attempt_stops_other_jobs_only_if_its_message_was_in_a_crash(client, nacks, was_in_crash, caplog):
     await client.queue(QUEUE).define(dead_letter_queue="dead", max_failures=4)
     await enqueued(client, 1)
     await crash(client, 1)
+    if not was_in_crash:
+        [other] = await client.lease(QUEUE)
+        await client.ack(QUEUE, [other.receipt])
+        await enqueued(client, 1)
     worker = Worker(client)
 
     @worker.handler(QUEUE)
@@ -28,7 +34,7 @@ async def test_the_last_attempt_after_an_ordinary_failure_stops_no_other_job(cli
 
     await drain(worker)
     assert await dead_bodies(client) == [1]
-    assert "may crash workers" not in caplog.text
+    assert ("may crash workers" in caplog.text) == was_in_crash
 
 
 @with_memory_node
@@ -55,14 +61,14 @@ async def worker_beside_long_jobs(client, job_seconds, calls):
         await asyncio.sleep(job_seconds)
 
     @worker.handler("partner")
-    async def call(number: int) -> None:
-        calls.append(number)
+    async def call() -> None:
+        calls.append(asyncio.get_running_loop().time())
 
     await client.queue("partner").define(rate_limit=1, rate_seconds=12)
     return worker
 
 
-@pytest.mark.parametrize(("job_seconds", "calls_min"), [(3, 7), (10, 7), (30, 3)])
+@pytest.mark.parametrize(("job_seconds", "calls_min"), [(3, 6), (10, 4), (30, 3)])
 @with_memory_node
 async def test_a_rate_limited_queue_gets_its_turns_beside_long_jobs(client, job_seconds, calls_min):
     calls = []
@@ -72,15 +78,16 @@ async def test_a_rate_limited_queue_gets_its_turns_beside_long_jobs(client, job_
         await client.queue("partner").enqueue_many([NewMessage(body=number) for number in range(20)])
         await asyncio.sleep(100)
     assert len(calls) >= calls_min
+    assert all(later - earlier > 11 for earlier, later in pairwise(calls))
+    assert (await client.stats("partner"))["totals"]["released"] <= 1
 
 
 @with_memory_node
-async def test_a_busy_worker_keeps_a_rate_limited_message_only_until_the_rate_allows_another_lease(client):
+async def test_a_busy_worker_leaves_a_rate_limited_message_to_others(client):
     async with at_work(await worker_beside_long_jobs(client, 600, [])):
         await asyncio.sleep(1)
         await enqueued(client, 1)
         await asyncio.sleep(1)
         await client.queue("partner").enqueue(7)
-        await asyncio.sleep(14)
-        [message] = await client.lease("partner")
-    assert (message.deliveries, message.failures) == (2, 0)
+        await asyncio.sleep(1)
+        assert (await client.stats("partner"))["ready"] == 1

@@ -10,7 +10,7 @@ from functools import partial
 
 import pytest
 
-from raftq import Delivery, LeaseLost, Rejected, SyncDelivery, Worker
+from raftq import Delivery, LeaseLost, Rejected, SyncDelivery, Worker, acheckpoint
 from raftq.client.worker import handler
 from tests.client.worker.helpers import QUEUE, at_work, enqueued
 from tests.client.worker.memory_worker import drain, with_memory_node
@@ -134,6 +134,48 @@ async def test_an_interrupted_job_may_still_report_and_settle_its_message(client
         await asyncio.sleep(1)
     assert await totals(client, "acked", "released") == [1, 0]
     assert not held[0].lost
+
+
+@in_bulk_too
+@with_memory_node
+async def test_the_block_of_a_job_does_not_ack_after_a_swallowed_cancellation(client, is_bulk):
+    worker = Worker(client, grace_seconds=1, dead_letter_queue="dead")
+
+    async def job(delivery):
+        async with delivery:
+            await swallow(delivery)
+
+    register(worker, job, is_bulk)
+    await enqueued(client, 1)
+    async with at_work(worker):
+        await asyncio.sleep(1)
+    await asyncio.sleep(1)
+    assert await totals(client, "acked", "released") == [0, 1]
+
+
+@with_memory_node
+async def test_no_checkpoint_begins_between_a_timeout_and_the_settlement(client, monkeypatch):
+    worker = Worker(client, retries=0, dead_letter_queue="dead")
+    leftovers = []
+
+    async def slow_settings(queue, read=client.queue_settings):
+        await asyncio.sleep(1)
+        return await read(queue)
+
+    async def outlive():
+        await asyncio.sleep(1.5)
+        await acheckpoint("pay", lambda: pytest.fail("the step has begun"))
+
+    async def job(_delivery):
+        monkeypatch.setattr(client, "queue_settings", slow_settings)
+        leftovers.append(asyncio.create_task(outlive()))
+        await asyncio.sleep(600)
+
+    register(worker, job, is_bulk=False, timeout_seconds=1)
+    await enqueued(client, 1)
+    await drain(worker)
+    with pytest.raises(LeaseLost, match="taken it back"):
+        await leftovers[0]
 
 
 async def test_the_long_job_of_the_manual_resumes_after_a_shutdown(client, pytestconfig):

@@ -35,7 +35,7 @@ async def watch_starts(world, queue):
             could_start = rate_seconds or _has_free_slot(world, process, queue)
             is_held_up = waiting and could_start and not has_started and not world.is_probing
             free_seconds[process] = free_seconds[process] + 1 if is_held_up else 0
-        bound = START_SECONDS + (rate_seconds + plan.BUSY_SECONDS if rate_seconds else 0)
+        bound = START_SECONDS + (2 * (rate_seconds + plan.BUSY_SECONDS) if rate_seconds else 0)  # one lease is wasted
         world.check(max(free_seconds.values(), default=0) <= bound, "held-up", waiting[:1])
 
 

@@ -160,10 +160,11 @@ class Safety:
             )
 
     def _check_suspect(self, receipt):
-        """Only a message whose last failure was an expired lease may stop a worker."""
+        """Only a message with an expired lease may stop a worker."""
         message = self._leased[receipt]
-        failures = [verb for each, verb in message.leases.items() if each != receipt and verb != "release"]
-        self._check(failures[-1:] != ["nack"], "ordinary-failure-stops-worker", message)
+        earlier = [verb for each, verb in message.leases.items() if each != receipt]
+        is_in_doubt = self._features & {*plan.DELAYS_RESPONSES, "delete"}
+        self._check(None in earlier or is_in_doubt, "ordinary-failure-stops-worker", message)
 
     def _on_carried_acks(self, process, queue, exchange, response, receipts):
         self._check(not decode(exchange.body)["wait_seconds"], "ack-behind-long-poll", receipts)
