@@ -13,6 +13,7 @@ from structlog.testing import capture_logs
 from raftq.node.file_watch import FileWatch
 from raftq.storage import checkpoint
 from raftq.storage.environment import Environment
+from raftq.storage.log_format import Record
 
 A = Path("a")
 B = Path("b")
@@ -64,3 +65,11 @@ def test_checkpoints_and_measurements_work_without_the_folder(environment):
     checkpoint.write(environment, checkpoint.Checkpoint({"clocks": b"late"}, {}, segments, reserve_bytes=1 << 50))
     assert environment.value("clocks") == b"late"
     assert min(environment.free_bytes(), environment.used_bytes(), environment.disk_bytes()) > 0
+
+
+def test_a_new_segment_does_not_hide_the_loss_of_the_open_one(environment):
+    [path] = environment.folder.glob("log.*/*.wal")
+    path.unlink()
+    with pytest.raises(FileNotFoundError):
+        environment.log.append(Record(environment.log.last, [(2, b"\x01")]))  # a truncation begins a segment
+    assert environment.lost_file() == path
