@@ -31,6 +31,8 @@ SILENT_FRACTION = 0.25
 UNREAD_REMAINING_FRACTION = 0.4
 #: How many times this process checks the leases within the duration of the shortest lease.
 CHECKS_PER_LEASE = 12
+#: This process keeps the stderr of its parent open, so it must notice soon that the parent has exited.
+CHECK_SECONDS_MAX = 1.0
 #: A shorter block of the parent process is logged only by the parent, after its end.
 WARNING_SECONDS_MIN = 10.0
 #: Maximum timeout of a request to a node.
@@ -134,7 +136,7 @@ class Guard:
         line = b""
         while True:
             lease_seconds = self._access.get("lease_seconds", 1.0)
-            if select.select([0], [], [], lease_seconds / CHECKS_PER_LEASE)[0]:
+            if select.select([0], [], [], min(lease_seconds / CHECKS_PER_LEASE, CHECK_SECONDS_MAX))[0]:
                 read = os.read(0, 65536)
                 if not read:
                     return
