@@ -37,8 +37,6 @@ _HANGS: Final = frozenset({"long-lease", "blocked-group", "silent-worker"})
 _FAILURES: Final = frozenset({"failing-queue", "failing-group", "crash-loop", "release-loop"})
 #: These causes say why nothing finishes, and so take the place of the standstill.
 _SPECIFIC: Final = _HANGS | _FAILURES | {"no-consumer"}
-#: An operator who mutes one of these types has declared that the queue may stand still.
-_INTENDED: Final = _HANGS | {"no-consumer"}
 #: These causes assume that jobs finish, and advise more workers.
 _SUPERSEDED: Final = frozenset({"long-wait", "slow-consumers", "starved-priority"})
 _RUNNING_HELP: Final = (
@@ -54,7 +52,8 @@ _IDLE_HELP: Final = (
 class _Standstill(msgspec.Struct, gc=False):
     """A period in which a queue has had ready messages, and no job has finished."""
 
-    created_index: int
+    #: The internal number of the queue or of its first partition, which a purge changes.
+    queue_number: int
     #: The queue's total of finished jobs.
     finished: int
     since_ms: int
@@ -170,10 +169,10 @@ class StandstillWatch:
         except KeyError:  # the queue was deleted during the search
             return None
         finished = totals["acked"] + totals["rejected"]
-        created_index = ready[0].created_index
+        queue_number = view.number_of(f"{key}.0" if view.partitions(key) else key)
         standstill = self._standstills.get(key)
-        if standstill is None or (standstill.created_index, standstill.finished) != (created_index, finished):
-            standstill = self._standstills[key] = _Standstill(created_index, finished, now_ms)
+        if standstill is None or (standstill.queue_number, standstill.finished) != (queue_number, finished):
+            standstill = self._standstills[key] = _Standstill(queue_number, finished, now_ms)
         backlogs = [queue for queue in ready if has_backlog(queue) and queue.rate is None]
         if not backlogs or key.endswith(HOLDING_SUFFIX):
             standstill.excused_until_ms = now_ms
@@ -196,12 +195,18 @@ class StandstillWatch:
         now_ms = self._node.replica.wall_ms()
         standstill = suspect.standstill
         partitions = _partitions(view, suspect.key)
-        if not partitions or not _INTENDED.isdisjoint(muted_types(view, suspect.key)):
+        muted = muted_types(view, suspect.key)
+        if not partitions or not _HANGS.isdisjoint(muted):
             return None
         if standstill.may_be_older:
             standstill.may_be_older = False
             standstill.since_ms = min(standstill.since_ms, past_work.still_since_ms(self._history, partitions, now_ms))
         leases = [item for queue in partitions if queue.leased for item in self._read_leases(queue, now_ms)]
+        if "no-consumer" in muted:  # messages may wait for a worker, but not behind a job that hangs
+            if not leases:
+                return None
+            working_since_ms = min(item.lease.since_ms for item in leases)
+            standstill.excused_until_ms = max(standstill.excused_until_ms, working_since_ms)
         was_reported = standstill.was_reported(detailed=detailed)
         if any(_makes_progress(item, now_ms, needs_proof=was_reported) for item in leases):
             return None

@@ -72,7 +72,7 @@ async def test_a_pause_does_not_count(client: Client) -> None:
     assert set(await causes_after(client, 1)) == {"long-wait"}
 
 
-@pytest.mark.parametrize("kind", ["long-wait", "long-lease", "no-consumer"])
+@pytest.mark.parametrize("kind", ["long-wait", "long-lease"])
 async def test_a_muted_queue_may_stand_still(client: Client, kind: str) -> None:
     await client.enqueue(1, 2)
     await client("PUT", f"{JOBS}/muted", {"types": [kind]})
@@ -135,3 +135,21 @@ async def test_a_worker_that_has_just_finished_a_long_job_is_not_missing(client:
 
 def test_leases_since_the_last_ack_do_not_make_long_jobs_usual() -> None:
     assert average_job_ms([1, 1, 4, 4, 4], [0, 2, 2, 0, 0], 60_000) == 30_000
+
+
+async def test_a_queue_that_may_lack_a_worker_is_reported_if_its_job_hangs(client: Client) -> None:
+    await client.enqueue(1, 2)
+    await client("PUT", f"{JOBS}/muted", {"types": ["no-consumer"]})
+    assert await causes_after(client, 10) == {}
+    await lease(client)
+    assert await causes_after(client, 4) == {}
+    assert set(await causes_after(client, 2)) == {"long-wait"}
+
+
+async def test_a_purge_ends_a_standstill(client: Client) -> None:
+    await client.enqueue(1, 2)
+    await lease(client)
+    assert set(await causes_after(client, 6)) == {"long-wait"}
+    await post(client, f"{JOBS}/purge", {})
+    await client.enqueue(3)
+    assert await causes_by_type(client) == {}
