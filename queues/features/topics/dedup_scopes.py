@@ -34,24 +34,24 @@ def with_topic_scope(part: EnqueuePart, topic: str) -> EnqueuePart:
     return replace(part, dedup_ids=ids)
 
 
-def has_two_scopes(state: State, topic: str, queue: str) -> bool:
-    """Return whether an id counts in the whole topic, but in the queue only within its group."""
-    return (
-        state.cluster.version >= versions.QUEUE_DEDUP_SCOPE
-        and queue.endswith(".fifo")
-        and state.component(QueueMetadata).get(queue).get("DeduplicationScope") == "messageGroup"
-        and state.component(Topics).metadata.get(topic).get("FifoThroughputScope") != "MessageGroup"
-    )
+def second_scope(state: State, topic: str, queue: str) -> str | None:
+    """Return the `DeduplicationScope` of a FIFO queue, or None if only the topic's scope counts there."""
+    if state.cluster.version < versions.QUEUE_DEDUP_SCOPE or not queue.endswith(".fifo"):
+        return None
+    if state.component(Topics).metadata.get(topic).get("FifoThroughputScope") == "MessageGroup":
+        return None  # the ids already include their group
+    return state.component(QueueMetadata).get(queue).get("DeduplicationScope", "queue")
 
 
 class TwoScopes:
     """Makes a message a duplicate if its id is taken in either scope. Store the parts between `apply` and `claim`."""
 
-    def __init__(self, state: State, meta: Meta, topic: str, queue: QueueRecord) -> None:
+    def __init__(self, state: State, meta: Meta, topic: str, queue: QueueRecord, queue_scope: str) -> None:
         self._state = state
         self._meta = meta
         self._topic = topic
         self._queue = queue
+        self._is_by_group = queue_scope == "messageGroup"
         #: For each message, its id in the topic's scope.
         self._topic_ids: list[str | None] = []
         #: An id in the topic's scope -> the id with which its first message is stored.
@@ -70,6 +70,8 @@ class TwoScopes:
         self._topic_ids.append(topic_id)
         if dedup.find_original(self._state, self._meta, self._queue, topic_id) is not None:
             return topic_id
+        if not self._is_by_group:
+            return dedup_id
         group_id = scoped_id(message_format.unpack_message(message).group, dedup_id)
         return self._stored_ids.setdefault(topic_id, group_id)
 

@@ -128,19 +128,19 @@ def _dedup_id(single: EnqueuePart) -> str | None:
 def _has_two_scopes(model: ModelState, topic: Topic, queue: str) -> bool:
     if model.version < versions.QUEUE_DEDUP_SCOPE or not queue.endswith(".fifo"):
         return False
-    is_by_group = model.metadata.get(queue, {}).get("DeduplicationScope") == "messageGroup"
-    return is_by_group and topic.metadata.get("FifoThroughputScope") != "MessageGroup"
+    return topic.metadata.get("FifoThroughputScope") != "MessageGroup"
 
 
-def _in_two_scopes(queue: Queue, singles: list[EnqueuePart], topic: str) -> list[EnqueuePart]:
-    """Give each message an id that is taken if the topic or the message's group has used its id."""
+def _in_two_scopes(queue: Queue, singles: list[EnqueuePart], topic: str, is_by_group: bool) -> list[EnqueuePart]:
+    """Give each message an id that is taken if the topic or the queue's scope has used its id."""
     scoped = []
     for single in singles:
         in_topic = _scope_dedup_id(single, topic)
         first = next(each for each in singles if _dedup_id(each) == _dedup_id(single))
         group = message_format.unpack_message(message_format.unpack(first.blob)[0]).group
         is_known = queue.find_duplicate(_dedup_id(in_topic) or "") is not None
-        scoped.append(in_topic if is_known else _scope_dedup_id(single, group))
+        in_queue = _scope_dedup_id(single, group) if is_by_group else single
+        scoped.append(in_topic if is_known else in_queue)
     return scoped
 
 
@@ -186,6 +186,7 @@ def publish(model: ModelState, meta: Meta, command: commands.Publish, topic: Top
         if is_from_fifo_topic and not key.endswith(".fifo") and model.version >= versions.TOPIC_DEDUP_IDS:
             matching = [(position, _scope_dedup_id(part, command.topic)) for position, part in matching]
         has_two_scopes = is_from_fifo_topic and _has_two_scopes(model, topic, key)
+        is_by_group = model.metadata.get(key, {}).get("DeduplicationScope") == "messageGroup"
         key = model.receiver(key)
         if not _exists(model, key):
             create_queue(model, meta, key, QueueSettings())
@@ -202,7 +203,7 @@ def publish(model: ModelState, meta: Meta, command: commands.Publish, topic: Top
             parts = [part for _, part in share]
             if has_two_scopes:
                 topic_ids[len(plan)] = [_dedup_id(_scope_dedup_id(part, command.topic)) for part in parts]
-                parts = _in_two_scopes(model.queues[target], parts, command.topic)
+                parts = _in_two_scopes(model.queues[target], parts, command.topic, is_by_group)
             plan.append((model.queues[target], [position for position, _ in share], parts))
             grouped = model.queues[target].settings.max_leased_per_group is not None
             copies += len(share) * (2 * grouped + 10 * (partitioned is not None))

@@ -365,3 +365,15 @@ def test_a_topic_and_its_queue_each_deduplicate_in_their_own_scope(version, scop
         assert ("FifoThroughputScope to" in str(logs)) == warns
     finally:
         served.stop()
+
+
+@pytest.mark.parametrize("scopes", [("queue", "messageGroup"), ("messageGroup", "queue")])
+def test_a_topic_deduplicates_across_a_change_of_the_scope_of_its_queue(sqs, sns, scopes) -> None:
+    queue = sqs.create_queue(QueueName="audit.fifo", Attributes={"FifoQueue": "true"})["QueueUrl"]
+    arn = sqs.get_queue_attributes(QueueUrl=queue, AttributeNames=["QueueArn"])["Attributes"]["QueueArn"]
+    topic = sns.create_topic(Name="paid.fifo")["TopicArn"]
+    sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=arn)
+    for scope in scopes:
+        sqs.set_queue_attributes(QueueUrl=queue, Attributes={"DeduplicationScope": scope})
+        sns.publish(TopicArn=topic, Message="m", MessageGroupId=scope, MessageDeduplicationId="order-7")
+    assert len(receive(sqs, queue)) == 1
