@@ -11,7 +11,7 @@ from contextlib import closing, contextmanager, suppress
 from functools import partial
 from typing import NamedTuple
 
-from django.db import DEFAULT_DB_ALIAS, connections, router
+from django.db import DEFAULT_DB_ALIAS, DatabaseError, connections, router
 
 from raftq.django.backend import RaftqBackend
 from raftq.django.models import OutboxTask
@@ -75,15 +75,16 @@ class ProjectOutbox(Outbox):
         self._connection = RelayConnection(database or task_database())
         self.backend, self.name, self.label = backend, self._connection.name, self._connection.label
         self._keep_seconds = keep_seconds
-        self._tasks: list[Table] = [self._open_tasks(self._connection)] if sends_tasks else []
+        self._tasks = [self._open_tasks(self._connection)] if sends_tasks else []
         self._sends_messages, self._scope, self._surveys_others = sends_messages, scope, surveys_others
         self._messages: MessageTable | None = None
         self._has_messages, self._next_listing = False, 0.0
         self._separate_relays = SeparateRelays()
         self._has_checked_settings = scope is None
 
-    def tables(self) -> list[Table]:
-        self._connection.connect()
+    def tables(self) -> Sequence[Table]:
+        if self._tasks:  # otherwise the database may be an empty `default`, to which nobody can connect
+            self._connection.connect()
         if not self._has_checked_settings:
             self._connection.warn_about_settings()
             self._has_checked_settings = True
@@ -96,6 +97,15 @@ class ProjectOutbox(Outbox):
             self._messages = self._open_messages(self._connection, None)
             self._messages.definition_seconds = DEFINITION_SECONDS
         return [*self._tasks, self._messages]
+
+    def is_idle(self, *, is_cleaning_due: bool) -> bool:
+        queries = [query for table in self._tasks for query in table.work_queries(is_cleaning_due=is_cleaning_due)]
+        if self._has_messages and self._messages is not None:
+            queries.append(self._messages.work_query())
+        try:
+            return not queries or self._connection.finds_nothing(queries)
+        except DatabaseError:
+            return False  # the poll finds out which table has the error
 
     def _open_tasks(self, connection: RelayConnection) -> BackendTasks:
         return BackendTasks(connection, self.backend, self._keep_seconds, lambda: self.sender.namespace)

@@ -2,11 +2,14 @@
 
 It is made from the settings of the database's alias, but Django's `connections` and pools never hand it to the
 application.
+
+A query cache, such as django-cachalot, works by alias. The relay reads through a private alias, so that it never gets a
+cached result. It writes and commits through the database's own alias, so that the cache sees the change.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import count
 from pathlib import Path
@@ -20,8 +23,10 @@ from raftq.outbox.connections import (
     LOCK_SECONDS,
     POSTGRES_DEFAULTS,
     Connection,
+    Query,
     begin_when_idle,
     check_writable,
+    postgres_timeouts,
 )
 from raftq.outbox.watchdog import Watchdog
 
@@ -67,6 +72,7 @@ class RelayConnection(Connection):
         options = dict(wrapper.settings_dict["OPTIONS"])
         if wrapper.vendor == "postgresql":
             options.pop("pool", None)
+            options.pop("prepare_threshold", None)  # a request with two statements cannot be prepared
             options["connect_timeout"] = options.get("connect_timeout") or POSTGRES_DEFAULTS["connect_timeout"]
         elif wrapper.vendor == "mysql" and wrapper.Database.__name__ in ("MySQLdb", "pymysql"):
             # These drivers do not show their socket to the watchdog.
@@ -82,7 +88,7 @@ class RelayConnection(Connection):
             return execute(*arguments)
 
     def connect(self) -> str:
-        """Connect if necessary, and return the alias that the ORM must use in this thread."""
+        """Connect if necessary, and return the alias that the ORM must use for reads in this thread."""
         wrapper = connections[self._private_alias] = self.wrapper
         if wrapper.connection is None:
             with self._watchdog.watching(is_query=False):
@@ -128,9 +134,47 @@ class RelayConnection(Connection):
             cursor.execute(sql, parameters)
             return list(cursor.fetchall()) if cursor.description else []
 
+    def finds_nothing(self, queries: Sequence[Query]) -> bool:
+        """Return True if each query is known to yield NULL. This takes one request, with a transaction's timeouts."""
+        self.connect()
+        values = ", ".join(f"({query.sql})" for query in queries)
+        parameters = [parameter for query in queries for parameter in query.parameters]
+        if self.dialect == "postgresql":
+            rows = self._select_in_postgres(f"SELECT {values}", parameters)
+        elif self.dialect == "sqlite":
+            rows = self.execute(f"SELECT {values}", *parameters)
+        elif self.dialect != "mysql":
+            return False
+        elif self.wrapper.mysql_is_mariadb:
+            rows = self.execute(f"SET STATEMENT lock_wait_timeout = {LOCK_SECONDS} FOR SELECT {values}", *parameters)
+        else:
+            rows = self.execute(f"SELECT /*+ SET_VAR(lock_wait_timeout = {LOCK_SECONDS}) */ {values}", *parameters)
+        return all(value is None for value in rows[0])
+
+    def _select_in_postgres(self, sql: str, parameters: Sequence[Any]) -> list[Any]:
+        """The statements of one request form a transaction, also behind PgBouncer. They cannot have parameters."""
+        select = self.wrapper.ops.compose_sql(sql, parameters)
+        with self.wrapper.cursor() as cursor:
+            cursor.execute(f"{postgres_timeouts(self._watchdog)}; {select}")
+            if self.wrapper.Database.__name__ == "psycopg":  # psycopg2 returns only the last result
+                cursor.nextset()
+            return list(cursor.fetchall())
+
+    @contextmanager
+    def _atomic(self) -> Iterator[None]:
+        """`connections` is local to the thread, so no other thread sees the relay's connection under this alias."""
+        previous = connections[self.label]
+        connections[self.label] = self.wrapper
+        try:
+            with transaction.atomic(self.label):
+                yield
+        finally:
+            connections[self.label] = previous
+
     @contextmanager
     def transaction(self) -> Iterator[None]:
-        using, wrapper = self.connect(), self.wrapper
+        self.connect()
+        wrapper = self.wrapper
         if self.dialect == "sqlite":
             yield
             return
@@ -139,7 +183,7 @@ class RelayConnection(Connection):
             if is_outermost and self.dialect == "mysql":
                 self.execute(f"SET {_SET_MYSQL_TIMEOUTS}")
                 stack.callback(self._restore_mysql_timeouts)
-            stack.enter_context(self._watchdog.watching_ends(transaction.atomic(using)))
+            stack.enter_context(self._watchdog.watching_ends(self._atomic()))
             if is_outermost and self.dialect == "postgresql":
                 self.execute("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
                 self.limit_postgres_transaction(self._watchdog)
@@ -163,9 +207,9 @@ class RelayConnection(Connection):
     def write_transaction(self) -> Iterator[None]:
         with self.transaction(), ExitStack() as stack:
             if self.dialect == "sqlite":
-                wrapper, using = self.wrapper, self.connect()
+                wrapper = self.wrapper
                 with wrapper.execute_wrapper(_begin_exclusive):
-                    begin_when_idle(wrapper.connection, lambda: stack.enter_context(transaction.atomic(using)))
+                    begin_when_idle(wrapper.connection, lambda: stack.enter_context(self._atomic()))
             yield
 
     def close(self) -> None:

@@ -22,8 +22,17 @@ from raftq.django.models import OutboxTask
 from raftq.django.outbox import database_time, unpack_job
 from raftq.django.relay_connection import RelayConnection
 from raftq.outbox import task_rows
+from raftq.outbox.connections import Query
 from raftq.outbox.interfaces import Backlog, Outcome, Row, Table
-from raftq.outbox.task_rows import ESCAPED, HELD_EXPIRY, KEPT_FROM, REFUSED_EXPIRY, REFUSED_FROM, TASK_TABLE
+from raftq.outbox.task_rows import (
+    ESCAPED,
+    HELD_EXPIRY,
+    INDEX_ORDER,
+    KEPT_FROM,
+    REFUSED_EXPIRY,
+    REFUSED_FROM,
+    TASK_TABLE,
+)
 
 #: Number of rows that one statement changes, and the time after which a cleaning leaves the rest to the next.
 _CHANGED_ROWS, _CLEANING_SECONDS = 500, 0.5
@@ -44,6 +53,10 @@ class AllTasks:
     @property
     def _kept(self) -> Any:
         return self._all.filter(expires_at__gte=database_time(KEPT_FROM), message_id="")
+
+    def _for_write(self, rows: Any) -> Any:
+        """Call this inside a write transaction, where the database's own alias names the relay's connection."""
+        return rows.using(self._connection.label)
 
     def backlog(self) -> Backlog:
         number, seconds = self._oldest(self._all.filter(expires_at=None))
@@ -77,7 +90,7 @@ class AllTasks:
         for start in range(0, len(numbers), _CHANGED_ROWS):
             with self._connection.write_transaction():
                 some = rows.filter(number__in=numbers[start : start + _CHANGED_ROWS])
-                some.update(expires_at=expiry and database_time(expiry))
+                self._for_write(some).update(expires_at=expiry and database_time(expiry))
 
 
 class BackendTasks(AllTasks, Table):
@@ -116,11 +129,30 @@ class BackendTasks(AllTasks, Table):
         with self._connection.transaction():
             return list(self._rows.filter(expires_at=None).values_list("queue", flat=True).distinct())
 
+    @property
+    def _cleared(self) -> Any:
+        return self._rows.filter(expires_at__gte=database_time(REFUSED_FROM), refusal="", message_id="")
+
+    @property
+    def _expired(self) -> Any:
+        return self._rows.filter(expires_at__lt=timezone.now()).exclude(message_id="")
+
+    def work_queries(self, *, is_cleaning_due: bool) -> list[Query]:
+        """Return queries whose values are NULL unless `queues` or a due `clean` would find a row."""
+        found = [self._rows.filter(expires_at=None)]
+        if is_cleaning_due:
+            found += [self._cleared, self._expired]
+        firsts = (self._in_index_order(rows).values("number")[:1] for rows in found)
+        return [Query(*first.query.get_compiler(first.db).as_sql()) for first in firsts]
+
+    def _in_index_order(self, rows: Any, *for_mysql: str) -> Any:
+        """MySQL sorts all rows if the order names a column that must be NULL."""
+        return rows.order_by(*(for_mysql if self._connection.dialect == "mysql" else INDEX_ORDER))
+
     def clean(self) -> None:
-        cleared = self._rows.filter(expires_at__gte=database_time(REFUSED_FROM), refusal="", message_id="")
-        self._set_expiry(cleared, None)
+        self._set_expiry(self._cleared, None)
         deadline = time.monotonic() + _CLEANING_SECONDS
-        expired = self._rows.filter(expires_at__lt=timezone.now()).exclude(message_id="")
+        expired = self._expired
         while time.monotonic() < deadline:
             with self._connection.transaction():
                 numbers = list(expired.values_list("number", flat=True)[:_CHANGED_ROWS])
@@ -131,7 +163,7 @@ class BackendTasks(AllTasks, Table):
                 # MySQL may scan a small table for a list of rows, and would then wait for uncommitted rows.
                 is_scan_likely = self._connection.dialect == "mysql"
                 for some in ([number] for number in locked) if is_scan_likely else [locked]:
-                    self._all.filter(number__in=some).delete()
+                    self._for_write(self._all.filter(number__in=some)).delete()
             if len(locked) < _CHANGED_ROWS:
                 return
 
@@ -147,8 +179,9 @@ class BackendTasks(AllTasks, Table):
         relays may send the same row; the queue drops the duplicate by its dedup id.
         """
         with self._connection.send_transaction():
+            self._connection.prefer_index_order()
             waiting = self._pending.filter(namespace=self._namespace(), queue=queue)
-            numbers = list(waiting.order_by("number").values_list("number", flat=True)[:count])
+            numbers = list(self._in_index_order(waiting, "number").values_list("number", flat=True)[:count])
             if not numbers:
                 yield []
                 return
@@ -166,7 +199,9 @@ class BackendTasks(AllTasks, Table):
             )
         with self._connection.write_transaction():
             rows = self._all.filter(result_id__in=[each.row.id for each in outcomes])
-            rows.filter(expires_at=None).bulk_update(changed, ["message_id", "refusal", "expires_at"])
+            # Without `Coalesce`, the database may search the index of all pending rows.
+            pending = rows.alias(expiry=Coalesce("expires_at", "expires_at")).filter(expiry=None)
+            self._for_write(pending).bulk_update(changed, ["message_id", "refusal", "expires_at"])
             return {number for number, expiry in rows.values_list("number", "expires_at") if expiry is None}
 
 

@@ -13,7 +13,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from raftq.outbox.presence import RELAY_NAME, Heartbeat
 from raftq.outbox.watchdog import Watchdog
@@ -37,6 +37,11 @@ IDLE_SECONDS = 30
 #: How long a relay waits for an SQLite database to become idle, and how often it checks.
 SQLITE_IDLE_SECONDS = 10.0
 SQLITE_RETRY_SECONDS = 0.01
+
+
+class Query(NamedTuple):
+    sql: str
+    parameters: tuple[Any, ...] = ()
 
 
 class Connection(ABC):
@@ -77,11 +82,26 @@ class Connection(ABC):
         Without them, a statement would go on after the watchdog has closed its connection, and such connections would
         pile up. The watchdog comes first, since it raises its timeout for slow queries.
         """
-        self.execute(
-            "SELECT set_config('lock_timeout', %s, true), set_config('statement_timeout', %s, true), "
-            "set_config('idle_in_transaction_session_timeout', %s, true)",
-            *(f"{seconds * 1000:.0f}" for seconds in (LOCK_SECONDS, watchdog.timeout_seconds + 2, IDLE_SECONDS)),
-        )
+        self.execute(postgres_timeouts(watchdog))
+
+    def prefer_index_order(self) -> None:
+        """Keep PostgreSQL from sorting until the transaction ends.
+
+        It underestimates a new backlog, and any condition on JSON. It then sorts all pending rows to find the oldest.
+        """
+        if self.dialect == "postgresql":
+            self.execute("SET LOCAL enable_sort = off")
+
+
+def postgres_timeouts(watchdog: Watchdog) -> str:
+    """Return the statement of `Connection.limit_postgres_transaction`."""
+    timeouts = {
+        "lock_timeout": LOCK_SECONDS,
+        "statement_timeout": watchdog.timeout_seconds + 2,
+        "idle_in_transaction_session_timeout": IDLE_SECONDS,
+    }
+    calls = (f"set_config('{name}', '{seconds * 1000:.0f}', true)" for name, seconds in timeouts.items())
+    return f"SELECT {', '.join(calls)}"
 
 
 class PostgresConnection(Connection):

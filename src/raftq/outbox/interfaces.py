@@ -119,6 +119,10 @@ class Outbox(ABC):
     def tables(self) -> Sequence[Table]:
         """Return the tables that the relay serves. May raise TableMissing."""
 
+    def is_idle(self, *, is_cleaning_due: bool) -> bool:  # noqa: ARG002
+        """Return True if a cheap check shows that a poll of the tables would find nothing to do."""
+        return False
+
     @abstractmethod
     def surveys(self) -> Mapping[str, DatabaseSurvey]:
         """Return the survey of each database by its label. Surveys run in other threads, with their own connections."""

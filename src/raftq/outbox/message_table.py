@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from raftq.client.log import Log
 from raftq.client.models import NewMessage
 from raftq.outbox import row_ids
-from raftq.outbox.connections import Connection
+from raftq.outbox.connections import Connection, Query
 from raftq.outbox.interfaces import Backlog, Outcome, Row, Sender, Table
 from raftq.outbox.message_json import from_json
 from raftq.outbox.schema import TABLE, age_seconds, number_in, placeholders, qualified_name
@@ -59,6 +59,10 @@ class MessageTable(Table):
     def queues(self) -> list[str]:
         with self._connection.transaction():
             return [queue for queue, _, key in self._oldest_rows(self._is_ours) if not self._lacks_codec(key)]
+
+    def work_query(self) -> Query:
+        """Return a query whose value is NULL unless a row is pending."""
+        return Query(f"SELECT min(queue) FROM {self._table} WHERE refusal IS NULL")
 
     def _lacks_codec(self, key: str) -> bool:
         return row_ids.needs_codec(key) and not self._sender.has_codec

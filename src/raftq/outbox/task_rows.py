@@ -17,6 +17,8 @@ import msgspec
 from raftq.common.units import strip_quotes
 
 TASK_TABLE = "raftq_outboxtask"
+#: The columns of the table's index. PostgreSQL reads pending rows in its order only if a query sorts by all of them.
+INDEX_ORDER = ("expires_at", "queue", "number")
 #: Every relay sends the rows whose `expires_at` is NULL, and deletes those that have expired. So an unsent row that is
 #: not pending gets a distant expiry. A *held* row waits for the commit of another database. A refused row has another
 #: expiry, by which a relay recognizes it after a person has cleared its `refusal`.

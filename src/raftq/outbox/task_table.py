@@ -22,6 +22,7 @@ from raftq.outbox.schema import age_seconds, number_in, placeholders, qualified_
 from raftq.outbox.task_rows import (
     ESCAPED,
     HELD_EXPIRY,
+    INDEX_ORDER,
     KEPT_FROM,
     REFUSED_EXPIRY,
     REFUSED_FROM,
@@ -187,9 +188,11 @@ class TaskTable(Table):
         backends = [backend + suffix for backend in self._keep_seconds for suffix in ("", ESCAPED)]
         lock = " FOR UPDATE SKIP LOCKED" if self._connection.dialect == "postgresql" else ""
         with self._connection.send_transaction():
+            self._connection.prefer_index_order()
             oldest = self._connection.execute(
                 f"SELECT number FROM {self._table} WHERE expires_at IS NULL AND queue = %s "
-                f"AND backend IN ({placeholders(backends)}) AND {self._is_ours} ORDER BY number LIMIT %s",
+                f"AND backend IN ({placeholders(backends)}) AND {self._is_ours} "
+                f"ORDER BY {', '.join(INDEX_ORDER)} LIMIT %s",
                 queue,
                 *backends,
                 self._namespace,
@@ -228,9 +231,10 @@ class TaskTable(Table):
             for row, message_id, refusal in outcomes:
                 result_id, eta, keep_seconds = row.extra
                 expiry = self._time(REFUSED_EXPIRY if refusal else task_rows.sent_expiry(eta, keep_seconds))
+                # Without `coalesce`, the database may search the index of all pending rows.
                 self._connection.execute(
                     f"UPDATE {self._table} SET message_id = %s, refusal = %s, expires_at = %s "
-                    "WHERE number = %s AND result_id = %s AND expires_at IS NULL",
+                    "WHERE number = %s AND result_id = %s AND coalesce(expires_at, expires_at) IS NULL",
                     *(message_id, refusal, expiry, row.number, result_id),
                 )
             ids = [each.row.extra[0] for each in outcomes]

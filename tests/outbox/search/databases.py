@@ -108,15 +108,47 @@ class Postgres(Database):
         require(temporary_postgres.why_unavailable())
         self.url = stack.enter_context(temporary_postgres.running()).url
         host = self.url.partition("host=")[2]
-        self.proxy = stack.enter_context(closing(SocketProxy(folder / ".s.PGSQL.5432", f"{host}/.s.PGSQL.5432")))
+        self.proxy = stack.enter_context(
+            closing(SocketProxy(folder / ".s.PGSQL.5432", self._serve_relays(stack, host)))
+        )
         self.direct = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": "test", "HOST": host}
         self.faulty, self.faulty_url = self.direct | {"HOST": str(folder)}, self.url.replace(host, str(folder))
+
+    def _serve_relays(self, stack: ExitStack, host: str) -> str:
+        """Return the socket to which the proxy forwards."""
+        return f"{host}/.s.PGSQL.5432"
 
     def connect(self):
         return psycopg.connect(self.url, autocommit=True)
 
     def locking_table(self):
         return self.holding("BEGIN", f"LOCK TABLE {TASKS}")
+
+
+class PooledPostgres(Postgres):
+    """The relays connect through PgBouncer, which may give each transaction another server connection."""
+
+    def _serve_relays(self, stack: ExitStack, host: str) -> str:
+        program = shutil.which("pgbouncer", path=f"{os.environ['PATH']}:/usr/sbin")
+        require(program is None and "PgBouncer is not installed: apt-get install pgbouncer")
+        settings = Path(host, "pgbouncer.ini")
+        settings.write_text(
+            f"[databases]\n* = host={host} user=test\n[pgbouncer]\nunix_socket_dir = {host}\nlisten_port = 6432\n"
+            "auth_type = any\npool_mode = transaction\nserver_round_robin = 1\n"
+        )
+        settings.chmod(0o644)
+        user = settings.parent.owner() if os.geteuid() == 0 else None
+        pooler = stack.enter_context(subprocess.Popen([program, "-q", settings], user=user))
+        stack.callback(pooler.kill)
+        path = f"{host}/.s.PGSQL.6432"
+        wait_until(lambda: _listens(pooler, path), 120, "PgBouncer to start")
+        return path
+
+
+def _listens(server, path) -> bool:
+    assert server.poll() is None
+    with socket.socket(socket.AF_UNIX) as probe:
+        return probe.connect_ex(path) == 0
 
 
 class Mariadb(Database):
@@ -139,13 +171,7 @@ class Mariadb(Database):
         ]
         server = stack.enter_context(subprocess.Popen([program, "--no-defaults", *flags], stderr=subprocess.DEVNULL))
         stack.callback(server.kill)
-
-        def listens() -> bool:
-            assert server.poll() is None
-            with socket.socket(socket.AF_UNIX) as probe:
-                return probe.connect_ex(self._socket) == 0
-
-        wait_until(listens, 120, "MariaDB to start")
+        wait_until(lambda: _listens(server, self._socket), 120, "MariaDB to start")
         with closing(self.connect(None)) as connection:
             execute(connection, "CREATE DATABASE shop CHARACTER SET utf8mb4")
         self.proxy = stack.enter_context(closing(SocketProxy(folder / "proxy", self._socket)))
@@ -165,4 +191,4 @@ class Mariadb(Database):
         return self.holding("BEGIN", f"SELECT 1 FROM {TASKS} WHERE number = {first[0][0]} FOR UPDATE")
 
 
-DATABASES = {"sqlite": Sqlite, "postgresql": Postgres, "mysql": Mariadb}
+DATABASES = {"sqlite": Sqlite, "postgresql": Postgres, "pgbouncer": PooledPostgres, "mysql": Mariadb}

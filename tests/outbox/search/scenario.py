@@ -156,7 +156,7 @@ class Scenario(ExitStack):
                 self._wait(
                     lambda: "lock" in self.log()[logged:].lower() or "not responded" in self.log()[logged:], "a warning"
                 )
-                if self._dialect == "postgresql":
+                if self._dialect in ("postgresql", "pgbouncer"):
                     query = f"SELECT 1 FROM {MESSAGES} WHERE refusal IS NULL"
                     self._wait(lambda: not self._database.execute(query), "the rows of the other table")
 

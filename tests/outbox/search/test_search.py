@@ -18,9 +18,10 @@ pytestmark = pytest.mark.cluster
 
 FIRST = int(os.environ.get("OUTBOX_FIRST", "1"))
 SEEDS = range(FIRST, FIRST + int(os.environ.get("OUTBOX_SEEDS", "1")))
+DIALECTS = [pytest.param(name, marks=[pytest.mark.extended] * (name == "pgbouncer")) for name in DATABASES]
 
 
-@pytest.mark.parametrize("dialect", DATABASES)
+@pytest.mark.parametrize("dialect", DIALECTS)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_each_committed_row_arrives_or_is_reported_and_no_other(raftq_server, seed, dialect):
     generated = plan.generate(seed, dialect)
@@ -30,7 +31,7 @@ def test_each_committed_row_arrives_or_is_reported_and_no_other(raftq_server, se
 
 @pytest.mark.extended
 @pytest.mark.parametrize("old", [NEWEST], indirect=True)
-@pytest.mark.parametrize("dialect", DATABASES)
+@pytest.mark.parametrize("dialect", DIALECTS)
 def test_relays_of_the_last_release_work_beside_new_ones(raftq_server, dialect, old):  # noqa: F811
     generated = plan.generate(2 * FIRST, dialect, has_released_relay=True)
     # The last release sends a row again and again if it cannot be marked.

@@ -1,0 +1,163 @@
+"""The Django projects of `test_django_relay.py`: `python django_relay_program.py FUNCTION SETTINGS`.
+
+It prints the function's result as JSON.
+"""
+
+import json
+import sys
+import time
+from contextlib import closing
+
+import django
+import pymysql
+from django.conf import settings
+from django.core.management import call_command
+from django.db import connection, connections, transaction
+
+from raftq import Client
+from raftq.outbox import table_discovery, watchdog
+from raftq.outbox.interfaces import Outcome
+from raftq.outbox.relay_thread import Relay
+
+
+class Router:
+    def db_for_read(self, *_, **__):
+        return "main"
+
+    db_for_write = db_for_read
+
+
+def note(): ...
+
+
+def store(using="default"):
+    from raftq.django.tasks_api import task
+
+    with transaction.atomic(using):
+        return task(note).enqueue()
+
+
+def outboxes():
+    from raftq.django.relay import worker_outboxes
+    from raftq.django.tasks_api import task
+
+    backends = [task(note).get_backend()]
+    return worker_outboxes(backends, backends)
+
+
+def send(relay, using="default"):
+    """Return the number of rows that remain pending."""
+    relay.send_waiting()
+    with connections[using].cursor() as cursor:
+        cursor.execute("SELECT count(*) FROM raftq_outboxtask WHERE expires_at IS NULL")
+        return cursor.fetchone()[0]
+
+
+def empty_default(client):
+    store("main")
+    relays = [Relay(outbox, client) for outbox in outboxes()]
+    return {relay.label: {"pending": send(relay, "main"), "has_polled": relay.last_poll_at > 0} for relay in relays}
+
+
+def query_cache(client):
+    from raftq.django.models import OutboxTask
+
+    own = connections["default"]
+    relay = Relay(*outboxes(), client)
+    store()
+    seen = [OutboxTask.objects.get().message_id]
+    send(relay)
+    seen.append(OutboxTask.objects.get().message_id)
+    pending = []
+    for queue in ("a", "b", "c"):  # the cache misses these writes, like those of a process with another cache
+        own.connection.execute("UPDATE raftq_outboxtask SET expires_at = NULL, queue = %s", [queue])
+        [table, *_] = relay._outbox.tables()
+        pending += table.queues()
+    return {"is_sent": list(map(bool, seen)), "pending": pending, "keeps_connection": connections["default"] is own}
+
+
+def costs(client):
+    [outbox] = outboxes()
+    found = {"idle_requests": idle_requests(Relay(outbox, client), outbox), "rows_read": []}
+    template = store()
+    from raftq.django.models import OutboxTask
+
+    row = OutboxTask.objects.get(result_id=template.id)
+    # The statistics are from a time without a backlog, and then from the backlog.
+    copy_row(row, settings.BACKLOG, expires_at=row.enqueued_at, message_id="1")
+    analyze()
+    copy_row(row, settings.BACKLOG)
+    for _ in range(2):
+        found["rows_read"].append(rows_read_by_claim(outbox))
+        if settings.OUTBOX_URL:
+            with closing(table_discovery.open_outbox(settings.OUTBOX_URL)) as standalone:
+                found["rows_read"].append(rows_read_by_claim(standalone))
+        analyze()
+    return found
+
+
+def idle_requests(relay, outbox):
+    """Count the requests of a poll that includes a cleaning. The listing of tables has its own interval."""
+    relay.send_waiting()
+    outbox._next_listing = time.monotonic() + 3600
+    requests = []
+    with outbox._connection.wrapper.execute_wrapper(lambda execute, *args: requests.append(1) or execute(*args)):
+        relay.send_waiting()
+    return len(requests)
+
+
+def copy_row(row, count, **columns):
+    model = type(row)
+    copies = (model(backend=row.backend, queue=row.queue, job=row.job, **columns) for _ in range(count))
+    model.objects.bulk_create(copies, batch_size=1000)
+
+
+def analyze():
+    with connection.cursor() as cursor:
+        cursor.execute(f"ANALYZE {'TABLE' * (connection.vendor == 'mysql')} raftq_outboxtask")
+
+
+def rows_read_by_claim(outbox):
+    database = outbox._connection
+
+    def rows_read():
+        if database.dialect == "mysql":
+            return sum(int(value) for _, value in database.execute("SHOW SESSION STATUS LIKE %s", "Handler_read%"))
+        counts = "SELECT sum(pg_stat_get_xact_tuples_returned(oid)) FROM pg_class WHERE relname LIKE %s"
+        return int(database.execute(counts, "raftq_outbox%")[0][0])
+
+    [table] = [each for each in outbox.tables() if each.queues()]
+    with database.transaction():
+        before = rows_read()
+        with table.claim_oldest("default", 10) as rows:
+            assert len(rows) == 10
+            assert not table.record_outcomes([Outcome(row, "1", "") for row in rows])
+        return rows_read() - before
+
+
+def locked_table(_client):
+    """The watchdog would raise, so only the server's timeout lets this return."""
+    [outbox] = outboxes()
+    outbox.tables()
+    before = outbox.is_idle(is_cleaning_due=True)
+    with transaction.atomic(), connection.cursor() as cursor:
+        cursor.execute(f"LOCK TABLE raftq_outboxtask {'WRITE' * (connection.vendor == 'mysql')}")
+        return [before, outbox.is_idle(is_cleaning_due=True)]
+
+
+def main(function, given):
+    pymysql.version_info = (2, 2, 7, "final", 0)  # Django asks for a version of mysqlclient
+    pymysql.install_as_MySQLdb()
+    watchdog.TIMEOUT_SECONDS = (120, 120)
+    apps = ["raftq.django", *["django_tasks"] * (django.VERSION < (6, 0)), *given.pop("APPS", ())]
+    settings.configure(INSTALLED_APPS=apps, TASKS={"default": {"BACKEND": "raftq.django.RaftqBackend"}}, **given)
+    django.setup()
+    alias = list(settings.DATABASES)[-1]
+    call_command("migrate", database=alias, verbosity=0)
+    call_command("flush", database=alias, interactive=False, verbosity=0)
+    with Client() as client:
+        print(json.dumps(globals()[function](client)))
+
+
+if __name__ == "__main__":
+    main(sys.argv[1], json.loads(sys.argv[2]))
