@@ -1,12 +1,15 @@
 """What `reject_failures` does with Celery's own requests. `test_workers.py` has the failures of real pools."""
 
 from contextlib import contextmanager
+from unittest.mock import Mock
 
 import pytest
 from billiard.einfo import ExceptionInfo
 from celery import Celery, Task
+from celery.concurrency.base import BasePool
 from celery.exceptions import ImproperlyConfigured, Reject, WorkerLostError
 from celery.worker import state
+from celery.worker.consumer import Consumer
 from celery.worker.request import Request
 
 from raftq.celery import worker_hooks
@@ -108,6 +111,45 @@ def test_a_task_that_succeeded_before_its_process_died_is_acked(site):
     with next_request(task) as request:
         fail(request, WorkerLostError())
     assert (reasons(site), site.tasks()) == ([], [])
+
+
+@needs_recovery
+def test_a_task_that_is_retried_after_its_process_died_is_acked_while_the_backend_is_down(site, monkeypatch):
+    (task := define_task(site, retry_on_worker_lost=True)).delay()
+    monkeypatch.setattr(task.backend, "store_result", Mock(side_effect=ConnectionError))
+    with next_request(task) as request, pytest.raises(ConnectionError):
+        fail(request, WorkerLostError())
+    assert (reasons(site), site.tasks()) == ([], ["charge"])
+
+
+def test_a_task_is_settled_in_any_pool_if_the_main_process_cannot_store_its_failure(site, monkeypatch):
+    class Pool(BasePool):
+        def on_apply(self, *_, timeout_callback, **__):
+            timeout_callback(soft=False, timeout=1)
+
+    (task := define_task(site)).delay()
+    monkeypatch.setattr(task.backend, "store_result", Mock(side_effect=ConnectionError("down")))
+    with next_request(task) as request, pytest.raises(ConnectionError):
+        request.execute_using_pool(Pool())
+    assert (reasons(site), site.tasks()) == (["rejected: ConnectionError: down"], [])
+
+
+def test_a_task_that_exceeds_its_time_limit_is_a_dead_letter(site):
+    (task := define_task(site)).delay()
+    with next_request(task) as request:
+        request.on_timeout(soft=False, timeout=3)
+    assert reasons(site) == ["rejected: TimeLimitExceeded: 3 s"]
+
+
+@pytest.mark.parametrize("method", ["on_unknown_task", "on_unknown_message", "on_invalid_task", "on_decode_error"])
+def test_a_message_that_the_worker_cannot_run_is_a_dead_letter_with_a_reason(site, method):
+    (task := define_task(site)).delay()
+    body = [] if method == "on_decode_error" else [None]
+    error = [] if method == "on_unknown_message" else [ValueError("garbled")]
+    with next_request(task) as request:
+        getattr(Consumer, method)(Mock(connection_errors=()), *body, request.message, *error)
+    [reason] = reasons(site)
+    assert ("garbled" if error else "not a Celery task") in reason
 
 
 def test_another_broker_still_acks_a_failed_task():

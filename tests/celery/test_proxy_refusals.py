@@ -7,6 +7,7 @@ from contextlib import closing
 from types import SimpleNamespace
 
 import pytest
+from celery.app.task import Context
 from kombu import Exchange, Queue
 from kombu.exceptions import OperationalError
 
@@ -50,5 +51,5 @@ def test_a_worker_receives_again_after_a_proxy_has_refused_its_leases(site, prox
 
 @pytest.mark.parametrize(("problem", "may_requeue"), [({"type": f"{NODE_TYPES}too-large"}, False), ({}, True)])
 def test_only_a_node_refuses_the_successor_of_a_task_for_good(problem, may_requeue):
-    task, request = SimpleNamespace(acks_late=True), SimpleNamespace(properties={})
+    task, request = SimpleNamespace(acks_late=True), Context(properties={})
     assert unsent_tasks._may_requeue(task, request, Refused(413, marked_if_foreign(problem))) == may_requeue

@@ -10,6 +10,7 @@ from unittest.mock import Mock
 import pytest
 from celery import _state, chord, group
 from celery.app import trace
+from celery.backends.filesystem import FilesystemBackend
 from celery.concurrency import thread
 from celery.concurrency.solo import TaskPool
 from celery.exceptions import ChordError, Reject
@@ -72,7 +73,8 @@ class Shop:
                 decoded=True,
             )
             request._content_type = None  # the body is decoded
-            request.execute_using_pool(running := pool(1, app=self.app))
+            if submitted := request.execute_using_pool(running := pool(1, app=self.app)):
+                submitted.wait()  # stopping a pool of threads can cancel a task that has not started
             running.stop()
 
     enabled = True
@@ -97,6 +99,7 @@ def make_shop(site, monkeypatch):
     def make(**settings):
         shop = Shop(site, **{"task_publish_retry": False} | settings)
         monkeypatch.setattr(_state._tls, "current_app", shop.app)
+        monkeypatch.setattr(_state, "default_app", shop.app)  # for the pool of threads
         return shop
 
     yield make
@@ -419,3 +422,71 @@ def test_a_task_that_raises_after_it_has_sent_its_retry_is_no_dead_letter(site, 
     for waiting, dead in [(["twofold"], []), ([], ["twofold"])]:
         shop.run_next_task()
         assert (site.tasks(), site.tasks("dead")) == (waiting, dead)
+
+
+@pytest.mark.filterwarnings("ignore:Exception raised outside body")
+@pytest.mark.parametrize("pool", [TaskPool, thread.TaskPool])
+@pytest.mark.parametrize("then", ["backend is down", "on_retry", "after_return", "reject", "cancel", "unsent step"])
+def test_a_task_whose_retry_was_sent_is_acked_whatever_follows(site, make_shop, monkeypatch, pool, then):
+    shop = make_shop(options={"reject_failures": True})
+    hooks = {then: Mock(side_effect=KeyError)} if then in ("on_retry", "after_return") else {}
+    errors = {"reject": Reject(requeue=True), "cancel": asyncio.CancelledError()}
+
+    @shop.app.task(name="charge", shared=False, bind=True, **hooks)
+    def charge(task):
+        task.retry(countdown=0, throw=then in ("backend is down", "on_retry"))
+        if then in errors:
+            raise errors[then]
+
+    (charge.s() | shop.job.s() if then == "unsent step" else charge).delay()
+    if then == "backend is down":
+        monkeypatch.setattr(type(shop.app.backend), "store_result", Mock(side_effect=OSError))
+    shop.run_next_task("no route", pool=pool)
+    retries = [message.body["headers"]["retries"] for message in site.client.peek("celery", state="any").messages]
+    assert (retries, site.tasks("dead"), list(state.active_requests)) == ([1], [], [])
+
+
+@pytest.mark.parametrize("exchange", ["direct", "topic"])
+def test_a_repeated_attempt_leaves_the_final_result_of_its_retry(site, make_shop, monkeypatch, tmp_path, exchange):
+    shop = make_shop(result_backend=f"file://{tmp_path}", task_default_exchange_type=exchange)
+
+    @shop.app.task(name="fetch", shared=False, autoretry_for=[OSError], max_retries=1, default_retry_delay=0)
+    def fetch():
+        raise OSError
+
+    result = fetch.delay()
+    with monkeypatch.context() as crash:
+        crash.setattr(Request, "acknowledge", lambda _: None)
+        shop.run_next_task()
+    assert result.state == "RETRY"
+    with shop.app.connection() as connection:
+        [first] = receive(connection, [shop.app.amqp.default_queue], 1, prefetch_count=1)
+        assert first.headers["retries"] == 0
+        shop.run_next_task()
+    shop.run_next_task()
+    assert (result.state, site.tasks()) == ("FAILURE", [])
+
+
+@pytest.mark.parametrize("has_body", [False, True])
+def test_django_celery_results_resumes_a_group_and_fails_a_chord(site, make_shop, monkeypatch, tmp_path, has_body):
+    """`search/` runs the real backend, which needs a Django project."""
+    shop = make_shop(result_backend=f"file://{tmp_path}")
+    monkeypatch.setattr(FilesystemBackend, "__module__", "django_celery_results.backends.database")
+    workflow = shop.job.s() | group([shop.job.s().set(queue=name) for name in ("first", "full")])
+    result = (workflow | shop.job.s() if has_body else workflow).delay()
+    shop.run_next_task()
+    if has_body:
+        assert result.state == "FAILURE"
+        assert "cannot resume a half-sent chord" in site.client.peek("dead").messages[0].dead_letter.reason
+    else:
+        assert (site.tasks(state="delayed"), site.tasks("dead")) == (["job"], [])
+
+
+@pytest.mark.parametrize("successor", ["retry", "step"])
+def test_a_task_with_an_unsent_successor_is_a_dead_letter_even_if_its_hook_raises(site, make_shop, successor):
+    shop = make_shop()
+    site.client.change_queue("celery", {"max_failures": 1})
+    shop.job.on_failure = Mock(side_effect=KeyError)
+    result = (shop.job.s(retry="no route" if successor == "retry" else None) | shop.job.s()).delay()
+    shop.run_next_task("no route")
+    assert (result.state, site.tasks("dead")) == ("FAILURE", ["job"])

@@ -167,3 +167,12 @@ def test_a_task_is_kept_until_its_next_step_or_callback_is_sent(site, start, tmp
     wait_until(lambda: not site.tasks(), 120, "the tasks are acked")
     assert site.tasks("other") == ["job", "job"]
     assert [run for run in runs(tmp_path) if run not in ("chain", "link")] == ["OperationalError"] * 2
+
+
+def test_a_worker_whose_celery_lacks_a_patched_name_runs_and_says_once_what_is_off(site, start, tmp_path):
+    with (tmp_path / "shop.py").open("a") as shop:
+        shop.write("import celery.app.trace\ndel celery.app.trace.TraceInfo.handle_reject\n")
+    site.app().send_task("job", ["first"])
+    start("--without-mingle", "--logfile", "own.log")
+    wait_until(lambda: runs(tmp_path), 120, "the task runs")
+    assert (tmp_path / "own.log").read_text().count("is off, because Celery") == 1

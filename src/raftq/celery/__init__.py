@@ -2,7 +2,7 @@
 
 Start with `transport.py` and `channel.py`, which kombu calls in Celery's threads. They implement kombu's public
 interface, and use none of its private names. The coroutines of the other modules run in the client's background thread,
-so leases are extended while Celery is busy. `worker_hooks.py` installs the modules that patch Celery's worker.
+so leases are extended while Celery is busy. `patches.py` lists what the transport changes in Celery's worker.
 
 A producer imports this package during its first `delay()`, so the modules that only consumers need are imported later.
 """

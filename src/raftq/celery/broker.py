@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import atexit
 import os
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Sequence
+from contextvars import ContextVar
 from typing import Any, TypeVar
 
 from celery.signals import worker_process_shutdown
@@ -20,7 +21,7 @@ from raftq.client.connection.request_retries import Patience
 from raftq.client.connection.transport import AiohttpTransport
 from raftq.client.connection.worker_identity import worker_headers
 from raftq.client.errors import NotFound, OutcomeUnknown, RaftqError, Refused, Unavailable
-from raftq.client.models import NewMessage
+from raftq.client.models import EnqueuedMessage, NewMessage
 from raftq.client.transactions import Enqueue
 
 T = TypeVar("T")
@@ -31,6 +32,8 @@ CONNECTION_ERRORS = (Unavailable, OutcomeUnknown)
 _LOOK_SECONDS = 2.5
 #: The key has the process id. A forked child keeps its parent's entries, so that it never closes their sockets.
 _brokers: dict[tuple[int, Settings], Broker] = {}
+#: Becomes true when a queue drops a task of this thread by its dedup id. Celery discards the result of a publish.
+was_duplicate = ContextVar("was_duplicate", default=False)
 
 
 def broker_for(settings: Settings) -> Broker:
@@ -57,6 +60,11 @@ worker_process_shutdown.connect(_flush_events)
 def _never_not_found(refusal: Refused) -> Refused:
     """Convert a proxy's refusal, since the transport acts on what is missing."""
     return Refused(refusal.status, refusal.fields) if isinstance(refusal, NotFound) else refusal
+
+
+def _note_duplicates(messages: Sequence[EnqueuedMessage]) -> None:
+    if any(message.duplicate for message in messages):
+        was_duplicate.set(True)
 
 
 class Broker:
@@ -98,7 +106,8 @@ class Broker:
 
         try:
             if not exchange:
-                self.run(self.client.enqueue(name, [copy_for(name)], request_id=request_id))
+                enqueued = self.run(self.client.enqueue(name, [copy_for(name)], request_id=request_id))
+                _note_duplicates(enqueued.messages)
             elif broadcasts.is_for_events(exchange):
                 self.run(self.broadcasts.add_event(name, message))
             elif broadcasts.is_for_control(exchange):
@@ -108,7 +117,8 @@ class Broker:
                 shared = routing.valid_name(exchange + broadcasts.QUEUE_SUFFIX)
                 queues = self.run(routing.route(self.client, name, routing_key))
                 copies = [Enqueue(queue, [copy_for(queue)]) for queue in queues]
-                self.run(self.client.transact(copies, request_id=request_id))
+                for operation in self.run(self.client.transact(copies, request_id=request_id)).operations:
+                    _note_duplicates(operation.messages)
         except OperationalError as error:
             if isinstance(cause := error.__cause__, Refused) and cause.status == 413:
                 raise OperationalError(f"{error} {envelope.size_advice(message)}") from cause

@@ -1,8 +1,8 @@
-"""Requeues a task that the pool `threads` or `gevent` has dropped.
+"""Requeues a task that Celery's pool has dropped.
 
-These pools never settle a task if an exception escapes from Celery's tracer or callbacks, as when the result backend is
-down. Other brokers return such a task after a timeout. The transport would extend its lease forever, and a few such
-tasks would fill the worker's prefetch limit.
+No pool settles a task if an exception escapes from Celery's callbacks, as when the result backend is down. The pools
+`threads` and `gevent` also drop the exceptions of the tracer. Other brokers return such a task after a timeout. The
+transport would extend its lease forever, and a few such tasks would fill the worker's prefetch limit.
 """
 
 from __future__ import annotations
@@ -10,37 +10,29 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
-from celery.concurrency.base import BasePool
 from celery.exceptions import Reject, WorkerLostError
 from celery.worker import state
-from celery.worker.request import Request
 
 from raftq.celery.channel import Failure
-from raftq.celery.failed_tasks import is_unsettled
+from raftq.celery.patches import SILENT_POOLS
 from raftq.celery.receiver import LAST_ATTEMPT
+from raftq.celery.task_requests import submitted_request
 from raftq.client.errors import one_line
 
 _logger = logging.getLogger(__name__)
 
-_POOLS: Final = ("celery.concurrency.thread", "celery.concurrency.gevent")
 
-
-def install() -> None:
-    celery_apply = BasePool.apply_async
-
-    def apply_async(pool: Any, target: Callable[..., Any], *args: Any, **options: Any) -> Any:
-        request = getattr(options.get("callback"), "__self__", None)
-        if pool.on_apply.__module__ in _POOLS and isinstance(request, Request) and is_unsettled(request):
+def apply_async(celery_apply: Any, pool: Any, target: Callable[..., Any], *args: Any, **options: Any) -> Any:
+    if (request := submitted_request(options)) is not None:
+        if pool.on_apply.__module__ in SILENT_POOLS:
             # The pools pass any other BaseException of the target to a callback.
             target = partial(_call, request, Exception, target)
-            for name in ("callback", "timeout_callback"):
-                if options.get(name):
-                    options[name] = partial(_call, request, BaseException, options[name])
-        return celery_apply(pool, target, *args, **options)
-
-    BasePool.apply_async = apply_async
+        for name in ("callback", "error_callback", "timeout_callback"):
+            if options.get(name):
+                options[name] = partial(_call, request, BaseException, options[name])
+    return celery_apply(pool, target, *args, **options)
 
 
 def _call(request: Any, caught: type[BaseException], function: Callable[..., Any], /, *args: Any, **named: Any) -> Any:

@@ -1,7 +1,7 @@
 """Keeps a requeued task from sending a part of its next group or chord a second time.
 
 With Redis, Celery 5.6 counts the distinct results of a chord's header, so a repeated member starts the body early, with
-wrong results. With a database, each repeated `celery.chord_unlock` runs the body once more.
+wrong results. With Celery's database backend, each repeated `celery.chord_unlock` runs the body once more.
 
 What an attempt has sent is stored in the result backend, because the cluster may be unreachable. The record belongs to
 one message, so a redriven task, or a workflow that is sent again with the same ids, starts without it.
@@ -11,7 +11,6 @@ The record lacks what was sent before a crash, or without a response. So success
 
 from __future__ import annotations
 
-import functools
 import inspect
 import logging
 import traceback
@@ -21,19 +20,19 @@ from itertools import pairwise
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
-from celery import Celery, chord, current_app
+from celery import current_app, states
 from celery.backends.base import DisabledBackend
 
-from raftq.celery.broker import CONNECTION_ERRORS
+from raftq.celery.broker import CONNECTION_ERRORS, was_duplicate
 from raftq.celery.channel import FAILED_ATTEMPT
 from raftq.celery.envelope import DEDUP_ID
+from raftq.celery.patches import SENDERS, TRACER
 from raftq.celery.receiver import MESSAGE_ID
+from raftq.celery.task_requests import running_task
 
 _logger = logging.getLogger(__name__)
 
-#: The method with which the tracer sends callbacks and steps. Early releases of 5.6 call `apply_async` directly.
-SENDERS: Final = (("celery.app.trace", "_dispatch_callbacks_and_chain"), ("celery.canvas", "apply_async"))
-_TRACER: Final = "celery.app.trace", "trace_task"
+_DJANGO_BACKEND: Final = "django_celery_results.backends.database"
 _STATE: Final = "SUCCESSORS_SENT"
 _UNLOCK: Final = "celery.chord_unlock"
 
@@ -48,7 +47,7 @@ class _Successors:
         self.sent: set[str] = set()
         self.app, self.task_id, self.record_id = task.app, request.id, _record_id(request)
         self._dedup_ids: set[str] = set()
-        self.has_sent_unlock = self.has_sent_retry = False
+        self.has_sent_unlock = self.has_begun_chord = self.is_retry_duplicate = False
         if request.delivery_info.get("redelivered") and _can_resume(task.backend):
             try:
                 meta = task.backend.get_task_meta(self.record_id, cache=False)
@@ -71,68 +70,64 @@ class _Successors:
 _by_request: WeakKeyDictionary[Any, _Successors] = WeakKeyDictionary()
 
 
-def install() -> None:
-    _hook_tasks()
-    _hook_chords()
-
-
 def _current(app: Any) -> _Successors | None:
     """Return None outside a task, and for the tasks of other brokers."""
-    task = app.current_worker_task
-    if task is None or MESSAGE_ID not in (task.request.properties or {}):
+    if (task := running_task(app)) is None:
         return None
     if task.request not in _by_request:
         _by_request[task.request] = _Successors(task)
     return _by_request[task.request]
 
 
-def _hook_tasks() -> None:
-    celery_send = Celery.send_task
+def send_task(
+    celery_send: Any, app: Any, /, name: str, args: Any = None, kwargs: Any = None, *others: Any, **options: Any
+) -> Any:
+    if (successors := _current(app)) is None:
+        return celery_send(app, name, args, kwargs, *others, **options)
+    # The id of an unlock task is random, but that task lists the results of the header.
+    key = _digest(*_result_ids((kwargs or {}).get("result") or ())) if name == _UNLOCK else _member_key(options)
+    if key in successors.earlier:
+        return app.AsyncResult(options.get("task_id") or key)
+    if app is successors.app:
+        options[FAILED_ATTEMPT] = {}  # Celery 5.7 copies the properties for each attempt to publish a successor
+        if dedup_id := successors.dedup_id(options.get("task_id"), key):
+            options[DEDUP_ID] = dedup_id
+    was_duplicate.set(False)
+    result = celery_send(app, name, args, kwargs, *others, **options)
+    successors.has_sent_unlock |= name == _UNLOCK
+    if options.get("task_id") == successors.task_id:
+        successors.is_retry_duplicate = was_duplicate.get()
+    if key is not None:
+        successors.sent.add(key)
+    return result
 
-    @functools.wraps(celery_send)
-    def send_task(app: Any, name: str, args: Any = None, kwargs: Any = None, *others: Any, **options: Any) -> Any:
-        if (successors := _current(app)) is None:
-            return celery_send(app, name, args, kwargs, *others, **options)
-        # The id of an unlock task is random, but that task lists the results of the header.
-        key = _digest(*_result_ids((kwargs or {}).get("result") or ())) if name == _UNLOCK else _member_key(options)
-        if key in successors.earlier:
-            return app.AsyncResult(options.get("task_id") or key)
-        if app is successors.app:
-            options[FAILED_ATTEMPT] = {}  # Celery 5.7 copies the properties for each attempt to publish a successor
-            if dedup_id := successors.dedup_id(options.get("task_id"), key):
-                options[DEDUP_ID] = dedup_id
-        result = celery_send(app, name, args, kwargs, *others, **options)
-        successors.has_sent_unlock |= name == _UNLOCK
-        successors.has_sent_retry |= bool(options.get("retries")) and options.get("task_id") == successors.task_id
-        if key is not None:
-            successors.sent.add(key)
-        return result
 
-    Celery.send_task = send_task
+def handle_error_state(celery_handle: Any, info: Any, task: Any, request: Any, *args: Any, **options: Any) -> Any:
+    """The retry of an earlier attempt may have finished. If RETRY replaced its result, nothing would end that state."""
+    successors = _by_request.get(request)
+    if info.state == states.RETRY and successors is not None and successors.is_retry_duplicate:
+        return info.handle_retry(task, request, store_errors=False)
+    return celery_handle(info, task, request, *args, **options)
 
 
 def _is_sent_by_tracer() -> bool:
     frames = traceback.walk_stack(inspect.currentframe())
     calls = ((frame.f_globals.get("__name__"), frame.f_code.co_name) for frame, _ in frames)
-    return next((callee in SENDERS for callee, caller in pairwise(calls) if caller == _TRACER), False)
+    return next((callee in SENDERS for callee, caller in pairwise(calls) if caller == TRACER), False)
 
 
-def _hook_chords() -> None:
+def run(celery_run: Any, signature: Any, /, header: Any, body: Any, *args: Any, **options: Any) -> Any:
     """A chord inside a group gives its header a new group id in each attempt, so it is skipped only as a whole."""
-    celery_run = chord.run
-
-    @functools.wraps(celery_run)
-    def run(signature: Any, header: Any, body: Any, *args: Any, **options: Any) -> Any:
-        successors = _current(current_app)
-        if successors is None or (member := _member_key(options | _last_step(body)["options"])) is None:
-            return celery_run(signature, header, body, *args, **options)
-        if (key := _digest("chord", member)) in successors.earlier:
-            return body.freeze()
-        result = celery_run(signature, header, body, *args, **options)
-        successors.sent.add(key)
-        return result
-
-    chord.run = run
+    successors = _current(current_app)
+    if successors is not None and _is_sent_by_tracer():
+        successors.has_begun_chord = True
+    if successors is None or (member := _member_key(options | _last_step(body)["options"])) is None:
+        return celery_run(signature, header, body, *args, **options)
+    if (key := _digest("chord", member)) in successors.earlier:
+        return body.freeze()
+    result = celery_run(signature, header, body, *args, **options)
+    successors.sent.add(key)
+    return result
 
 
 def _last_step(signature: Any) -> Any:
@@ -179,7 +174,7 @@ def warn_of_repeats(task: Any, request: Any, error: Exception) -> None:
     if has_sent_members(request) and _resets_chords(task.backend):
         _logger.warning(
             "The task %s will send its half-sent group again, so members run twice, and a chord can fail: "
-            "use Redis or a database as the result backend",
+            "use Redis or Celery's own database backend (db+...) as the result backend",
             request.id,
         )
     elif isinstance(error.__cause__, CONNECTION_ERRORS):
@@ -194,8 +189,10 @@ def has_sent_unlock(request: Any) -> bool:
     return (successors := _by_request.get(request)) is not None and successors.has_sent_unlock
 
 
-def has_sent_retry(request: Any) -> bool:
-    return (successors := _by_request.get(request)) is not None and successors.has_sent_retry
+def has_chord_counter(task: Any, request: Any) -> bool:
+    """django-celery-results inserts a counter before it sends a chord, and raises if the chord is sent again."""
+    has_begun_chord = (successors := _by_request.get(request)) is not None and successors.has_begun_chord
+    return has_begun_chord and any(base.__module__ == _DJANGO_BACKEND for base in type(task.backend).__mro__)
 
 
 def _can_resume(backend: Any) -> bool:

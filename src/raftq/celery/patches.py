@@ -1,0 +1,125 @@
+"""Lists each name of Celery that the transport patches and each frame that it matches, with the promise that needs it.
+
+`installer.py` installs a protection whole or not at all. Patch Celery only against a loss that raftq causes: what also
+fails with Redis as the broker is Celery's behaviour. `make test SUITE=patches` removes each entry in turn, and expects
+a test to fail.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+#: The module and the function of a stack frame.
+Frame = tuple[str, str]
+
+
+class Protection(NamedTuple):
+    promise: str
+    #: The module of this package that has a hook for each patched name. A hook has that name without leading
+    #: underscores, and gets Celery's own function as its first argument.
+    hooks: str
+    patched: tuple[str, ...]
+    frames: tuple[Frame, ...] = ()
+    #: Other internals that the hooks use, and the modules that they recognize by name.
+    used: tuple[str, ...] = ()
+    #: The protection without which this one would do harm.
+    requires: Protection | None = None
+
+
+TRACER: Final = "celery.app.trace", "trace_task"
+REPLACER: Final = "celery.app.task", "on_replace"
+_DISPATCHER: Final = "celery.app.trace", "_dispatch_callbacks_and_chain"
+#: What the tracer calls to send callbacks and steps. Early releases of 5.6 call `apply_async` directly.
+SENDERS: Final = (_DISPATCHER, ("celery.canvas", "apply_async"))
+#: The pools that report no exception of the tracer.
+SILENT_POOLS: Final = ("celery.concurrency.thread", "celery.concurrency.gevent")
+
+_REQUEST: Final = "celery.worker.request:Request"
+_CONSUMER: Final = "celery.worker.consumer:Consumer"
+_TRACE_INFO: Final = "celery.app.trace:TraceInfo"
+
+#: The first version of Celery that must have the name or the frame. Earlier versions do not need it.
+ADDED_IN: Final[dict[str | Frame, tuple[int, ...]]] = {
+    _DISPATCHER: (5, 6, 3),
+    f"{_REQUEST}._retry_worker_lost": (5, 7),
+    f"{_REQUEST}._success_was_stored": (5, 7),
+}
+
+_SENT_ONCE: Final = Protection(
+    "a task that runs again does not send its retry or its next tasks twice",
+    hooks="sent_successors",
+    patched=("celery:Celery.send_task", "celery:chord.run", f"{_TRACE_INFO}.handle_error_state"),
+    frames=(TRACER, *SENDERS),
+    used=(f"{_TRACE_INFO}.handle_retry",),
+)
+
+#: If two protections patch the same name, the hook of the later protection is called first.
+PROTECTIONS: Final = (
+    Protection(
+        "a task that Celery cannot finish returns to its queue",
+        hooks="dropped_tasks",
+        patched=("celery.concurrency.base:BasePool.apply_async",),
+        used=(*SILENT_POOLS, "celery.worker.state:task_ready"),
+    ),
+    Protection(
+        "a task whose retry was sent is acked",
+        hooks="sent_retries",
+        patched=(
+            "celery:Celery.send_task",
+            "celery.concurrency.base:BasePool.apply_async",
+            f"{_REQUEST}._retry_worker_lost",
+        ),
+    ),
+    _SENT_ONCE,
+    Protection(
+        "a task whose retry, callback or next step cannot be sent runs again, or fails visibly",
+        hooks="unsent_tasks",
+        patched=(
+            f"{_TRACE_INFO}.handle_error_state",
+            f"{_TRACE_INFO}.handle_reject",
+            "celery.app.trace:report_internal_error",
+            "celery.backends.base:Backend._call_task_errbacks",
+            f"{_REQUEST}.on_failure",
+        ),
+        frames=(TRACER, REPLACER, *SENDERS),
+        used=(f"{_TRACE_INFO}.state", f"{_TRACE_INFO}.retval"),
+        requires=_SENT_ONCE,
+    ),
+    Protection(
+        "reject_failures keeps failed and expired tasks, and their dead letters have a reason",
+        hooks="failed_tasks",
+        patched=(
+            f"{_REQUEST}.on_failure",
+            f"{_REQUEST}.on_timeout",
+            f"{_REQUEST}.maybe_expire",
+            f"{_REQUEST}._success_was_stored",
+            f"{_REQUEST}._retry_worker_lost",
+        ),
+        used=("celery.worker.state:revoked", "celery.worker.state:revoked_stamps"),
+    ),
+    Protection(
+        "reject_failures keeps undecodable messages, and the dead letters of unknown or invalid tasks have a reason",
+        hooks="failed_tasks",
+        patched=(
+            f"{_CONSUMER}.on_unknown_task",
+            f"{_CONSUMER}.on_unknown_message",
+            f"{_CONSUMER}.on_invalid_task",
+            f"{_CONSUMER}.on_decode_error",
+        ),
+    ),
+    Protection(
+        "a new worker learns which tasks are revoked",
+        hooks="remote_control",
+        patched=("celery.worker.consumer:Mingle.compatible_transports",),
+    ),
+    Protection(
+        "`celery inspect stats` shows no token",
+        hooks="remote_control",
+        patched=("celery.worker.consumer:Connection.info",),
+    ),
+    Protection(
+        "`celery inspect conf` and `celery inspect report` show no token",
+        hooks="remote_control",
+        patched=("celery.app.utils:filter_hidden_settings",),
+    ),
+)
