@@ -1,0 +1,105 @@
+"""Removes each patch and each matched frame of `raftq.celery.patches` in turn, and expects a test to fail.
+
+`make test SUITE=patches` runs this with three versions of Celery. Each entry is tried with one version that needs it.
+"""
+
+import os
+import re
+import sys
+from importlib import import_module
+
+import celery
+import pytest
+from _pytest.runner import runtestprotocol
+
+from raftq.celery import installer, patches
+
+FILES = [f"tests/celery/test_{name}.py" for name in ("failed_tasks", "unsent_tasks", "settings", "channel")]
+#: The module of hooks and the last part of a patched name or a frame -> a part of the name of the test that needs it.
+TESTS = {
+    "dropped_tasks.apply_async": "the_pool_of_threads_drops",
+    "sent_retries.send_task": "whatever_follows[backend is down",
+    "sent_retries.apply_async": "whatever_follows[backend is down",
+    "sent_retries._retry_worker_lost": "is_acked_while_the_backend_is_down",
+    "sent_successors.send_task": "is_stored_once[step]",
+    "sent_successors.run": "each_part_of_its_chord_once[chord]",
+    "sent_successors.handle_error_state": "leaves_the_final_result",
+    "unsent_tasks.handle_error_state": "[step-no route-late]",
+    "unsent_tasks.handle_reject": "[retry-no route-late]",
+    "unsent_tasks.report_internal_error": "[step-no route-late]",
+    "unsent_tasks._call_task_errbacks": "an_unsent_error_callback_fails",
+    "unsent_tasks.on_failure": "[step-no route-late]",
+    "failed_tasks.on_failure": "a_reject_always_has_its_reason",
+    "failed_tasks.on_timeout": "exceeds_its_time_limit",
+    "failed_tasks.maybe_expire": "an_expired_task",
+    "failed_tasks._success_was_stored": "succeeded_before_its_process_died",
+    "failed_tasks._retry_worker_lost": "a_dead_letter_only_at_the_end",
+    "failed_tasks.on_unknown_task": "[on_unknown_task]",
+    "failed_tasks.on_unknown_message": "[on_unknown_message]",
+    "failed_tasks.on_invalid_task": "[on_invalid_task]",
+    "failed_tasks.on_decode_error": "[on_decode_error]",
+    "remote_control.compatible_transports": "which_tasks_are_revoked",
+    "remote_control.info": "the_stats_of_a_worker",
+    "remote_control.filter_hidden_settings": "the_settings_that_inspect_shows",
+    "frame.trace_task": "is_stored_once[step]",
+    "frame._dispatch_callbacks_and_chain": "[step-no route-late]",
+    "frame.apply_async": "[step-no route-late]",
+    "frame.on_replace": "[replace-no route-late]",
+}
+#: The entries that Celery 5.7 does not need.
+NEEDED_BY = {
+    "unsent_tasks.report_internal_error": "5.6",
+    "remote_control.info": "5.6",
+    "remote_control.filter_hidden_settings": "5.6",
+    "frame.apply_async": "5.6.0",
+}
+
+
+def patch_key(hooks, name):
+    return f"{hooks}.{re.split('[.:]', name)[-1]}"
+
+
+def frame_key(frame):
+    return f"frame.{frame[1]}"
+
+
+def remove(key):
+    """Call this before the first connection, which imports and installs the hooks."""
+    patch = installer._patch
+
+    def patch_others(name, hooks):
+        if patch_key(hooks.__name__.removeprefix("raftq.celery."), name) != key:
+            patch(name, hooks)
+
+    installer._patch = patch_others
+    patches.SENDERS = tuple(frame for frame in patches.SENDERS if frame_key(frame) != key)
+    for name in ("TRACER", "REPLACER"):
+        if frame_key(getattr(patches, name)) == key:
+            setattr(patches, name, ("removed", "removed"))
+
+
+def passes(test, without=None):
+    if not (pid := os.fork()):
+        remove(without)
+        os._exit(not all(report.passed for report in runtestprotocol(test, log=False)))
+    return os.waitpid(pid, 0)[1] == 0
+
+
+def pytest_runtestloop(session):
+    import_module("raftq.celery.suspects")  # once, instead of in each fork
+    version = "5.6.0" if celery.__version__ == "5.6.0" else celery.__version__.rpartition(".")[0]
+    keys = {patch_key(each.hooks, name) for each in patches.PROTECTIONS for name in each.patched}
+    keys |= {frame_key(frame) for each in patches.PROTECTIONS for frame in each.frames}
+    assert keys == TESTS.keys(), f"name a test for each entry of patches.py: {keys ^ TESTS.keys()}"
+    for key, words in TESTS.items():
+        if NEEDED_BY.get(key, "5.7") == version:
+            test = next(item for item in session.items if words in item.name)
+            assert passes(test), f"{test.name} fails with all patches"
+            is_unnoticed = passes(test, without=key)
+            session.testsfailed += is_unnoticed
+            print(f"without {key}, {test.name} {'STILL PASSES' if is_unnoticed else 'fails'}", flush=True)
+    return True
+
+
+if __name__ == "__main__":
+    sys.exit(pytest.main(["-qq", *FILES], [sys.modules[__name__]]))
