@@ -128,6 +128,10 @@ class Oracle:
         runs = self._runs[task["name"]]
         if any(run.message in self._dead for run in runs):
             return True
+        # The manual's limit of django-celery-results. Only a crash or a lost ack may repeat the step before a chord.
+        is_chord_refused = "django_celery_results_chordcounter" in self._results[runs[0].id][1]
+        if is_chord_refused and not self._requeues[runs[-1].message]:
+            return True
         if not self._settings["acks_late"]:
             return any(self._results[run.id][0] == "FAILURE" for run in runs) or self._has_overlap(runs[0].id)
         # Celery fails a task if the backend raises before its next task is sent, or before `on_failure` can retry.
