@@ -10,7 +10,7 @@ import sys
 import time
 import uuid
 from contextlib import suppress
-from functools import partial, partialmethod
+from functools import partial
 from pathlib import Path
 
 from celery import Celery, Task, chain, chord, current_task, group, signals
@@ -45,7 +45,8 @@ if SCENARIO["broker_url"].startswith("redis"):
     from kombu.transport.redis import QoS
 
     app.conf.broker_transport_options = {"visibility_timeout": 10, "unacked_mutex_expire": 5}
-    QoS.restore_visible = partialmethod(QoS.restore_visible, interval=1)
+    restore_visible = QoS.restore_visible
+    QoS.restore_visible = lambda qos, **options: restore_visible(qos, **options | {"interval": 1})  # else every 100 s
 else:
     app.conf.broker_transport_options = {
         "reject_failures": SCENARIO["reject_failures"],
