@@ -28,6 +28,13 @@ from tests.cli.stranded_messages_helpers import recovery
 
 JOBS = "default/jobs"
 _WINDOW_MS = 300_000
+#: What the messages of a week have. With few kinds, one fault does not hide another.
+_KINDS = (
+    ["none", "key", "key", "key", "id", "id", "key and id", "done", "leased"],
+    ["none", "key", "key", "key and id"],
+    ["none", "id", "id"],
+    ["none", "done", "leased"],
+)
 
 
 class Sent(NamedTuple):
@@ -51,6 +58,7 @@ class BadWeek:
         self.monkeypatch = monkeypatch
         self.random = Random(seed)
         self.partitions = self.random.choice([None, None, 2])
+        self.kinds = _KINDS[seed % len(_KINDS)]
         self.cluster = "c1"
         self.sent: list[Sent] = []
         self.backups: list[Backup] = []
@@ -78,7 +86,9 @@ class BadWeek:
             await self._do(self.produce, self.back_up)
             await self._do(*self.random.choices([self.produce, self.back_up, self.ack, self.move], k=3))
             await self._do(self.random.choice([self.purge, self.delete]))
-            await self._days(6)
+            if self.random.random() < 0.5:  # the operator restores, and then sees that the archive has more
+                await self._do(self.restore, self.purge, self.undo_oldest)
+            await self._days(5)
             while self.purges:
                 await self._do(self.undo)
             if self.random.random() < 0.6:
@@ -103,7 +113,7 @@ class BadWeek:
 
     def _send(self):
         name = self.random.choice("ab")
-        kind = self.random.choice(["none", "key", "key", "key", "id", "id", "key and id", "done", "leased"])
+        kind = self.random.choice(self.kinds)
         replace_key = name if "key" in kind else None
         plain_id = name if "id" in kind else None
         dedup_id = PREFIXES[kind] + name if kind in PREFIXES else plain_id
@@ -155,9 +165,12 @@ class BadWeek:
 
     # Repairs
 
-    async def undo(self):
+    async def undo_oldest(self):
+        await self.undo(min)
+
+    async def undo(self, choose=None):
         if self.purges:
-            purge_id = self.random.choice(list(self.purges))
+            purge_id = (choose or self.random.choice)(list(self.purges))
             await self._repair(self.purges.pop(purge_id), "queues", "undelete", "jobs", "--yes", f"--purge={purge_id}")
 
     async def restore(self):

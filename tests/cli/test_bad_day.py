@@ -35,7 +35,7 @@ async def test_a_repeated_file_transfer_loses_and_doubles_nothing_and_counts_tru
 
 @pytest.mark.parametrize(
     "seed",
-    [*range(16), *(pytest.param(seed, marks=[pytest.mark.long, pytest.mark.extended]) for seed in range(16, 200))],
+    [*range(20), *(pytest.param(seed, marks=[pytest.mark.long, pytest.mark.extended]) for seed in range(20, 200))],
 )
 async def test_after_each_repair_a_message_is_present_finished_superseded_or_reported(site, monkeypatch, seed) -> None:
     await BadWeek(site, monkeypatch, seed).check()
