@@ -15,6 +15,8 @@ from tests.queues.swarm.workload import GENERATORS
 #: They take about 60 seconds of CPU time.
 SEEDS = range(120)
 _SEEDS_PER_TEST = 20
+#: These runs accept the rarest commands. Trying them first only saves time.
+_RARE_COMMAND_SEEDS = 73, 104
 
 
 @pytest.mark.long
@@ -28,7 +30,7 @@ def test_random_commands_with_small_limits_keep_the_invariants(first: int) -> No
 def test_every_command_is_generated_and_accepted() -> None:
     missing = set(commands.COMMANDS)
     assert missing - GENERATORS.keys() == set(), "write a generator with @generates in tests/queues/swarm"
-    for seed in SEEDS:
+    for seed in dict.fromkeys([*_RARE_COMMAND_SEEDS, *SEEDS]):
         run = Run(seed)
         run.check()
         if not (missing := missing - run.load.accepted):
