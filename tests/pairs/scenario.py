@@ -109,9 +109,7 @@ class Scenario(Program):
             self.settings = self.admin.define_queue(self.queue, settings)
         if self.rows["send"] == "topic":
             self.admin.define_topic(self.name)
-            # Every message matches, and the node matches the bodies of a large publish before its proposal.
-            reads_bodies = {"$or": [{"$body": {"unused": [1]}}, {"unused": [{"exists": False}]}]}
-            self.admin.subscribe(self.name, self.queue, filter=reads_bodies)
+            self.admin.subscribe(self.name, self.queue)
         if self.rows["option"] == "batch part":
             self.batch = self.receiver.batch(f"{self.name}-batch", then=self.after.message(SECRET))
             self.batch.create()
