@@ -79,6 +79,11 @@ def build(mode: str, options: dict[str, Any], handler: dict[str, Any], client: A
                 await wait_until(lambda: exists("go"))
             case "waits for the stop":
                 await wait_until(lambda: worker.is_stopping)
+            case "starts a program":
+                reader, writer = os.pipe()  # the program exits with this process
+                os.posix_spawnp("cat", ["cat"], os.environ, file_actions=[(os.POSIX_SPAWN_DUP2, reader, 0)])  # noqa: ASYNC221
+                await wait_until(lambda: exists("go"))
+                os.close(writer)
             case "leaks":
                 _leaked.append(b"x" * 150_000_000)
             case "crashes":

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+import sys
 import threading
 from contextlib import suppress
 from functools import partial
@@ -212,3 +213,29 @@ async def test_a_group_of_nothing_but_rejections_rejects_its_message(client, oth
     assert await totals(client, "nacked") == [nacks]
     [letter] = (await client.peek("dead")).messages
     assert (letter.dead_letter.reason == "rejected: no user; no card") == (not nacks)
+
+
+@in_bulk_too
+@with_memory_node
+async def test_an_error_in_the_cleanup_after_a_shutdown_uses_no_retry(client, is_bulk):
+    worker = Worker(client, grace_seconds=1, retries=0, dead_letter_queue="dead")
+
+    async def job(delivery):
+        await swallow(delivery)
+        raise ConnectionError
+
+    register(worker, job, is_bulk)
+    await enqueued(client, 1)
+    async with at_work(worker):
+        await asyncio.sleep(1)
+    await asyncio.sleep(1)
+    assert await totals(client, "rejected", "released") == [0, 1]
+
+
+@pytest.mark.long
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+async def test_a_program_that_outlives_the_timeout_of_its_job_is_reported(program, caplog):
+    await program.enqueue("starts a program")
+    async with at_work(program.worker("process", {"timeout_seconds": 1}, processes=1)):
+        await until(lambda: "programs that it started are still running" in caplog.text)
+        program.turn_on("go")
