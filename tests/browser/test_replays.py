@@ -41,3 +41,15 @@ def test_a_filter_is_replayed_and_a_purge_and_a_deletion_are_undone(page: Any, u
     confirm("Undo the deletion of letters?", "Undo")
     confirm("2 messages are back", "Close")
     assert [message.body for message in client.lease("letters", max=5)] == ["ada", "ada again"]
+
+
+def test_the_prompt_of_a_purge_warns_that_it_may_evict_earlier_purges(page, url, client):
+    def without_room(route):
+        response = route.fetch()
+        route.fulfill(response=response, json=response.json() | {"spare_purge_bytes": 0})
+
+    client.queue("parcels").enqueue("ada")
+    page.route("**/v1/queues/parcels/archive", without_room)
+    open_queue(page, url, "parcels")
+    choose(page, "Purge")
+    see(page, "It may push earlier purges out of the archive")
