@@ -16,7 +16,6 @@ from raftq.cli.common.option_types import FOLDER, PATH
 from raftq.cli.common.output import echo
 from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.common.table_output import format_utc, print_table
-from raftq.common import text_files
 from raftq.node import bootstrap_record, data_folders
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.folder_lock import FolderLock
@@ -188,7 +187,9 @@ def _serve_again(data: Path) -> None:
 def _update_settings(file: Path, settings: Config, cluster_id: str, peer_address: str) -> bool:
     """Change the settings file for the new cluster. If that is not possible, print why and return False."""
     try:
-        text = config_file.with_single_member(text_files.read(file), cluster_id, settings.node_id, peer_address)
+        text = config_file.with_single_member(
+            config_file.read_toml_text(file), cluster_id, settings.node_id, peer_address
+        )
         if text is None:
             echo(f"{file} was not changed, because this command cannot edit its layout safely")
             return False
