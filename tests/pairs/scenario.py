@@ -110,8 +110,13 @@ class Scenario(Program):
         if self.rows["send"] == "topic":
             self.admin.define_topic(self.name)
             self.admin.subscribe(self.name, self.queue)
+            if self.rows["codec"] == "none":
+                # This filter matches nothing, but the node must match a large publish before its proposal.
+                self.admin.subscribe(self.name, self.dead, {"$body": {"unused": [1]}})
         if self.rows["option"] == "batch part":
-            self.batch = self.receiver.batch(f"{self.name}-batch", then=self.after.message(SECRET))
+            self.batch = self.receiver.batch(
+                f"{self.name}-batch", then=self.after.message(SECRET), result_seconds=7 * 86_400
+            )
             self.batch.create()
 
     def play(self) -> None:
