@@ -6,13 +6,15 @@ It prints the function's result as JSON.
 import json
 import sys
 import time
-from contextlib import closing
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+from unittest.mock import patch
 
 import django
 import pymysql
 from django.conf import settings
 from django.core.management import call_command
-from django.db import connection, connections, transaction
+from django.db import OperationalError, connection, connections, transaction
 
 from raftq import Client
 from raftq.outbox import table_discovery, watchdog
@@ -74,6 +76,41 @@ def query_cache(client):
         [table, *_] = relay._outbox.tables()
         pending += table.queues()
     return {"is_sent": list(map(bool, seen)), "pending": pending, "keeps_connection": connections["default"] is own}
+
+
+def query_cache_after_disconnect(client):
+    [outbox] = outboxes()
+    database = outbox._connection
+    own = connections["default"]
+    store()
+    with suppress(OperationalError), closing(database), database.send_transaction():
+        [(process,)] = database.execute("SELECT pg_backend_pid()")
+        own.connection.execute("SELECT pg_terminate_backend(%s, 120000)", [process])
+        with database.write_transaction():
+            raise AssertionError("the connection is alive")
+    return send_cached_row(Relay(outbox, client))
+
+
+def query_cache_after_busy_database(client):
+    """A relay that waits for SQLite tries to begin a hundred times a second."""
+    [outbox] = outboxes()
+    with transaction.atomic(), patch("raftq.outbox.connections.SQLITE_IDLE_SECONDS", 0):
+        store()
+        for _ in range(600):
+            with suppress(OperationalError), outbox._connection.write_transaction():
+                raise AssertionError("the database is not locked")
+    return send_cached_row(Relay(outbox, client))
+
+
+def send_cached_row(relay):
+    """The application reads in another thread, since the cache tracks transactions by thread."""
+    from raftq.django.models import OutboxTask
+
+    with ThreadPoolExecutor(1) as application:
+        before = application.submit(OutboxTask.objects.get).result()
+        pending = send(relay)
+        after = application.submit(OutboxTask.objects.get).result()
+    return {"pending": pending, "is_sent": [bool(before.message_id), bool(after.message_id)]}
 
 
 def costs(client):

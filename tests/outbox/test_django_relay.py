@@ -31,6 +31,18 @@ def test_a_query_cache_sees_the_writes_of_a_relay_and_serves_none_of_its_reads(d
     assert found == {"is_sent": [False, True], "pending": ["a", "b", "c"], "keeps_connection": True}
 
 
+@pytest.mark.parametrize("database", ["postgresql"], indirect=True)
+def test_a_query_cache_sees_the_writes_of_a_relay_that_has_reconnected(database):
+    found = run("query_cache_after_disconnect", DATABASES={"default": database.direct}, APPS=["cachalot"])
+    assert found == {"pending": 0, "is_sent": [False, True]}
+
+
+def test_a_query_cache_sees_the_writes_of_a_relay_that_has_waited_for_sqlite(tmp_path):
+    default = {"ENGINE": "django.db.backends.sqlite3", "NAME": str(tmp_path / "main.db"), "OPTIONS": {"timeout": 0}}
+    found = run("query_cache_after_busy_database", DATABASES={"default": default}, APPS=["cachalot"])
+    assert found == {"pending": 0, "is_sent": [False, True]}
+
+
 def test_an_idle_poll_is_one_request_and_a_claim_does_not_read_the_backlog(database):
     found = run("costs", DATABASES={"default": database.direct}, OUTBOX_URL=database.url, BACKLOG=2000)
     assert found["idle_requests"] == 1

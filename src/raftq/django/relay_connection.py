@@ -162,11 +162,19 @@ class RelayConnection(Connection):
 
     @contextmanager
     def _atomic(self) -> Iterator[None]:
-        """`connections` is local to the thread, so no other thread sees the relay's connection under this alias."""
+        """Begin through the private alias, and commit through the database's own alias.
+
+        If a block fails to begin, django-cachalot takes it for open, and holds back all later invalidations of its
+        alias. A nested block without a savepoint cannot fail to begin. Django keeps the state of the blocks in the
+        connection, so the block that ends last commits.
+
+        `connections` is local to the thread, so no other thread sees the relay's connection under this alias.
+        """
         previous = connections[self.label]
         connections[self.label] = self.wrapper
         try:
-            with transaction.atomic(self.label):
+            with ExitStack() as ends_last, transaction.atomic(self._private_alias):
+                ends_last.enter_context(transaction.atomic(self.label, savepoint=False))
                 yield
         finally:
             connections[self.label] = previous
