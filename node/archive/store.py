@@ -123,7 +123,10 @@ class Store:
         segments = self.segments[stream]
         if not segments or segments[-1].span.last != span.after or self._is_full(stream, segments[-1], span):
             self.close(stream)
-            fsync.create_folder(self._folder)
+            if not self._folder.is_dir():
+                # A data folder that was moved away must stay missing, or it would be moved back into the new one.
+                self._folder.mkdir(mode=0o700)
+                fsync.sync_folder(self._folder.parent)
             (self._folder / _SECONDS_FILE).write_text(str(self._budget.seconds))
             path = self._folder / f"{_STREAM_NAMES[stream]}-{span.after:020}{SUFFIX}"
             segments = self.segments[stream] = [*segments, Segment.create(path, span.after, span.after_ms)]

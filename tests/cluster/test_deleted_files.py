@@ -57,6 +57,7 @@ def test_the_backup_of_a_busy_single_node_has_every_confirmed_write(new_cluster,
 
     code, said = run("backup", str(tmp_path / "saved"), "--url", url)
     assert code == 0, said
+    assert "name another node" not in said
     urllib.request.urlretrieve(f"{url}/v1/cluster/snapshot", tmp_path / "plain")  # noqa: S310
     assert snapshot.check(tmp_path / "plain").index == snapshot.check(tmp_path / "saved").index
 
@@ -85,3 +86,19 @@ def test_an_idle_leader_withdraws_and_the_others_say_why(cluster):
     assert enqueue(cluster, other, "after").status == 201
     assert drain(cluster, other) == ["before", "after"]
     assert leader in cluster.running
+
+
+def test_a_folder_that_was_moved_away_can_be_moved_back(new_cluster, tmp_path):
+    cluster = new_cluster(size=1, flags=["--archive-seconds=3600"])
+    folder = Path(cluster.nodes[0].data)
+    assert enqueue(cluster, "n1", "archived").status == 201
+    assert drain(cluster, "n1") == ["archived"]
+    assert enqueue(cluster, "n1", "kept").status == 201
+    folder.rename(tmp_path / "away")
+    wait_for_withdrawal(cluster.url("n1"))
+    cluster.stop_node("n1", SECONDS)
+    assert not folder.exists()
+    (tmp_path / "away").rename(folder)
+    cluster.start("n1")
+    cluster.wait_ready()
+    assert drain(cluster, "n1") == ["kept"]
