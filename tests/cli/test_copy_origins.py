@@ -17,6 +17,7 @@ from raftq.node.exit_codes import Exit
 from raftq.node.offline import restore
 from raftq.queues import commands, message_format, versions
 from raftq.replication.commands import SetVersion
+from raftq.replication.replica import DiskReserve
 from tests.api.archive.conftest import cluster  # noqa: F401 - a fixture
 from tests.api.conftest import serve  # noqa: F401 - a fixture
 from tests.cli.queue_copy_helpers import BACKUP, as_command_of_0_10, scene  # noqa: F401 - a fixture
@@ -52,6 +53,22 @@ async def test_an_undo_does_not_replace_a_newer_message_that_is_still_in_the_log
     assert ((await site.client.undelete_queue("jobs")).left_out["replaced"].count, bodies(site)) == (1, [2])
 
 
+async def test_an_undo_leaves_out_a_message_whose_successor_finishes_just_before_the_copy(site, monkeypatch):
+    await site.send(replace_key="price")
+    await site.cause_need_for("undo of a purge")
+    site.replica.later(1)
+    await site.send(replace_key="price")
+    propose = site.replica.propose
+
+    def after_worker(command, *others):
+        if isinstance(getattr(command, "command", command), commands.Enqueue):
+            site.cluster.apply(commands.Lease("default/jobs", 1, settle=True))
+        return propose(command, *others)
+
+    monkeypatch.setattr(site.replica, "propose", after_worker)
+    assert ((await site.client.undelete_queue("jobs")).enqueued, bodies(site)) == (0, [])
+
+
 async def test_an_undo_after_a_restore_adds_only_the_later_messages(site):
     await site.send(dedup_id="a")
     site.back_up()
@@ -63,6 +80,24 @@ async def test_an_undo_after_a_restore_adds_only_the_later_messages(site):
     assert (undone.enqueued, undone.left_out["repeated"].count, bodies(site)) == (1, 1, [1, 2])
     await site.client.undelete_queue("jobs", again=True)
     assert bodies(site) == [1, 2, 1, 2]
+
+
+async def test_an_undo_that_a_tight_disk_has_stopped_is_continued(site, monkeypatch):
+    await site.send()
+    await site.cause_need_for("undo of a purge")
+    propose = site.replica.propose
+
+    def on_tight_disk(command, *others):
+        if getattr(command, "command", command).needs_disk_space():
+            raise DiskReserve("n1 has little free disk")
+        return propose(command, *others)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(site.replica, "propose", on_tight_disk)
+        while (reply := await site.cluster.client("POST", "/v1/queues/jobs/archive/undo", {})).status == 200:
+            assert not reply.json["done"]
+    assert (reply.status, bodies(site)) == (507, [])
+    assert ((await site.client.undelete_queue("jobs")).enqueued, bodies(site)) == (1, [1])
 
 
 async def test_a_finished_copy_supersedes_only_what_is_older_than_its_original(site):
