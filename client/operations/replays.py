@@ -176,6 +176,7 @@ class ReplayOperations(ArchiveOperations):
         *,
         again: bool = False,
         stage: Literal["begin", "repeat", "end"] | None = None,
+        source_cluster: str = "",
     ) -> dict[str, Any]:
         """Begin or continue a restore, as `raftq restore --queue` does. It needs the scope `produce`.
 
@@ -185,14 +186,16 @@ class ReplayOperations(ArchiveOperations):
             restore_id: The start of the request ids with which the restore calls `enqueue_copies`.
             again: Go on although messages of an earlier run may have run before the queue was purged or deleted.
             stage: Give it if the copies can carry identities. They may do so only if the response has a `salt`.
+            source_cluster: With `stage`: the id of the backup's cluster.
         """
         request = ApiRequest("POST", f"/v1/queues/{queue_name(queue)}/restores", idempotent=True)
         body = {"id": restore_id, "again": again}
         if stage is not None:
+            newer_fields = {"stage": stage, "source_cluster": source_cluster}
             try:
-                return await self._exchange(request, dict[str, Any], body | {"stage": stage})
+                return await self._exchange(request, dict[str, Any], body | newer_fields)
             except Refused as error:
-                if unknown_field(error) != "stage":  # a node of 0.10.0 does not know the field
+                if unknown_field(error) not in newer_fields:  # a node of 0.10.0 does not know them
                     raise
         return await self._exchange(request, dict[str, Any], body)
 

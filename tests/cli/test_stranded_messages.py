@@ -124,6 +124,18 @@ async def test_the_messages_of_another_backup_are_recognized(scene, raftq, resto
 
 
 @pytest.mark.parametrize("first_release", ["this"])
+@pytest.mark.usefixtures("restored_once")
+async def test_a_backup_with_another_cluster_id_doubles_nothing_silently(scene, raftq, monkeypatch) -> None:  # noqa: F811
+    """After a recovery, or in a backup without its log, the same messages have other identities."""
+    renamed = replace(restore.verify_backup(BACKUP), cluster_id="recovered")
+    monkeypatch.setattr(restore, "verify_backup", lambda *_: renamed)
+    ended = await raftq("restore", str(BACKUP), "--stranded", "--since", "2020-01-01")
+    assert (ended.code, "another backup" in ended.error, scene.bodies()) == (Exit.REFUSED, True, [b"1"])
+    ended = await raftq("restore", str(BACKUP), "--queue", "jobs", "--add")
+    assert (ended.code, "may run twice" in ended.error) == (0, True)
+
+
+@pytest.mark.parametrize("first_release", ["this"])
 async def test_another_backup_stops_if_a_purge_has_erased_the_records(scene, raftq, restored_once) -> None:  # noqa: F811
     await scene.client.purge_queue("jobs")
     assert ((await raftq("restore", str(BACKUP), "--stranded")).code, scene.bodies()) == (Exit.REFUSED, [])
