@@ -100,6 +100,16 @@ async def test_an_undo_that_a_tight_disk_has_stopped_is_continued(site, monkeypa
     assert ((await site.client.undelete_queue("jobs")).enqueued, bodies(site)) == (1, [1])
 
 
+@pytest.mark.parametrize(("seconds", "until", "expected"), [(1, None, [1]), (3600, None, [1, 2]), (3600, "done", [1])])
+async def test_an_undo_brings_back_only_dedup_ids_that_are_still_in_effect(site, seconds, until, expected):
+    await site.send(dedup_id="a", dedup_until=until)
+    await site.cause_need_for("undo of a deletion")
+    site.replica.later(seconds)
+    await site.client.undelete_queue("jobs")
+    await site.client.enqueue("jobs", [NewMessage(body=2, dedup_id="a", dedup_until=until)])
+    assert bodies(site) == expected
+
+
 async def test_a_finished_copy_supersedes_only_what_is_older_than_its_original(site):
     for body in 1, 2, 3:
         await site.client.enqueue("jobs", [NewMessage(body=body, replace_key="price")])
