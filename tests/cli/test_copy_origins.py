@@ -156,6 +156,19 @@ async def test_again_repeats_a_finished_restore_and_continues_an_interrupted_one
         assert scene.bodies() == [b"1"] * count
 
 
+async def test_the_advice_to_add_again_says_that_it_doubles_the_other_partitions(site):
+    await site.cluster.client("PUT", "/v1/queues/jobs", {"partitions": 2})
+    for partition in "jobs.0", "jobs.0", "jobs.1":
+        await site.send(partition)
+    await site.cause_need_for("restore")
+    await site.repair("restore")
+    site.cluster.apply(commands.Lease("default/jobs.0", 1, settle=True))
+    await site.client.purge_queue("jobs.0")
+    assert "still has then run twice" in (await site.repair("restore")).error
+    await site.repair("restore", "--again")
+    assert len(bodies(site)) == 4
+
+
 async def test_a_backup_of_another_cluster_replaces_nothing_and_gives_way_to_nothing(scene, raftq, monkeypatch):
     await scene.enqueue(NewMessage(body=1, replace_key="price"))
     await scene.lose()
