@@ -29,6 +29,7 @@ class Member:
         self._open()
 
     def _open(self) -> None:
+        self.folder.mkdir(parents=True, exist_ok=True)
         replica = self.client.replica
         self.archive = Archive(self.folder, self.budget, lambda: self.free_bytes, lambda: replica.clock_ms / 1000)
         self.client.node.api.shared.archive = self.archive
