@@ -61,6 +61,8 @@ class _Standstill(msgspec.Struct, gc=False):
     excused_until_ms: int = 0
     #: True until the history was searched for an earlier start, as after a leader change.
     may_be_older: bool = True
+    #: Whether a job was seen running. It matters only if `no-consumer` is muted.
+    had_job: bool = False
     #: The usual duration of a job. None until it is needed.
     usual_ms: int | None = None
     #: Whether the queue was reported in the list of all queues, and to a client that queried this queue.
@@ -203,10 +205,12 @@ class StandstillWatch:
             standstill.since_ms = min(standstill.since_ms, past_work.still_since_ms(self._history, partitions, now_ms))
         leases = [item for queue in partitions if queue.leased for item in self._read_leases(queue, now_ms)]
         if "no-consumer" in muted:  # messages may wait for a worker, but not behind a job that hangs
+            if leases and not standstill.had_job:
+                working_since_ms = min(item.lease.since_ms for item in leases)
+                standstill.excused_until_ms = max(standstill.excused_until_ms, working_since_ms)
+            standstill.had_job = standstill.had_job or bool(leases)
             if not leases:
                 return None
-            working_since_ms = min(item.lease.since_ms for item in leases)
-            standstill.excused_until_ms = max(standstill.excused_until_ms, working_since_ms)
         was_reported = standstill.was_reported(detailed=detailed)
         if any(_makes_progress(item, now_ms, needs_proof=was_reported) for item in leases):
             return None

@@ -141,8 +141,10 @@ async def test_a_queue_that_may_lack_a_worker_is_reported_if_its_job_hangs(clien
     await client.enqueue(1, 2)
     await client("PUT", f"{JOBS}/muted", {"types": ["no-consumer"]})
     assert await causes_after(client, 10) == {}
-    await lease(client)
+    receipts = await lease(client)
     assert await causes_after(client, 4) == {}
+    await post(client, f"{JOBS}/release", {"receipts": receipts})
+    await lease(client)
     assert set(await causes_after(client, 2)) == {"long-wait"}
 
 
