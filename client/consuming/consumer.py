@@ -183,6 +183,9 @@ class Consumer:
 
         No other task may be waiting for a message.
         """
+        awaits_earlier_response = self._prefetcher._request is not None and self._prefetcher._ready.empty()
+        if awaits_earlier_response:
+            raise TimeoutError
         try:
             async with asyncio.timeout(IDLE_SECONDS) as self._prefetcher.short_poll:
                 return await anext(self)

@@ -355,7 +355,9 @@ async def _may_have_been_in_a_crash(job: Work) -> bool:
             return False
         if not poison.may_have_crashed(delivery):
             history = await job.client.story(delivery.id)
-            return any(event.did == "expired" for event in history.events)
+            outcomes = {event.did for event in history.events}
+            may_hide_expiry = history.earlier_attempts > 0 and "released" in outcomes
+            return "expired" in outcomes or may_hide_expiry
     return True
 
 

@@ -91,3 +91,44 @@ async def test_a_busy_worker_leaves_a_rate_limited_message_to_others(client):
         await client.queue("partner").enqueue(7)
         await asyncio.sleep(1)
         assert (await client.stats("partner"))["ready"] == 1
+
+
+@pytest.mark.parametrize("hangs", [False, True])
+@with_memory_node
+async def test_a_rate_limited_queue_that_is_empty_or_silent_costs_the_others_little(client, hangs, monkeypatch):
+    calls = []
+    requests = []
+
+    async def lease(queue, real=client.lease, **options):
+        if queue == "partner":
+            requests.append(options["wait_seconds"])
+            await asyncio.sleep(600 * hangs)
+        return await real(queue, **options)
+
+    await enqueued(client, *range(100))
+    async with at_work(await worker_beside_long_jobs(client, 1, calls)):
+        await asyncio.sleep(2.3)
+        await client.queue("partner").enqueue(7)
+        await asyncio.sleep(15)
+        assert len(calls) == (await client.stats("partner"))["totals"]["released"] == 1
+        monkeypatch.setattr(client, "lease", lease)
+        await asyncio.sleep(40)
+        assert (await client.stats(QUEUE))["totals"]["acked"] >= 52
+        assert hangs or requests[-1] > 0
+
+
+@with_memory_node
+async def test_releases_do_not_hide_a_crash(client, caplog):
+    await client.queue(QUEUE).define(dead_letter_queue="dead", max_failures=3)
+    await enqueued(client, 1)
+    await crash(client, 1)
+    worker = Worker(client)
+
+    @worker.handler(QUEUE)
+    async def fail(delivery: Delivery) -> None:
+        if delivery.deliveries > 12:
+            raise ConnectionError
+        await delivery.release()
+
+    await drain(worker)
+    assert "may crash workers" in caplog.text

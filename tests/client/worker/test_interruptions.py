@@ -239,3 +239,19 @@ async def test_a_program_that_outlives_the_timeout_of_its_job_is_reported(progra
     async with at_work(program.worker("process", {"timeout_seconds": 1}, processes=1)):
         await until(lambda: "programs that it started are still running" in caplog.text)
         program.turn_on("go")
+
+
+@with_memory_node
+async def test_the_block_of_a_job_acks_after_a_cancellation_that_was_not_the_workers(client):
+    worker = Worker(client, retries=0, dead_letter_queue="dead")
+
+    async def job(delivery):
+        async with delivery:
+            asyncio.current_task().cancel()  # as a TaskGroup of Python 3.11 does
+            await swallow(delivery)
+        raise ConnectionError
+
+    register(worker, job, is_bulk=False)
+    await enqueued(client, 1)
+    await drain(worker)
+    assert await totals(client, "acked") == [1]

@@ -164,6 +164,7 @@ class Safety:
         message = self._leased[receipt]
         earlier = [verb for each, verb in message.leases.items() if each != receipt]
         is_in_doubt = self._features & {*plan.DELAYS_RESPONSES, "delete"}
+        is_in_doubt = is_in_doubt or (len(earlier) > 10 and "release" in earlier[-10:])  # the history has ten attempts
         self._check(None in earlier or is_in_doubt, "ordinary-failure-stops-worker", message)
 
     def _on_carried_acks(self, process, queue, exchange, response, receipts):
