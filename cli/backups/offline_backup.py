@@ -36,6 +36,7 @@ def _as_json(backup: OfflineBackup, size: int) -> dict[str, Any]:
         "tables_from": str(backup.tables_from),
         "log_from": str(backup.log_from),
         "last_index": backup.last_index,
+        "log_complete": backup.is_log_complete,
         "voided": [[skipped[0], skipped[-1]] for skipped in backup.voided],
         "failed": backup.failed and asdict(backup.failed) | {"later_commands": backup.later_commands},
         "warnings": backup.warnings,
@@ -50,8 +51,10 @@ def _lines(backup: OfflineBackup, file: str | None, size: int) -> Iterator[str]:
     yield f"It has the tables of {backup.tables_from}, {log}{when}."
     for skipped in backup.voided:
         yield f"Left out: entries {skipped[0]:,} to {skipped[-1]:,}, which the cluster had voided."
+    if backup.has_log and not backup.is_log_complete:
+        yield "The log could not be read to its end: later messages may be missing, and finished jobs may run again."
     if failed is None:
-        if backup.has_log and head.index == backup.last_index:
+        if backup.is_log_complete:
             yield "The log was replayed to its end."
         return
     yield (

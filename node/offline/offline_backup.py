@@ -67,6 +67,8 @@ class OfflineBackup(NamedTuple):
     warnings: list[str]
     #: False if the log of `log_from` is unusable.
     has_log: bool
+    #: False if that log is unusable, or if damage hides its end, or if a later log could not be replayed.
+    is_log_complete: bool
 
 
 class _Folder(NamedTuple):
@@ -232,6 +234,7 @@ def _write_from(source: _Folder, folders: list[_Folder], work: Path, file: Path,
             f"entry {tail.end[1]:,}: acknowledged changes may be missing"
         )
     later = () if failed is None else tail.read(failed.index + 1)
+    has_log = not isinstance(tail.folder.reader, TablesReader)
     return OfflineBackup(
         head,
         source.summary.folder,
@@ -241,7 +244,8 @@ def _write_from(source: _Folder, folders: list[_Folder], work: Path, file: Path,
         failed,
         sum(len(entries.decode(content, 1)[1]) for content, _, _ in later if content[:1] == REGULAR),
         warnings + _missing_majority(newest, folders),
-        has_log=not isinstance(tail.folder.reader, TablesReader),
+        has_log=has_log,
+        is_log_complete=has_log and tail.folder.reader.log.damage is None and newest.last_log_position <= tail.end,
     )
 
 
@@ -302,9 +306,9 @@ def _missing_majority(newest: FolderSummary, folders: list[_Folder]) -> list[str
         return []
     voters = set(newest.configuration.voters)
     intact = {folder.summary.identity.node_id for folder in folders if not folder.summary.unusable_reason}
-    missing = sorted(voters - intact)
+    missing = voters - intact
     if 2 * len(missing) < len(voters):
         return []
-    return [
-        f"without intact folders of a majority, acknowledged changes may be missing: add those of {', '.join(missing)}"
-    ]
+    warning = "without intact folders of a majority, acknowledged changes may be missing"
+    absent = sorted(voters - {folder.summary.identity.node_id for folder in folders})
+    return [f"{warning}: add those of {', '.join(absent)}" if absent else warning]

@@ -266,3 +266,18 @@ def test_intact_tables_are_saved_without_their_log(tmp_path: Path, backup: Backu
     assert (bodies, result["cluster_id"].partition("-")[0]) == ([b"1"], cluster)
     assert "Its tables end with entry 3" in result["warnings"][0]
     assert backup(folder, folder_of(tmp_path / "n2", *log))[0] == [b"1", b"2"]
+
+
+def test_a_log_with_damage_in_the_middle_is_not_reported_as_complete(tmp_path, backup, capsys) -> None:
+    folder = folder_of(tmp_path / "n1", entry(put(b"1")))
+    with closing(Environment(folder)) as environment:
+        for index, body in enumerate([b"second body", b"3", b"4"], 4):
+            environment.log.append(Record(index, [(1, entry(put(body)))], {}, 1))
+    assert backup(folder)[1]["log_complete"]
+    segment = max(folder.glob("log.*/*.wal"))
+    segment.write_bytes(segment.read_bytes().replace(b"second body", b"Second body"))
+    bodies, result = backup(folder)
+    assert (bodies, result["log_complete"]) == ([b"1"], False)
+    assert result["warnings"][-1].endswith("add those of n2, n3")
+    assert run(arguments(tmp_path / "backup", folder)) == 0
+    assert capsys.readouterr().out.splitlines()[-1].startswith("The log could not be read to its end")
