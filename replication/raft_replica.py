@@ -74,6 +74,7 @@ class RaftReplica(Cycle[View]):
             has_caught_up=self._check_caught_up(),
             lags=follower_lags(raft) if raft.is_leader else {},
             peers=peers,
+            folders=raft.configuration.folders(),
             clock_offset_ms=self._clock.offset_ms,
             leaderless_seconds=self._members.failure_detector.leaderless_seconds,
             troubles=self._member_health.problems,

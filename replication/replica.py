@@ -319,6 +319,8 @@ class Status(msgspec.Struct):
     copy_problems: dict[str, CopyProblem] = {}
     #: True if this node has withdrawn from the cluster, because its open files were deleted or replaced.
     has_lost_files: bool = False
+    #: The uuids of the members' data folders, which tell apart clusters with one id.
+    folders: list[str] = []
 
 
 class Token(Protocol):

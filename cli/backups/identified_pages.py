@@ -20,6 +20,9 @@ from raftq.client.errors import Forbidden, Refused
 from raftq.queues.features.copy_records import KEEP_MS
 from raftq.queues.features.queue_export import MessageCopy
 from raftq.queues.features.replace_keys import FirstEnqueue
+from raftq.queues.views.view import View
+from raftq.replication.raft import membership
+from raftq.storage.snapshot import SnapshotHead
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
@@ -35,6 +38,17 @@ class Provenance(NamedTuple):
     clock: int
     #: The key of the queue. For a partition, the key of its whole queue.
     queue: str
+    #: The uuids of the data folders of the cluster's members.
+    folders: Sequence[str] = ()
+
+    @classmethod
+    def of(cls, content_id: str, head: SnapshotHead, view: View, key: str) -> Provenance:
+        folders = membership.decode_base(head.membership)[1].folders() if head.membership else []
+        return cls(content_id, head.cluster_id, view.own_clock, view.names(key)[-1], folders)
+
+    def clock_name(self, clock: int) -> str:
+        """Return the name of one of the cluster's clocks in other clusters. Its id alone may not be unique."""
+        return f"{self.cluster_id}/{min(self.folders, default=self.content_id)}/{clock}"
 
 
 @dataclass
@@ -51,9 +65,10 @@ class IdentifiedPages:
         source = self._provenance
         salt = self._state.salt or ""
         first = copy.first_enqueue(source.clock)
-        if isinstance(first.clock, int) and source.cluster_id != self._state.cluster_id:
-            first = FirstEnqueue(f"{source.cluster_id}/{first.clock}", first.at_ms)
-        identity = copy_identities.of_copy(copy, source.cluster_id, source.queue, salt)
+        scope = self._state.scope or source.cluster_id
+        if isinstance(first.clock, int) and scope != self._state.cluster_id:
+            first = FirstEnqueue(source.clock_name(first.clock), first.at_ms)
+        identity = copy_identities.of_copy(copy, scope, source.queue, salt)
         return identified_fields(copy, time.time() * 1000, identity, first, is_again=bool(salt))
 
     async def send(

@@ -177,6 +177,7 @@ class ReplayOperations(ArchiveOperations):
         again: bool = False,
         stage: Literal["begin", "repeat", "end"] | None = None,
         source_cluster: str = "",
+        source_folders: Sequence[str] = (),
     ) -> dict[str, Any]:
         """Begin or continue a restore, as `raftq restore --queue` does. It needs the scope `produce`.
 
@@ -187,11 +188,12 @@ class ReplayOperations(ArchiveOperations):
             again: Go on although messages of an earlier run may have run before the queue was purged or deleted.
             stage: Give it if the copies can carry identities. They may do so only if the response has a `salt`.
             source_cluster: With `stage`: the id of the backup's cluster.
+            source_folders: With `stage`: the uuids of the data folders of that cluster's members.
         """
         request = ApiRequest("POST", f"/v1/queues/{queue_name(queue)}/restores", idempotent=True)
         body = {"id": restore_id, "again": again}
         if stage is not None:
-            newer_fields = {"stage": stage, "source_cluster": source_cluster}
+            newer_fields = {"stage": stage, "source_cluster": source_cluster, "source_folders": list(source_folders)}
             try:
                 return await self._exchange(request, dict[str, Any], body | newer_fields)
             except Refused as error:

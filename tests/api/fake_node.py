@@ -11,6 +11,7 @@ import socket
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager
+from functools import cache
 from pathlib import Path
 from ssl import SSLContext
 from typing import Any
@@ -28,12 +29,15 @@ from raftq.queues.features.tokens import NODE_TOKEN
 from raftq.queues.machine import Machine
 from raftq.queues.replies import Effect, Leased
 from raftq.queues.views.view import View
+from raftq.replication.raft import membership
 from raftq.replication.replica import Committed, NotLeader, PeerStatus, Status, Stopping, TokenRefused
 from raftq.replication.stage_metrics import Stages
 from raftq.replication.state_machine import Meta
 from raftq.replication.verification_results import VerificationStatus
+from raftq.storage import snapshot
 from raftq.storage.memory_transaction import MemoryTxn
 from tests import machine_version
+from tests.storage.helpers import MADE
 
 
 def _unguarded(command: Any) -> Any:
@@ -201,6 +205,7 @@ class LocalReplica:
             log_bytes=100,
             ready=self.leader is not None,
             peers=[peer, *self.members],
+            folders=_folders(),
             lags={one.id: Lag(max(self.index - (one.applied_index or 0), 0), 0) for one in self.members},
             clock_offset_ms=0.5,
             verification=self.verification,
@@ -382,3 +387,9 @@ class LocalNode:
         self.port = bound.getsockname()[1]
         self.url = f"{'http' if ssl is None else 'https'}://127.0.0.1:{self.port}"
         return self.url
+
+
+@cache
+def _folders() -> list[str]:
+    """The newest stored backup counts as a backup of the fake cluster."""
+    return membership.decode_base(snapshot.check(MADE[-1] / "backup.raftq").membership)[1].folders()

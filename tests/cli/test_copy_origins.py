@@ -4,6 +4,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import msgspec
 import pytest
 
@@ -17,6 +19,7 @@ from raftq.node.exit_codes import Exit
 from raftq.node.offline import restore
 from raftq.queues import commands, message_format, versions
 from raftq.replication.commands import SetVersion
+from raftq.replication.raft.membership import Configuration, Member, Memberships
 from raftq.replication.replica import DiskReserve
 from tests.api.archive.conftest import cluster  # noqa: F401 - a fixture
 from tests.api.conftest import serve  # noqa: F401 - a fixture
@@ -29,6 +32,15 @@ BEFORE_ORIGINS = pytest.mark.machine_version(versions.COPY_ORIGINS - 1)
 
 def bodies(site):
     return [int(message_format.unpack_message(copy.message.data).body) for copy in site.copy("jobs").messages]
+
+
+def as_backup_of(monkeypatch, cluster_id, folders):
+    """Each letter of `folders` is the uuid of a member."""
+    members = Memberships((1, Configuration({uuid: Member("h:1", uuid=uuid) for uuid in folders})))
+    head = msgspec.structs.replace(
+        restore.verify_backup(Path(BACKUP)), cluster_id=cluster_id, membership=members.encode(), digest=f"0{folders}"
+    )
+    monkeypatch.setattr(restore, "verify_restorable", lambda _file: head)
 
 
 def test_identities_differ_in_each_part_of_their_position_and_never_change():
@@ -276,3 +288,87 @@ async def test_the_prompt_of_a_purge_says_that_it_may_end_an_earlier_undo(site):
         assert ("may push earlier purges out" in (await site.raftq("queues", "purge", "jobs")).error) == warns
         await site.cause_need_for("undo of a purge")
         await site.cluster.flush()
+
+
+@pytest.mark.parametrize("cluster_id", ["c1", "raftq"])
+@pytest.mark.parametrize(("folders", "expected"), [("b", [1, 2]), ("", [1, 2]), ("ab", [2])])
+async def test_times_are_compared_only_if_backups_share_a_folder(site, monkeypatch, cluster_id, folders, expected):
+    for body, own_folders in (1, "a"), (2, folders):
+        await site.client.enqueue("source", [NewMessage(body=body, replace_key="price")])
+        site.back_up()
+        site.replica.later(1)
+        as_backup_of(monkeypatch, cluster_id, own_folders)
+        await site.raftq("restore", BACKUP, "--queue", "source", "--as", "jobs", "--add")
+    assert bodies(site) == expected
+
+
+async def test_a_backup_of_another_cluster_with_this_id_gives_way_to_nothing(site, monkeypatch):
+    await site.send(replace_key="price")
+    await site.cause_need_for("restore")
+    site.replica.later(1)
+    await site.send(replace_key="price")
+    as_backup_of(monkeypatch, "c1", "a")
+    await site.repair("restore")
+    assert bodies(site) == [1, 1]
+
+
+@pytest.mark.parametrize("cluster_id", ["c1", "raftq"])
+async def test_clusters_with_one_id_share_no_identity_even_for_equal_positions_and_times(site, monkeypatch, cluster_id):
+    await site.send()
+    await site.cause_need_for("restore")
+    for folders, count in ("ab", 1), ("bc", 1), ("de", 2), ("ef", 2), ("ab", 2):
+        as_backup_of(monkeypatch, cluster_id, folders)
+        assert ((await site.repair("restore")).code, len(bodies(site))) == (0, count)
+
+
+@pytest.mark.parametrize("is_inherited", [False, True])
+@pytest.mark.parametrize("tools", [("restore", "undo of a purge"), ("undo of a purge", "restore")])
+async def test_an_undo_and_a_restore_warn_if_they_cannot_recognize_each_other(site, monkeypatch, tools, is_inherited):
+    await site.send()
+    await site.cause_need_for("undo of a purge")
+    if is_inherited:
+        as_backup_of(monkeypatch, "old", "a")
+    warned = ["run twice" in (await site.repair(tool)).error for tool in tools]
+    assert (warned, len(bodies(site))) == ([False, is_inherited], 1 + is_inherited)
+
+
+async def test_again_says_that_it_doubles_what_the_queue_still_has(site):
+    await site.send()
+    await site.cause_need_for("restore")
+    warned = ["run twice" in (await site.repair("restore", "--again")).error for _ in range(2)]
+    assert (warned, bodies(site)) == ([False, True], [1, 1])
+
+
+async def test_an_older_job_that_the_old_site_has_brought_back_counts_as_a_possible_duplicate(site):
+    await site.send()
+    site.lose_standby()
+    site.replica.later(5)
+    await site.cause_need_for("undo of a purge")
+    await site.repair("undo of a purge")
+    await site.send()
+    await site.cause_need_for("restore --stranded")
+    result = (await site.repair("restore --stranded", "--json")).json
+    assert (result["queues"], result["possible_duplicates"]) == ({"jobs": 2}, 1)
+
+
+async def test_again_after_an_undone_purge_says_that_duplicates_may_return(site):
+    await site.send(dedup_id="a")
+    await site.send()
+    await site.cause_need_for("restore --stranded")
+    await site.send(dedup_id="a")
+    await site.repair("restore --stranded")
+    await site.client.purge_queue("jobs")
+    site.cluster.expire()
+    await site.repair("undo of a purge")
+    assert len(bodies(site)) == 2
+    ended = await site.repair("restore --stranded", "--again")
+    assert ("left out as duplicates" in ended.error, len(bodies(site))) == (True, 3)
+
+
+async def test_a_restore_brings_back_a_message_whose_successor_has_finished(site):
+    await site.send(replace_key="price")
+    site.back_up()
+    await site.client.ack("jobs", await site.lease(replace_key="price"))
+    assert bodies(site) == []
+    await site.repair("restore")
+    assert bodies(site) == [1]

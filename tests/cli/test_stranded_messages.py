@@ -185,7 +185,7 @@ async def test_a_dead_letter_of_a_job_that_both_sites_had_is_a_possible_duplicat
     output = (await raftq("restore", str(BACKUP), "--stranded")).out
     assert "dead: 2 added" in output
     assert "1 of them may also have reached this cluster" in output
-    assert "moved or redriven" in output
+    assert "moved, redriven, or brought back by an undo" in output
 
 
 @pytest.fixture
