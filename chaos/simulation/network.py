@@ -353,6 +353,9 @@ class SimPeers:
     async def close(self) -> None:
         self.shut_down(notify_peers=True)
 
+    def withdraw(self, reason: str) -> None:  # noqa: ARG002  (as for `handshake_failures`, nothing reads it)
+        self.shut_down(notify_peers=True)
+
     def shut_down(self, *, notify_peers: bool) -> None:
         if self.alive:
             self.alive = False

@@ -32,7 +32,6 @@ from typing import IO, Any, NamedTuple
 from raftq.client.lease_guard import process
 from raftq.client.lease_guard.process import EXTENDED, EXTENDED_AT, HEADER, HELD, MEMORY_BYTES, RECORD_BYTES, TEXT_BYTES
 from raftq.client.log import Log
-from raftq.common.systemd_journal import as_warning
 
 #: Formats and byte offsets for updating a single field of a lease's record in shared memory (`HELD`): the lease number,
 #: the expiry time, and the time after which the lease is no longer extended.
@@ -156,6 +155,8 @@ class LeaseGuard:
         self._shortest_seconds = math.inf
         #: The last line of JSON configuration that was sent to the helper process that extends leases.
         self._last_config = b""
+        from raftq.common.systemd_journal import as_warning  # imported lazily: producers have no guard
+
         self._warning_format = as_warning(_WARNING_FORMATS[log_format])
         with shared_file() as file:
             self.leases = SharedLeases(file)

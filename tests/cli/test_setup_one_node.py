@@ -26,6 +26,7 @@ def follow(sites, heading):
         elif "raftq restore -" in line:
             assert not sites[HOST].states
             assert not any(sites[HOST].data.iterdir())
+            (sites[HOST].data / "data.mdb").write_text("restored")
 
 
 @pytest.fixture
