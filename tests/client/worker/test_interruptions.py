@@ -193,7 +193,7 @@ async def test_the_long_job_of_the_manual_resumes_after_a_shutdown(client, pytes
     await queue.enqueue(6)
     for expected in 3, 6:
         worker = Worker(client, dead_letter_queue="dead")
-        exec(code, {"worker": worker, "SyncDelivery": SyncDelivery, "print": export_page})  # noqa: S102
+        exec(code, {"worker": worker, "SyncDelivery": SyncDelivery, "print": export_page})  # noqa: S102 - fixed source
         await drain(worker)
         assert pages == list(range(expected))
     assert (await queue.stats())["totals"]["nacked"] == 0
