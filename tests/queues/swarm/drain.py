@@ -39,6 +39,7 @@ def consume(replicas: Replicas, *, from_version_10: bool) -> None:
         for info in _queues(replicas):
             _consume_queue(replicas, info.key)
         _pass_time(replicas, 100_000)
+        _pass_time(replicas, 0)  # a batch that the last step has ended may have postponed its follow-ups
         if not any(info.ready + info.leased + info.delayed for info in _queues(replicas)):
             break
     else:

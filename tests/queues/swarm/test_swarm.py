@@ -60,3 +60,8 @@ def test_a_seed_always_gives_the_same_run() -> None:
     first.check()
     second.check()
     assert first.replicas.log == second.replicas.log
+
+
+@pytest.mark.long
+def test_the_drain_consumes_a_follow_up_that_its_last_step_has_postponed() -> None:
+    Run(960392995).check()
