@@ -57,7 +57,7 @@ def test_the_backup_of_a_busy_single_node_has_every_confirmed_write(new_cluster,
 
     code, said = run("backup", str(tmp_path / "saved"), "--url", url)
     assert code == 0, said
-    urllib.request.urlretrieve(f"{url}/v1/cluster/snapshot", tmp_path / "plain")  # noqa: S310
+    urllib.request.urlretrieve(f"{url}/v1/cluster/snapshot", tmp_path / "plain")  # noqa: S310 - a local node
     assert snapshot.check(tmp_path / "plain").index == snapshot.check(tmp_path / "saved").index
 
     port = free_port_range(3, PEER_PORT_OFFSET)
