@@ -34,7 +34,7 @@ RUN useradd --system --uid 7700 --home-dir /data --shell /usr/sbin/nologin raftq
  && install -d -o raftq -g 0 -m 0770 /data \
  && install -d -o raftq -g 0 -m 0750 /cluster \
  && chmod a+rx /usr/local/bin/raftq-entrypoint /opt/raftq/healthcheck.py
-# Other containers can reach the node, so it only starts with a peer secret and tokens (docs/security.md).
+# Other containers can reach the node, so it only starts with a peer secret and tokens (docs/operating/security.md).
 ENV PATH=/opt/raftq/bin:$PATH RAFTQ_DATA=/data RAFTQ_API_LISTEN=[::]:7701 RAFTQ_PEER_LISTEN=[::]:8701
 # Kubernetes can verify `runAsNonRoot` only for a number.
 USER 7700

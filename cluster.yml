@@ -3,7 +3,7 @@
 # Print the first token, which has every right:  docker compose -f cluster.yml exec -T n1 cat /cluster/token
 # Each node has its own port, the same in the Docker network and on 127.0.0.1 of this machine, and so two URLs:
 # http://n1:7701 and http://127.0.0.1:7701. A client learns the other nodes' URLs in the form that it used first.
-# More nodes, upgrades, backups and the settings in .env: docs/docker.md.
+# More nodes, upgrades, backups and the settings in .env: docs/operating/docker.md.
 
 x-node: &node
   image: ${RAFTQ_IMAGE:-raftq}
@@ -28,7 +28,7 @@ x-environment: &environment
   RAFTQ_BOOTSTRAP_NEEDS_ALL: "true"
   # Set to true to start a node with an empty volume in a cluster that exists.
   RAFTQ_JOIN: "${RAFTQ_JOIN:-false}"
-  # Do not restart a node whose fault only a person can fix: docs/docker.md#run-a-cluster-in-docker.
+  # Do not restart a node whose fault only a person can fix: docs/operating/docker.md#run-a-cluster-in-docker.
   STAY_DOWN: "true"
 
 services:
@@ -98,7 +98,7 @@ services:
     ports: ["127.0.0.1:7703:7703"]
     volumes: ["${N3_DATA:-n3}:/data", "cluster:/cluster:ro"]
 
-  # Nodes to add to a running cluster: docs/docker.md#run-a-cluster-in-docker.
+  # Nodes to add to a running cluster: docs/operating/docker.md#run-a-cluster-in-docker.
   n4:
     <<: *node
     profiles: [five]

@@ -84,7 +84,7 @@ BENCHMARKS: Final[dict[str, Callable[..., BenchmarkResult]]] = {
     "archive": archive.run_cost,
     "archive-list": archive.run_listing,
 }
-#: The benchmarks that write to `docs/benchmarks.md`. The others write to `bench/DESIGN.md`.
+#: The benchmarks that write to `docs/reference/benchmarks.md`. The others write to `bench/DESIGN.md`.
 FOR_USERS: Final = ("workers", "failover", "sizing", "large")
 
 
@@ -128,7 +128,7 @@ def publish(report: Report, options: argparse.Namespace) -> list[Path]:
 
 
 def default_page(benchmark: str) -> Path:
-    return Path("docs/benchmarks.md" if benchmark in FOR_USERS else "bench/DESIGN.md")
+    return Path("docs/reference/benchmarks.md" if benchmark in FOR_USERS else "bench/DESIGN.md")
 
 
 def build_parser() -> argparse.ArgumentParser:

@@ -1,7 +1,7 @@
 """The exit codes of `raftq`, and the exception that terminates the process with a code and a one-line message.
 
 The message says what is wrong and what to do. A service manager should restart a node after UNEXPECTED, COMMIT_FAILED
-and NO_MEMORY. After the other codes an operator must act first (`needs_operator`). docs/exit-codes.md lists the codes,
+and NO_MEMORY. After the other codes an operator must act first (`needs_operator`). exit-codes.md lists the codes,
 and a test checks that list.
 
 Python 3.7 must be able to parse this module, so that a Python that is too old gets an error message instead of a
@@ -14,7 +14,7 @@ import enum
 
 
 class Exit(enum.IntEnum):
-    #: Description of the exit code, shown in docs/exit-codes.md and `raftq --help`.
+    #: Description of the exit code, shown in docs/reference/exit-codes.md and `raftq --help`.
     meaning: str
 
     def __new__(cls, code: int, meaning: str) -> Exit:

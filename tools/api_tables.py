@@ -123,7 +123,7 @@ def problem_types() -> str:
 
 #: The function that generates each table, by page and by the name in its marker comments.
 _TABLES_BY_PAGE: dict[str, dict[str, Callable[[], str]]] = {
-    "api.md": {
+    "reference/api.md": {
         "message fields": partial(fields, "a message", req.MessageRequest),
         "lease fields": partial(fields, "the request", req.LeaseRequest),
         "lease response fields": partial(fields, "the response", resp.LeaseResponse),
@@ -141,7 +141,7 @@ _TABLES_BY_PAGE: dict[str, dict[str, Callable[[], str]]] = {
         "problem fields": partial(fields, "an error", resp.ProblemResponse, ["type", "title", "status"]),
         "problem types": problem_types,
     },
-    "api-queues.md": {
+    "reference/api-queues.md": {
         "queue routes": partial(routes, "^/v1/queues(/{queue}(/purge|/copies|/restores|/notes)?)?$"),
         "pause routes": partial(routes, "{queue}/(pause|resume)$"),
         "pause fields": partial(fields, "`pause`", resp.Pause),
@@ -167,7 +167,7 @@ _TABLES_BY_PAGE: dict[str, dict[str, Callable[[], str]]] = {
             fields, "the state", resp.Schedule, ["name", *req.ScheduleRequest.__struct_fields__]
         ),
     },
-    "api-cluster.md": {
+    "reference/api-cluster.md": {
         "token routes": partial(routes, "^/v1/token"),
         "token fields": partial(fields, "a new token", req.CreateTokenRequest),
         "status routes": partial(routes, "^/(v1/cluster(/restarts)?$|healthz|readyz|metrics)"),

@@ -1,4 +1,4 @@
-"""Generates the table of CLI commands in docs/cli.md, for `make docs`. A test checks that the table is up to date."""
+"""Generates the table of CLI commands in cli.md, for `make docs`. A test checks that the table is up to date."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import click
 from raftq.cli.commands import raftq, sections
 from tools.docs_tables import replace_table
 
-PAGE, MARK = "cli.md", "commands"
+PAGE, MARK = "reference/cli.md", "commands"
 
 
 def commands_table() -> str:

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import sys
 from collections.abc import Callable, Iterable
@@ -323,12 +324,12 @@ def all_causes() -> str:
 #: The function that generates each table, by (file in docs/, name in the marker comments).
 TABLES: dict[tuple[str, str], Callable[[], str]] = {
     **api_tables.TABLES,
-    ("api-cluster.md", "scopes"): scopes,
-    ("configuration.md", "settings"): config_table.markdown,
-    ("exit-codes.md", "exit codes"): exit_codes,
-    ("problems.md", "causes"): all_causes,
+    ("reference/api-cluster.md", "scopes"): scopes,
+    ("reference/configuration.md", "settings"): config_table.markdown,
+    ("reference/exit-codes.md", "exit codes"): exit_codes,
+    ("operating/problems.md", "causes"): all_causes,
     **{("runbooks.md", alert): partial(causes, names) for alert, names in CAUSES_BY_ALERT.items()},
-    ("monitoring.md", "metrics"): metrics,
+    ("operating/monitoring.md", "metrics"): metrics,
 }
 
 
@@ -343,10 +344,21 @@ def replace_table(text: str, mark: str, table: str) -> str:
     return before + begin + table + end + after
 
 
+def render(folder: Path, name: str, mark: str) -> str:
+    """Generate a table of the page `name`. The code links to pages by file name, so add the path to each."""
+
+    def relative_path(link: re.Match[str]) -> str:
+        [target] = folder.rglob(link[0])
+        return os.path.relpath(target, (folder / name).parent)
+
+    return re.sub(r"(?<=\]\()[\w-]+\.md", relative_path, TABLES[name, mark]())
+
+
 def main(folder: Path) -> None:
-    for (name, mark), table in TABLES.items():
+    for name, mark in TABLES:
+        table = render(folder, name, mark)
         file = folder / name
-        file.write_text(replace_table(file.read_text(encoding="utf-8"), mark, table()), encoding="utf-8")
+        file.write_text(replace_table(file.read_text(encoding="utf-8"), mark, table), encoding="utf-8")
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Generates the list items of docs/python-api.md, for `make docs`. A test checks that the page is up to date.
+"""Generates the list items of docs/reference/python-api.md, for `make docs`. A test checks that the page is up to date.
 
 The page decides which names stand under which heading. The link, the signature and the text of each come from the code.
 """
@@ -21,7 +21,7 @@ from docs.site.public_names import ENTRY, TYPE_ALIASES, data_types, is_data, mem
 from tools.docs_tables import replace_table
 
 ROOT = Path(__file__).resolve().parents[1]
-PAGE = "python-api.md"
+PAGE = "reference/python-api.md"
 LINE_CHARACTERS = 100
 _struct_fields = cache(msgspec.structs.fields)
 
@@ -40,7 +40,7 @@ def entry(name: str) -> str:
 
 def _item(name: str, value: Any) -> str:
     source = Path(inspect.getfile(inspect.unwrap(value))).resolve().relative_to(ROOT).as_posix()
-    link = f"[`{name}`](../{source})"
+    link = f"[`{name}`](../../{source})"
     if value.__module__ == "raftq.client.sync":
         return f"- {link}: The blocking form of `{value.__orig_bases__[0].__args__[0].__name__}`."
     if inspect.isclass(value) and issubclass(value, Exception) and value.__base__ is not Exception:

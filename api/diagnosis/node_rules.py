@@ -123,7 +123,8 @@ def _lost_files_cause(node: str, **facts: Any) -> Finding:
     state = "has left the cluster, because its data files were deleted or replaced"
     advice = (
         "Do not restart it yet, since it may have the only copy. First run `raftq backup FILE` with the `--url` of "
-        "that node. If the cluster has no leader, back up every node. See docs/disaster-recovery.md#deleted-data-files."
+        "that node. If the cluster has no leader, back up every node. "
+        "See docs/operating/disaster-recovery.md#deleted-data-files."
     )
     return make_finding("damaged-node", None, None, help_template=advice, node=node, state=state, **facts)
 

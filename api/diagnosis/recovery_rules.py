@@ -11,7 +11,7 @@ from raftq.api.state.member_reports import MemberReport, OtherNode
 from raftq.replication.network.wire import Recovery
 from raftq.replication.replica import Status
 
-_PAGE: Final = "docs/old-site.md"
+_PAGE: Final = "docs/operating/old-site.md"
 _HEADLINE: Final = "Two clusters deliver the same messages"
 
 

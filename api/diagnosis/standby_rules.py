@@ -26,7 +26,7 @@ LAG_SECONDS: Final = 30.0
 #: A standby reports a missing leader after this long, which is enough for an election or a first connection. A site
 #: that has lost power closes no connection, so this silence is its only sign.
 _LEADERLESS_SECONDS: Final = 2.0
-_FAILOVER_RUNBOOK: Final = "docs/standby.md#failover-recover-from-a-lost-site"
+_FAILOVER_RUNBOOK: Final = "docs/operating/standby.md#failover-recover-from-a-lost-site"
 
 
 def find(status: Status, now_ms: int, handshake_failures: Mapping[str, str]) -> Iterator[Finding]:

@@ -50,9 +50,9 @@ _NEXT_STEPS = """Next steps:
   3. Add two nodes, because a single node tolerates no failure. Start them with empty folders, join = true and
      cluster_id = "{cluster_id}", then run: raftq cluster add NODE --peer-address HOST:PORT
      If you use raftq setup, run this on your computer instead: raftq setup sync FOLDER --from {node}
-     See "After a recovery" in docs/machines.md.
+     See "After a recovery" in docs/operating/machines.md.
   4. If the old nodes come back, shut them down, and keep their folders: they have the messages that are missing
-     here. See docs/old-site.md."""
+     here. See docs/operating/old-site.md."""
 
 
 @click.command()

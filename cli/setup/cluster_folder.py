@@ -35,7 +35,7 @@ from raftq.node.settings.config import Config
 CA_KEY = "ca.key"
 #: Lists the names that are in the certificates of all nodes, one in each line.
 TLS_NAMES = "tls-names"
-CHANGE_CA = 'follow "Change the certificate authority" in docs/security.md'
+CHANGE_CA = 'follow "Change the certificate authority" in docs/operating/security.md'
 
 _JOINING = "joining.json"
 #: This file exists in the folder of a member that was a standby when the folder was last updated.

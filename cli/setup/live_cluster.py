@@ -39,7 +39,7 @@ _PROBE_SECONDS = 3.0
 _REQUEST_SECONDS = 30.0
 _WAITS = (
     "has an empty data folder. A new node waits to be added, or for the first start of all other nodes. If it had "
-    'data, follow "Nodes that start with empty folders" in docs/disaster-recovery.md'
+    'data, follow "Nodes that start with empty folders" in docs/operating/disaster-recovery.md'
 )
 
 
@@ -161,7 +161,7 @@ class LiveCluster:
             Exit.REFUSED,
             f"a recovery has replaced the cluster {cluster_id}, which serves no clients: run raftq setup sync "
             f"{self._folder.argument} --from NODE with the recovered node. If the recovery was a mistake, follow "
-            '"Let an old node serve again" in docs/old-site.md',
+            '"Let an old node serve again" in docs/operating/old-site.md',
         )
 
     def _ask_leader(self, leader: ClusterNode) -> tuple[str, Cluster]:

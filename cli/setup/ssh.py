@@ -99,9 +99,11 @@ def _failure(login: str, done: subprocess.CompletedProcess[str]) -> Fatal:
     if "No such command" in done.stderr or "no command" in done.stderr:
         advice = "upgrade raftq on that machine"
     elif "raftq: not found" in done.stderr or "raftq: command not found" in done.stderr:
-        advice = 'follow "Install the package" in docs/machines.md on that machine'
+        advice = 'follow "Install the package" in docs/operating/machines.md on that machine'
     elif "sudo" in done.stderr:
-        advice = 'log in as root, allow sudo without a password, or follow "Install by hand" in docs/machines.md'
+        advice = (
+            'log in as root, allow sudo without a password, or follow "Install by hand" in docs/operating/machines.md'
+        )
     else:
         advice = f"check that this works: {login} sudo raftq --version"
     return Fatal(Exit.CONFIG, f"cannot run raftq as root ({reason}): {advice}")

@@ -1,4 +1,4 @@
-# The pods of deploy/kubernetes without their nodes, for a restore or a recovery: docs/kubernetes-recovery.md.
+# The pods of deploy/kubernetes without their nodes, for a restore or a recovery: docs/operating/kubernetes-recovery.md.
 resources: [../kubernetes]
 
 patches:

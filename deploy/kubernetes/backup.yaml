@@ -1,11 +1,11 @@
-# A backup every night, named after the day of the week: docs/kubernetes-recovery.md#back-up-every-night.
+# A backup every night, named after the day of the week: docs/operating/kubernetes-recovery.md#back-up-every-night.
 apiVersion: batch/v1
 kind: CronJob
 metadata:
   name: raftq-backup
 spec:
   schedule: "30 2 * * *"
-  suspend: false # true during a restore: docs/kubernetes-recovery.md#restore-a-backup
+  suspend: false # true during a restore: docs/operating/kubernetes-recovery.md#restore-a-backup
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:

@@ -1,14 +1,14 @@
 # What differs between clusters: kubectl apply -k deploy/kubernetes
 resources:
   - raftq.yaml
-  # - backup.yaml  # see docs/kubernetes-recovery.md first
+  # - backup.yaml  # see docs/operating/kubernetes-recovery.md first
   # - certificate.yaml  # needs cert-manager
   # - monitoring.yaml  # needs the Prometheus operator
 
 images:
   - {name: raftq, newName: registry.example/raftq, newTag: "1"}
 
-# Remove nodes from the cluster before you lower this: docs/kubernetes.md.
+# Remove nodes from the cluster before you lower this: docs/operating/kubernetes.md.
 replicas:
   - {name: raftq, count: 3}
 

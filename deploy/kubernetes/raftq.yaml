@@ -1,4 +1,4 @@
-# Three nodes of raftq behind one Service. Any node serves any client that has a token. docs/kubernetes.md has the steps.
+# Three nodes of raftq behind one Service. Any node serves any client that has a token. docs/operating/kubernetes.md has the steps.
 # Change `storage` and the resources here, and the image and the number of nodes in kustomization.yaml.
 apiVersion: v1
 kind: Service

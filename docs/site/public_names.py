@@ -1,4 +1,4 @@
-"""Finds the public names of the Python API, for `docs/python-api.md` and for the reference of the site."""
+"""Finds the public names of the Python API, for `docs/reference/python-api.md` and for the reference of the site."""
 
 from __future__ import annotations
 

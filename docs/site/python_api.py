@@ -1,4 +1,4 @@
-"""Expands `docs/python-api.md` into the API reference of the site.
+"""Expands `docs/reference/python-api.md` into the API reference of the site.
 
 On GitHub, that page lists each public name with its signature and one line. On the site, each list item is replaced by
 the docstrings of that name, which Sphinx's autodoc reads.

@@ -1,6 +1,6 @@
 """Defines the settings of a node. `Config` is the only place that defines a setting's name, type, default and help.
 
-The TOML key, the variable RAFTQ_<NAME>, the flag --<name> and the table in docs/configuration.md are derived from it
+The TOML key, the variable RAFTQ_<NAME>, the flag --<name> and the table in configuration.md are derived from it
 (`node.config_sources`). This module does no I/O.
 """
 

@@ -99,7 +99,7 @@ def _explain_unknown(name: str, value: Any, names: Collection[str]) -> str:
         return f"there is no table [{name}]: put its settings at the top of the file, above [members]"
     close = closest_name(name, names)
     return f"there is no setting {name!r}" + (
-        f"; did you mean {close}?" if close else "; docs/configuration.md lists them"
+        f"; did you mean {close}?" if close else "; docs/reference/configuration.md lists them"
     )
 
 

@@ -1,4 +1,4 @@
-"""Describes each node setting as a table row, for docs/configuration.md and `raftq node --help`."""
+"""Describes each node setting as a table row, for docs/reference/configuration.md and `raftq node --help`."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def rows() -> list[Row]:
 
 
 def markdown() -> str:
-    """Return the Markdown table of settings for docs/configuration.md."""
+    """Return the Markdown table of settings for docs/reference/configuration.md."""
     lines = ["| key, variable and flag | type | default | meaning |", "|---|---|---|---|"]
     for row in rows():
         default = f"`{row.default}`" if row.default else ""

@@ -132,7 +132,7 @@ def test_a_message_that_overtakes_its_group_is_found(program: Program) -> None:
 def test_the_commands_of_the_page_work(clone: Path, environ: dict[str, str]) -> None:
     (clone / ".venv").mkdir()
     (clone / ".venv" / "bin").symlink_to(Path(sys.executable).parent)
-    run, *checks = [block.text for block in of(ROOT / "docs" / "proof.md") if block.name not in NOT_RUN]
+    run, *checks = [block.text for block in of(ROOT / "docs/getting-started/proof.md") if block.name not in NOT_RUN]
     run = run.replace("--seconds 60", "--seconds 5")
     subprocess.run(["bash", "-c", run], cwd=clone, check=False)  # a busy machine may be too slow for raftq's own checks
     assert len(checks) == 2

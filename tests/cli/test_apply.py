@@ -407,7 +407,7 @@ async def test_an_export_says_what_it_skips(raftq: Raftq, client: AsyncClient) -
 
 
 async def test_the_files_of_the_manual_can_be_applied(raftq: Raftq, client: AsyncClient) -> None:
-    base, staging = [block.text for block in of(ROOT / "docs" / "apply.md") if block.language == "toml"]
+    base, staging = [block.text for block in of(ROOT / "docs/writing-jobs/apply.md") if block.language == "toml"]
     (raftq.folder / "queues.toml").write_text(base)
     (raftq.folder / "staging.toml").write_text(staging)
     assert (await raftq("apply", "queues.toml", "--yes")).code == 0

@@ -127,7 +127,7 @@ def assert_refused(setup: Setup, arguments: str, reason: str) -> None:
 
 
 def test_create_writes_the_settings_and_prints_the_commands_of_the_manual(setup: Setup) -> None:
-    output, blocks = setup(CREATE), [*of(ROOT / "docs" / "machines.md"), *of(ROOT / "docs" / "by-hand.md")]
+    output, blocks = setup(CREATE), [*of(ROOT / "docs/operating/machines.md"), *of(ROOT / "docs/operating/by-hand.md")]
     [[_, deploy, *use]] = (block.text.splitlines() for block in blocks if CREATE in block.text)
     [by_hand] = (block.text.splitlines() for block in blocks if "scp" in block.text)
     assert re.findall(r"^  (.*)", output, re.MULTILINE) == [deploy, *by_hand, *use]

@@ -1,4 +1,4 @@
-"""The `raftq setup` commands of docs/one-node.md work on fake machines. tests/docs/test_runbooks.py parses the rest."""
+"""The `raftq setup` commands of one-node.md work on fake machines. tests/docs/test_runbooks.py parses the rest."""
 
 # ruff: noqa: F811 - imported fixtures
 
@@ -16,7 +16,7 @@ HOST = "10.0.0.1"
 
 
 def follow(sites, heading):
-    section = (ROOT / "docs/one-node.md").read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
+    section = (ROOT / "docs/operating/one-node.md").read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
     for line in section.splitlines():
         if line.startswith("raftq setup "):
             sites.setup(line.removeprefix("raftq setup "))

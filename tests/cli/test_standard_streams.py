@@ -103,7 +103,7 @@ async def test_a_file_named_data_is_not_a_cluster(
 
 @pytest.mark.long
 async def test_the_loop_of_the_documents_keeps_all_lines_of_a_body(raftq: Raftq) -> None:
-    page = (Path(__file__).parents[2] / "docs/cli.md").read_text(encoding="utf-8")
+    page = (Path(__file__).parents[2] / "docs/reference/cli.md").read_text(encoding="utf-8")
     [split] = [line for line in page.splitlines() if line.startswith("  receipt=${")]
     await raftq("enqueue", "jobs", "a  b\nc")
     _, out, _ = await in_shell(raftq, f'leased=$(raftq lease jobs); {split}; printf "%s|%s" "$receipt" "$body"')

@@ -16,7 +16,7 @@ from raftq import AsyncClient, Client, Refused, Rejected, SyncDelivery, Worker
 from raftq.testing import Recorder
 from tests.client.fake_nodes import running
 
-PAGE = Path(__file__).parents[2] / "docs/signals.md"
+PAGE = Path(__file__).parents[2] / "docs/writing-jobs/signals.md"
 
 
 def example(name: str, monkeypatch: pytest.MonkeyPatch) -> Any:

@@ -1,4 +1,4 @@
-"""The programs and commands of docs/celery.md: a call of the old task reaches the new handler."""
+"""The programs and commands of docs/integrations/celery.md: a call of the old task reaches the new handler."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
 
 def test_an_old_task_passes_its_calls_on(raftq_server: Server, tmp_path: Path) -> None:
-    page = programs_of("docs/celery.md")
+    page = programs_of("docs/integrations/celery.md")
     module = "".join(each.text for each in page if module_name(each.text))
     [declare] = [each.text for each in page if each.heading == "Tokens"]
     old_worker, *commands, new_worker = [each.text for each in page if each.language == "sh"]

@@ -1,4 +1,4 @@
-"""The recipes in docs/cli.md, run on a node of their own."""
+"""The recipes in docs/reference/cli.md, run on a node of their own."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import pytest
 from tests.cluster.conftest import NewCluster
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.extended]
-PAGE = (Path(__file__).parents[2] / "docs" / "cli.md").read_text(encoding="utf-8")
+PAGE = (Path(__file__).parents[2] / "docs/reference/cli.md").read_text(encoding="utf-8")
 
 
 def test_the_recipes_run(new_cluster: NewCluster, tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""The commands of docs/security.md start and use a secure cluster on one machine."""
+"""The commands of docs/operating/security.md start and use a secure cluster on one machine."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.docs.blocks import ROOT, of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
-[ONE_MACHINE] = (block.text for block in of(ROOT / "docs" / "security.md") if block.text.startswith("raftq up"))
+[ONE_MACHINE] = (block.text for block in of(ROOT / "docs/operating/security.md") if block.text.startswith("raftq up"))
 
 
 @pytest.mark.usefixtures("lasting_leader")

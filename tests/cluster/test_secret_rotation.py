@@ -40,7 +40,7 @@ ssh() { local command="${*:2}"; eval "${command//\\/etc\\/raftq/$1}"; }
 
 
 def documented(beginning: str) -> str:
-    blocks = [*of(ROOT / "docs" / "security.md"), *of(ROOT / "docs" / "by-hand.md")]
+    blocks = [*of(ROOT / "docs/operating/security.md"), *of(ROOT / "docs/operating/by-hand.md")]
     [text] = (block.text for block in blocks if block.text.startswith(beginning))
     return text
 

@@ -89,7 +89,7 @@ def test_other_sdks_and_protocols(cluster: LocalCluster, run: Run, tmp_path: Pat
 
 def test_documented_commands_and_programs(cluster: LocalCluster, run: Run) -> None:
     url = followers(cluster)[0]
-    page = [one for one in blocks.of(blocks.ROOT / "docs/sqs.md") if one.name not in blocks.NOT_RUN]
+    page = [one for one in blocks.of(blocks.ROOT / "docs/integrations/sqs.md") if one.name not in blocks.NOT_RUN]
     shell = "".join(one.text for one in page if one.language == "sh").replace("http://127.0.0.1:7701", url)
     program = "".join(one.text for one in page if one.language == "python").replace("http://127.0.0.1:7701", url)
     with run("sh", "-ec", f"PATH=/usr/bin:$PATH\n{shell}\nexec '{sys.executable}' -c '{program}'") as process:

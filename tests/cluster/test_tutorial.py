@@ -1,4 +1,4 @@
-"""Follows docs/tutorial.md in an empty folder: writes its files, runs its commands, and compares their output."""
+"""Follows tutorial.md in an empty folder: writes its files, runs its commands, and compares their output."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from raftq.node.local.polling import wait_until
 from tests.cluster.up import READY, Running, Up
 from tests.docs.blocks import NOT_RUN, ROOT, Block, of
 
-BLOCKS = of(ROOT / "docs" / "tutorial.md")
+BLOCKS = of(ROOT / "docs/getting-started/tutorial.md")
 BIN = Path(sys.executable).parent
 
 

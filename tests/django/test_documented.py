@@ -1,4 +1,4 @@
-"""The programs and commands of docs/django.md, in a new project."""
+"""The programs and commands of docs/integrations/django.md, in a new project."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ from tests.docs import blocks
 pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
 BIN = Path(sys.executable).parent
-PAGE = (blocks.ROOT / "docs" / "django.md").read_text(encoding="utf-8")
-BLOCKS = [block.text for block in blocks.of(blocks.ROOT / "docs" / "django.md")]
+PAGE = (blocks.ROOT / "docs/integrations/django.md").read_text(encoding="utf-8")
+BLOCKS = [block.text for block in blocks.of(blocks.ROOT / "docs/integrations/django.md")]
 
 
 class Project:

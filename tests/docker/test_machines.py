@@ -1,4 +1,4 @@
-"""The commands of docs/machines.md set up and maintain a secure cluster by hand, with a container for each machine.
+"""The commands of machines.md set up and maintain a secure cluster by hand, with a container for each machine.
 
 This process is the operator's computer. Shell functions stand in for ssh and scp, and for systemd, which the image
 lacks: they run the start command that `raftq setup install` prints. tests/drill runs `raftq setup deploy`.
@@ -42,7 +42,7 @@ ssh() {
 """
 
 
-def block(text: str, page: str = "machines.md") -> str:
+def block(text: str, page: str = "operating/machines.md") -> str:
     """Return the only code block of the page that contains `text`."""
     [found] = (block.text for block in of(ROOT / "docs" / page) if text in block.text)
     return found
@@ -108,7 +108,7 @@ def computer(built: object, tmp_path: Path) -> Iterator[Computer]:
 
 
 def test_the_manual_sets_up_a_secure_cluster_and_maintains_it(computer: Computer) -> None:
-    setup = block("raftq setup create").replace("raftq setup deploy orders\n", block("scp -r", "by-hand.md"))
+    setup = block("raftq setup create").replace("raftq setup deploy orders\n", block("scp -r", "operating/by-hand.md"))
     output = computer.run(setup)
     assert (output.count("create the user raftq"), "warning" in output) == (3, False), output
     assert re.search(r"^cluster orders: .*\nnode .*(\nn\d +https://.*){3}", output, re.MULTILINE), output
@@ -119,7 +119,7 @@ def test_the_manual_sets_up_a_secure_cluster_and_maintains_it(computer: Computer
 
     [first] = re.findall(r"rq_\S+", (computer.folder / "orders" / "client.env").read_text())
     tokens = block("raftq tokens revoke").replace("FIRST-ID", first.split("_")[1])
-    prometheus = block("raftq tokens create prometheus", "monitoring.md")
+    prometheus = block("raftq tokens create prometheus", "operating/monitoring.md")
     computer.run_as_client(tokens + block("raftq queues create") + prometheus)
     assert "revoked" in computer.run_as_client(f"! RAFTQ_TOKEN={first} raftq cluster 2>&1")
 
@@ -129,7 +129,9 @@ def test_the_manual_sets_up_a_secure_cluster_and_maintains_it(computer: Computer
     secrets = computer.run_as_client("raftq secret status orders/secret --wait 1m")
     assert re.search(r"dr1 +single", secrets), "a rotation of the secret must wait for the standby"
 
-    output = computer.run_without_deploy(block("tokens create backup", "by-hand.md") + block("raftq setup renew"))
+    output = computer.run_without_deploy(
+        block("tokens create backup", "operating/by-hand.md") + block("raftq setup renew")
+    )
     assert "n1 of the cluster orders keeps running" in output
     backup = re.findall(r"run this every night: (.*)", output)[0]
     assert "saved cluster orders" in computer.run(f"remote 10.0.0.2 runuser -u raftq -- {backup}")

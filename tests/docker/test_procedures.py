@@ -1,4 +1,4 @@
-"""The procedures of docs/docker.md work as printed, under load, and lose no message."""
+"""The procedures of docs/operating/docker.md work as printed, under load, and lose no message."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Follows a guide in the current folder, as a reader would: `python -m tests.docs.reader docs/workers.md`.
+"""Follows a guide in the current folder, as a reader would: `python -m tests.docs.reader docs/writing-jobs/workers.md`.
 
 It saves the modules, and runs the programs and commands. It also supplies what the examples leave out: it awaits a
 function `main`, and runs the worker of the latest module for each program that shows an output. What the programs and

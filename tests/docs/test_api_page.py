@@ -1,4 +1,4 @@
-"""The commands of docs/api.md lease and ack the message that they enqueue, and its JSON examples are valid."""
+"""The commands of api.md lease and ack the message that they enqueue, and its JSON examples are valid."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def test_the_json_examples_are_valid_json() -> None:
 
 
 def test_every_route_is_described_outside_the_table_of_scopes() -> None:
-    text = "".join(page.read_text(encoding="utf-8") for page in (ROOT / "docs").glob("api*.md"))
+    text = "".join(page.read_text(encoding="utf-8") for page in (ROOT / "docs/reference").glob("api*.md"))
     text = re.sub(r"<!-- scopes.*end of scopes -->", "", text, flags=re.DOTALL)
     # archive.md describes the routes of the archive.
     routes = [route for route in ROUTES if route.pattern.startswith(("/v1/", "/q/")) and route.tag != "archive"]

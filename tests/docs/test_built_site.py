@@ -16,49 +16,49 @@ pytestmark = pytest.mark.skipif(not SITE, reason="needs the built site: make tes
 
 #: What a reader searches for -> the pages that must be among the first three results.
 TERMS = {
-    "DLQ": {"docs/retries"},
-    "idempotency": {"docs/idempotency"},
-    "idempotent": {"docs/idempotency"},
-    "high availability": {"README", "docs/architecture"},
-    "disaster recovery": {"docs/disaster-recovery"},
-    "rolling upgrade": {"docs/operations"},
-    "backpressure": {"docs/operations"},
-    "health check": {"docs/monitoring", "docs/worker-monitoring"},
-    "cron": {"docs/schedules"},
-    "middleware": {"docs/workers"},
-    "concurrency": {"docs/workers"},
-    "visibility timeout": {"docs/client"},
-    "at-least-once": {"docs/semantics"},
-    "periodic": {"docs/schedules"},
-    "poison message": {"docs/retries"},
-    "fan-out": {"docs/topics"},
-    "pub/sub": {"docs/topics"},
-    "transactional outbox": {"docs/outbox"},
-    "liveness": {"docs/monitoring"},
-    "readiness": {"docs/monitoring"},
-    "tracing": {"docs/worker-monitoring"},
-    "workflow": {"docs/workflows"},
-    "sharding": {"docs/growth"},
-    "autoscaling": {"docs/monitoring"},
-    "multi-tenant": {"docs/growth"},
-    "tutorial": {"docs/tutorial"},
-    "AsyncClient": {"docs/python-api"},
-    "enqueue_many": {"docs/python-api"},
+    "DLQ": {"docs/writing-jobs/retries"},
+    "idempotency": {"docs/writing-jobs/idempotency"},
+    "idempotent": {"docs/writing-jobs/idempotency"},
+    "high availability": {"README", "docs/internals/architecture"},
+    "disaster recovery": {"docs/operating/disaster-recovery"},
+    "rolling upgrade": {"docs/operating/operations"},
+    "backpressure": {"docs/operating/operations"},
+    "health check": {"docs/operating/monitoring", "docs/writing-jobs/worker-monitoring"},
+    "cron": {"docs/writing-jobs/schedules"},
+    "middleware": {"docs/writing-jobs/workers"},
+    "concurrency": {"docs/writing-jobs/workers"},
+    "visibility timeout": {"docs/writing-jobs/client"},
+    "at-least-once": {"docs/reference/semantics"},
+    "periodic": {"docs/writing-jobs/schedules"},
+    "poison message": {"docs/writing-jobs/retries"},
+    "fan-out": {"docs/writing-jobs/topics"},
+    "pub/sub": {"docs/writing-jobs/topics"},
+    "transactional outbox": {"docs/integrations/outbox"},
+    "liveness": {"docs/operating/monitoring"},
+    "readiness": {"docs/operating/monitoring"},
+    "tracing": {"docs/writing-jobs/worker-monitoring"},
+    "workflow": {"docs/writing-jobs/workflows"},
+    "sharding": {"docs/operating/growth"},
+    "autoscaling": {"docs/operating/monitoring"},
+    "multi-tenant": {"docs/operating/growth"},
+    "tutorial": {"docs/getting-started/tutorial"},
+    "AsyncClient": {"docs/reference/python-api"},
+    "enqueue_many": {"docs/reference/python-api"},
 }
 #: Search query -> the page that must be the first result.
 FIRST_RESULTS = {
-    "install": "docs/install",
-    "pytest": "docs/testing",
-    "async enqueue": "docs/workers",
-    "handler timeout": "docs/workers",
-    "max message size": "docs/limits",
-    "enqueue after database commit": "docs/outbox",
-    "lost quorum": "docs/disaster-recovery",
-    "prometheus metrics": "docs/monitoring",
-    "rotate token": "docs/security",
-    "hardware requirements": "docs/machines",
-    "restart node maintenance": "docs/operations",
-    "clock skew": "docs/operations",
+    "install": "docs/getting-started/install",
+    "pytest": "docs/writing-jobs/testing",
+    "async enqueue": "docs/writing-jobs/workers",
+    "handler timeout": "docs/writing-jobs/workers",
+    "max message size": "docs/reference/limits",
+    "enqueue after database commit": "docs/integrations/outbox",
+    "lost quorum": "docs/operating/disaster-recovery",
+    "prometheus metrics": "docs/operating/monitoring",
+    "rotate token": "docs/operating/security",
+    "hardware requirements": "docs/operating/machines",
+    "restart node maintenance": "docs/operating/operations",
+    "clock skew": "docs/operating/operations",
 }
 
 
@@ -82,7 +82,7 @@ def test_the_first_result_answers_a_common_question(query: str, results: dict[st
 
 
 def test_the_reference_shows_every_exported_name_with_its_members() -> None:
-    page = Path(SITE, "docs", "python-api.html").read_text(encoding="utf-8")
+    page = Path(SITE, "docs/reference/python-api.html").read_text(encoding="utf-8")
     names = [*raftq.__all__, "AsyncClient.define_schedule", "QueueSettings.max_failures", "outbox.enqueue"]
     assert [name for name in names if f'id="raftq.{name}"' not in page] == []
     assert "HandlerFunction.aenqueue" in page

@@ -1,4 +1,4 @@
-"""The `raftq` commands of the CI job in docs/deploy.md run as they are printed."""
+"""The `raftq` commands of the CI job in docs/writing-jobs/deploy.md run as they are printed."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def send(mail: Mail) -> None: ...
 def test_the_job_deploys_to_staging_and_stops_at_an_old_message_in_production(
     raftq_server: Server, tmp_path: Path
 ) -> None:
-    [block] = [block for block in of(ROOT / "docs/deploy.md") if block.language == "yaml"]
+    [block] = [block for block in of(ROOT / "docs/writing-jobs/deploy.md") if block.language == "yaml"]
     job = yaml.safe_load(block.text)["jobs"]["deploy"]
     script = "\n".join(step["run"] for step in job["steps"] if "run" in step and not step["run"].startswith("pip "))
     for name, text in FILES.items():

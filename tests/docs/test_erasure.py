@@ -1,4 +1,4 @@
-"""The commands of docs/erasure.md remove what the page promises, and leave what it says that they cannot reach."""
+"""The commands of erasure.md remove what the page promises, and leave what it says that they cannot reach."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def test_the_procedure_erases_one_persons_messages_and_keeps_other_waiting_messa
         assert ADDRESS in repr(client.archived(QUEUE))
         wait_until(is_in_archive_files, 60, "the archive to be written")
 
-        [block] = of(ROOT / "docs/erasure.md")
+        [block] = of(ROOT / "docs/operating/erasure.md")
         variables = {"RAFTQ_URL": server.url, "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"}
         first_search, *_, last_search = [
             subprocess.check_output(

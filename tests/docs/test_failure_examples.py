@@ -41,8 +41,8 @@ async def test_repeating_a_long_list_after_a_lost_response_stores_each_message_o
             node, lambda exchange: next(faults, None) if exchange.method == "POST" else None
         )() as client:
             with pytest.raises(raftq.OutcomeUnknown):
-                run_example("client.md", "atomic=False", surveys=client.queue("surveys"))
-            run_example("client.md", "atomic=False", surveys=client.queue("surveys"))
+                run_example("writing-jobs/client.md", "atomic=False", surveys=client.queue("surveys"))
+            run_example("writing-jobs/client.md", "atomic=False", surveys=client.queue("surveys"))
 
     async with running() as node:
         await asyncio.to_thread(send, node)
@@ -54,7 +54,7 @@ async def test_a_failed_enqueue_says_whether_it_may_be_stored(run_example, monke
     async with running() as node:
         for factory in [faulty_client(node, lambda _: fault), faulty_client(node, lambda _: None)]:
             monkeypatch.setattr(raftq, "Client", factory)
-            await asyncio.to_thread(run_example, "client.md", "except NotApplied")
+            await asyncio.to_thread(run_example, "writing-jobs/client.md", "except NotApplied")
         assert capsys.readouterr().out.startswith(printed)
         assert node.replica.stale().message_count("default/complaints") == 1
 
@@ -76,7 +76,9 @@ async def test_a_url_that_fails_repeats_no_other_callback(run_example, failure):
         urls.insert(4, f"http://127.0.0.1:{(down if failure == 'refused' else up).getsockname()[1]}/bad")
         async with running() as node, client_of(node) as client:
             worker = raftq.Worker(client, retries=0, dead_letter_queue="dead")
-            await run_example("bulk-handlers.md", "def call_back", worker=worker).call_back.aenqueue_many(urls)
+            await run_example("writing-jobs/bulk-handlers.md", "def call_back", worker=worker).call_back.aenqueue_many(
+                urls
+            )
             working = asyncio.create_task(worker.run(until_empty=True))
             while not (await asyncio.wait([working], timeout=0.01))[0]:
                 if not node.replica.stale().queue("default/callbacks").leased:
@@ -89,7 +91,7 @@ async def test_a_url_that_fails_repeats_no_other_callback(run_example, failure):
 async def test_the_web_app_responds_with_the_status_of_a_refusal(run_example, monkeypatch):
     async with running() as node, client_of(node) as client:
         monkeypatch.setattr(raftq, "AsyncClient", lambda: client)
-        app = run_example("results.md", "except NotFound")
+        app = run_example("writing-jobs/results.md", "except NotFound")
         finished = await app.start(1)
         await app.worker.run(until_empty=True)
         for route, job, status in (app.events, "1-0-99", 404), (app.cancel, "1-0-99", 404), (app.cancel, finished, 409):

@@ -1,4 +1,4 @@
-"""The program and the proxy of docs/growth.md divide messages and requests between two clusters."""
+"""The program and the proxy of docs/operating/growth.md divide messages and requests between two clusters."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from raftq import Client
 from raftq.testing import Server
 from tests.docs.blocks import ROOT, of
 
-PROGRAM, MAP = (block.text for block in of(ROOT / "docs" / "growth.md"))
+PROGRAM, MAP = (block.text for block in of(ROOT / "docs/operating/growth.md"))
 
 
 @pytest.mark.cluster

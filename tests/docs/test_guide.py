@@ -56,7 +56,7 @@ def test_a_retry_of_a_debounced_job_does_not_overwrite_newer_text(tmp_path: Path
 
 @pytest.mark.parametrize(("heading", "passed"), TEST_FILES.items())
 def test_the_tests_pass(heading: str, passed: int, tmp_path: Path) -> None:
-    first, *later = dropwhile(lambda each: each.heading != heading, programs_of("docs/testing.md"))
+    first, *later = dropwhile(lambda each: each.heading != heading, programs_of("docs/writing-jobs/testing.md"))
     continuations = takewhile(is_continuation, [each.text for each in later])
     file = tmp_path / "test_program.py"
     file.write_text("\n".join([first.text, *continuations]))

@@ -1,4 +1,4 @@
-"""After the steps of docs/encryption.md, nothing needs the old key, wherever it had left ciphertext."""
+"""After the steps of docs/writing-jobs/encryption.md, nothing needs the old key, wherever it had left ciphertext."""
 
 from __future__ import annotations
 
@@ -91,7 +91,12 @@ def test_the_steps_of_a_rotation_leave_no_ciphertext_of_the_old_key(tmp_path):
         "Results": lambda: wait_until(lambda: not has_old_ciphertext(), 60, "the results to expire"),
         "The archive": lambda: None,
     }
-    table = (ROOT / "docs/encryption.md").read_text().partition("| Where ciphertext stays")[2].partition("\n\n")[0]
+    table = (
+        (ROOT / "docs/writing-jobs/encryption.md")
+        .read_text()
+        .partition("| Where ciphertext stays")[2]
+        .partition("\n\n")[0]
+    )
     assert [row for row, name in zip(table.splitlines()[2:], steps, strict=True) if name not in row] == []
 
     with Server() as server:

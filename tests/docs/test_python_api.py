@@ -14,7 +14,7 @@ from docs.site.public_names import ENTRY, data_types, members
 from tests.docs.blocks import ROOT
 from tools import python_api_page
 
-PAGE = ROOT / "docs" / "python-api.md"
+PAGE = ROOT / "docs/reference/python-api.md"
 LISTED = {name: pkgutil.resolve_name(name) for name, _ in ENTRY.findall(PAGE.read_text(encoding="utf-8"))}
 #: Every listed class and function, and the methods and properties of the classes.
 PUBLIC: dict[str, Any] = LISTED | {
@@ -39,7 +39,7 @@ def test_the_page_is_up_to_date() -> None:
 
 def test_a_listed_class_gets_its_source_its_signature_and_a_line_for_each_method() -> None:
     first, *methods = python_api_page.entry("raftq.Lifespan").splitlines()
-    assert first.startswith("- [`raftq.Lifespan`](../client/worker/lifespan.py): A shared resource of a worker")
+    assert first.startswith("- [`raftq.Lifespan`](../../client/worker/lifespan.py): A shared resource of a worker")
     assert "  # What the function has yielded in this process.\n  value: T\n" in "\n".join(methods)
     assert "seconds: PauseLength | None = None" in python_api_page.entry("raftq.PauseQueue")
 
@@ -79,15 +79,17 @@ def test_examples_are_valid_python() -> None:
 
 
 def test_the_reference_shows_models_and_dictionaries_as_what_they_are() -> None:
-    page = (ROOT / "docs/python-api.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/reference/python-api.md").read_text(encoding="utf-8")
     assert "reasons: list[Reason]" in page
     assert re.search(r"Stats`\]\S+ \(a `dict`", page)
 
 
 def test_the_examples_import_only_public_names() -> None:
-    listed = set(re.findall(r"\[`(raftq[\w.]+)`\]", (ROOT / "docs/python-api.md").read_text(encoding="utf-8")))
-    modules = {name.rpartition(".")[0] for name in listed} | {"raftq.celery"}  # see docs/stability.md
-    files = {*ROOT.glob("examples/**/*.py"), *ROOT.glob("examples/*.md"), *ROOT.glob("docs/*.md")}
+    listed = set(
+        re.findall(r"\[`(raftq[\w.]+)`\]", (ROOT / "docs/reference/python-api.md").read_text(encoding="utf-8"))
+    )
+    modules = {name.rpartition(".")[0] for name in listed} | {"raftq.celery"}  # see docs/reference/stability.md
+    files = {*ROOT.glob("examples/**/*.py"), *ROOT.glob("examples/*.md"), *ROOT.glob("docs/**/*.md")}
     for file in files - {ROOT / "examples/counter.py"}:  # which says that it shows the internal engine
         imported = re.findall(r"^ *from (raftq[\w.]*) import", file.read_text(encoding="utf-8"), re.MULTILINE)
         assert set(imported) <= modules, file

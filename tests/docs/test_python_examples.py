@@ -21,16 +21,18 @@ _EXAMPLE = re.compile(r"^ *```python\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
 _UNTYPED_DECORATOR = "# mypy: allow-untyped-decorators"
 #: Name of a block -> the lines that it needs before it, because it is a part of a file, or uses an untyped package.
 PREAMBLES = {
-    "docs/celery.md: # shop.py": _UNTYPED_DECORATOR,
-    'docs/django.md: INSTALLED_APPS += ["raftq.djan': "INSTALLED_APPS: list[str] = []",
-    "docs/django.md: from django.tasks import task": _UNTYPED_DECORATOR,
-    "docs/django.md: from raftq.django import task_": f"{_UNTYPED_DECORATOR}\nfrom django.tasks import task",
-    "docs/sqs.md: from testcontainers.core.conta": '# mypy: disable-error-code="import-not-found"',
+    "docs/integrations/celery.md: # shop.py": _UNTYPED_DECORATOR,
+    'docs/integrations/django.md: INSTALLED_APPS += ["raftq.djan': "INSTALLED_APPS: list[str] = []",
+    "docs/integrations/django.md: from django.tasks import task": _UNTYPED_DECORATOR,
+    "docs/integrations/django.md: from raftq.django import task_": (
+        f"{_UNTYPED_DECORATOR}\nfrom django.tasks import task"
+    ),
+    "docs/integrations/sqs.md: from testcontainers.core.conta": '# mypy: disable-error-code="import-not-found"',
 }
 #: Name of a block -> the module that the text of its page says it is.
 MODULES = {
-    "docs/django.md: from django.tasks import task": "shop.tasks",
-    "docs/django.md: from django.contrib.auth.model": "shop.jobs",
+    "docs/integrations/django.md: from django.tasks import task": "shop.tasks",
+    "docs/integrations/django.md: from django.contrib.auth.model": "shop.jobs",
 }
 
 
@@ -53,7 +55,7 @@ def examples_of(page: Path) -> list[Example]:
 
 EXAMPLES = {
     page: examples_of(page)
-    for page in (ROOT / "README.md", ROOT / "examples/recipes.md", *sorted(ROOT.glob("docs/*.md")))
+    for page in (ROOT / "README.md", ROOT / "examples/recipes.md", *sorted(ROOT.glob("docs/**/*.md")))
 }
 
 

@@ -91,7 +91,13 @@ def calls(page: str) -> Iterator[tuple[str, bool]]:
 
 @pytest.mark.parametrize(
     "page",
-    [*PARSED, "docs/by-hand.md", "docs/kubernetes.md", "docs/machines.md", "docs/monitoring.md"],
+    [
+        *PARSED,
+        "docs/operating/by-hand.md",
+        "docs/operating/kubernetes.md",
+        "docs/operating/machines.md",
+        "docs/operating/monitoring.md",
+    ],
 )
 def test_raftq_accepts_the_commands_of_the_page(page: str) -> None:
     found = list(calls(page))

@@ -35,8 +35,8 @@ def built(folder: Path, text: str) -> subprocess.CompletedProcess[str]:
     """Build a site of two pages in `folder`, one with this text."""
     if find_spec("sphinx") is None:
         pytest.skip("needs Sphinx: make test SUITE=site")
-    for name, content in {"README.md": "# One\n", "docs/workers.md": f"# Two\n\n{text}\n"}.items():
-        (folder / name).parent.mkdir(exist_ok=True)
+    for name, content in {"README.md": "# One\n", "docs/writing-jobs/workers.md": f"# Two\n\n{text}\n"}.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / name).write_text(content)
     shutil.copytree(SETTINGS.parent, folder / "docs" / "site")
     (folder / "build" / "mermaid").mkdir(parents=True)
@@ -47,14 +47,14 @@ def built(folder: Path, text: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("link", ["missing.md", "../README.md#missing", "#missing"])
+@pytest.mark.parametrize("link", ["missing.md", "../../README.md#missing", "#missing"])
 def test_a_broken_link_fails_the_build(link: str, tmp_path: Path) -> None:
     ended = built(tmp_path, f"[a link]({link})")
     assert ended.returncode == 1
     assert "missing" in ended.stderr
 
 
-SAMPLE = """[one](../README.md#one), [a folder](site)
+SAMPLE = """[one](../../README.md#one), [a folder](../site)
 
 > [!WARNING]
 > Retried forever.
@@ -84,7 +84,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.mark.long
 def test_warnings_stand_out_and_code_has_a_copy_button(site: Path) -> None:
-    page = (site / "docs" / "workers.html").read_text()
+    page = (site / "docs/writing-jobs/workers.html").read_text()
     assert re.findall(r'<div class="(?:admonition (\w+)|(\w+) admonition)">', page) == [("warning", ""), ("note", "")]
     assert "[!" not in page
     assert "_static/copybutton.js" in page
@@ -92,7 +92,7 @@ def test_warnings_stand_out_and_code_has_a_copy_button(site: Path) -> None:
 
 @pytest.mark.long
 def test_install_commands_contain_the_url_of_the_repository(site: Path) -> None:
-    page = (site / "docs" / "workers.html").read_text()
+    page = (site / "docs/writing-jobs/workers.html").read_text()
     assert "git+https://example.org/raftq.git" in page
     assert "Replace" not in page
 
@@ -102,4 +102,4 @@ def test_pages_load_nothing_from_other_hosts(site: Path) -> None:
     texts = "".join(file.read_text() for kind in ("html", "css", "js") for file in site.rglob(f"*.{kind}"))
     loaded = re.findall(r"""(?:\bsrc=|\bfrom |\bimport\(?|@import |url\()["' ]*(?:https?:)?//[^"')]+""", texts)
     assert loaded + re.findall(r'<link[^>]+href="(?:https?:)?//[^"]+', texts) == []
-    assert 'from "../_static/mermaid.esm.min.mjs"' in texts
+    assert 'from "../../_static/mermaid.esm.min.mjs"' in texts

@@ -1,4 +1,4 @@
-"""The worker of docs/webhooks.md, as it is printed, pushes messages to an endpoint."""
+"""The worker of docs/integrations/webhooks.md, as it is printed, pushes messages to an endpoint."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from aiohttp.test_utils import RawTestServer
 from raftq.testing import Recorder
 from tests.docs.blocks import ROOT, of
 
-[PROGRAM] = of(ROOT / "docs" / "webhooks.md")
+[PROGRAM] = of(ROOT / "docs/integrations/webhooks.md")
 
 
 class Endpoint:

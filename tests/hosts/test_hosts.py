@@ -1,5 +1,5 @@
 """The client inside real servers and libraries: every call of `program.py` returns, its message is stored, and the
-host exits. `docs/hosts.md` lists these hosts.
+host exits. `docs/integrations/hosts.md` lists these hosts.
 """
 
 import importlib.util

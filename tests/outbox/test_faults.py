@@ -177,7 +177,10 @@ def test_the_metrics_show_the_last_poll_the_oldest_row_and_the_refused_rows(db, 
     [group] = yaml.safe_load((ROOT / "deploy/prometheus/alerts.yml").read_text())["groups"]
     alerted = {name for rule in group["rules"] for name in re.findall(r"raftq_outbox_\w+", rule["expr"])}
     assert alerted == exported - {"raftq_outbox_held_rows"}
-    assert set(re.findall(r"^\| `(raftq_outbox_\w+)", (ROOT / "docs/outbox.md").read_text(), re.MULTILINE)) == exported
+    assert (
+        set(re.findall(r"^\| `(raftq_outbox_\w+)", (ROOT / "docs/integrations/outbox.md").read_text(), re.MULTILINE))
+        == exported
+    )
 
 
 def test_a_relay_that_hangs_does_not_keep_its_process_from_stopping(relay, monkeypatch, caplog):

@@ -88,7 +88,7 @@ def test_every_sending_method_has_a_row() -> None:
 
 
 def test_the_manual_lists_the_unsupported_combinations() -> None:
-    manual = (Path(__file__).parents[2] / "docs/semantics.md").read_text()
+    manual = (Path(__file__).parents[2] / "docs/reference/semantics.md").read_text()
     section = manual.partition("\n## Features in combination\n")[2].partition("\n## ")[0]
     assert re.findall(r"^\| (.*?) \|", section, re.MULTILINE)[1:] == list(UNSUPPORTED)
 

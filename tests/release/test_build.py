@@ -47,7 +47,7 @@ def test_the_wheel_is_complete_and_works_in_an_empty_environment(
     monkeypatch.setenv("REPOSITORY", "https://example.com/raftq.git")
     wheel = build(tmp_path)
     about = metadata(wheel)
-    assert "https://example.com/raftq/blob/HEAD/docs/sqs.md" in about
+    assert "https://example.com/raftq/blob/HEAD/docs/integrations/sqs.md" in about
     assert "https://example.com/raftq/raw/HEAD/docs/pictures/dashboard.png" in about
     assert re.findall(r"\]\((?!https?:|#).*", about) == []  # a package index has no files of the repository
     assert missing(installed(wheel)) == set()

@@ -1,4 +1,4 @@
-"""deploy/kubernetes: its settings, ports and probes fit a node, and the commands of docs/kubernetes.md make a cluster.
+"""deploy/kubernetes: its settings, ports and probes fit a node, and the commands of kubernetes.md make a cluster.
 
 Functions stand for `docker` and `kubectl`. `make drill-kubernetes` uses a real Kubernetes.
 """
@@ -27,7 +27,7 @@ from tests.drill.steps import KubernetesStep as Step
 pytestmark = pytest.mark.extended
 
 FOLDER = ROOT / "deploy" / "kubernetes"
-COMMANDS = [block.text for block in of(ROOT / "docs" / "kubernetes.md")]
+COMMANDS = [block.text for block in of(ROOT / "docs/operating/kubernetes.md")]
 START = Step.CREATE_SECRET.script + Step.START.script
 #: Copies the files of a Secret into the folder `cluster`, and prints what is applied from standard input.
 STAND_INS = """

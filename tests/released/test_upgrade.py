@@ -74,8 +74,8 @@ def printed_commands(page: str, heading: str) -> list[str]:
 
 def test_the_upgrade_of_the_manual_works_as_printed(old: Installation, nodes: Nodes, tmp_path: Path, request) -> None:
     new, everyone = Installation(ROOT, tmp_path / "new"), ",".join(nodes.urls.values())
-    backup, show, _deploy = printed_commands("operations.md", "Rolling upgrade and restart")
-    [wait] = printed_commands("by-hand.md", "Restart the nodes one at a time")
+    backup, show, _deploy = printed_commands("operating/operations.md", "Rolling upgrade and restart")
+    [wait] = printed_commands("operating/by-hand.md", "Restart the nodes one at a time")
     with old.start(LOAD, everyone) as load, new.start(ONE_AT_A_TIME, everyone) as worker:
         assert worker.stdout.readline() == b"started\n"
         assert re.search(r"n\d leads", new.run(f"{backup} && {show}", everyone))

@@ -1,4 +1,4 @@
-"""The generated table of commands in docs/cli.md is up to date."""
+"""The generated table of commands in docs/reference/cli.md is up to date."""
 
 from __future__ import annotations
 

@@ -92,7 +92,7 @@ def sent_expiry(eta: datetime | None, keep_seconds: float) -> datetime:
 def held_warning(table: str) -> str:
     return (
         f"tasks are held in {table}, since another database of their transaction has rolled back, or their process was "
-        "killed after its commit: see docs/django.md#held-and-refused-tasks"
+        "killed after its commit: see docs/integrations/django.md#held-and-refused-tasks"
     )
 
 

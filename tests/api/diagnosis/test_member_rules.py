@@ -73,7 +73,7 @@ def test_a_standby_that_reaches_no_voter_says_so_at_once() -> None:
     seen = msgspec.structs.replace(status(node_id="dr1", leader=None), peers=[peer("n1", 0.1), standby()])
     [found] = node_rules.find(seen, NOW_MS)
     assert (found.cause.level, found.cause.headline) == ("stuck", "This standby reaches no voter")
-    assert "docs/standby.md#failover-recover-from-a-lost-site" in found.cause.help
+    assert "docs/operating/standby.md#failover-recover-from-a-lost-site" in found.cause.help
     assert list(node_rules.find(status(standby(), node_id="dr1", leader=None), NOW_MS)) == [], "an election"
     assert list(node_rules.find(status(standby(), node_id="dr1", leader=None, leaderless_seconds=2.5), NOW_MS))
     seen.peers[0].version = None

@@ -22,7 +22,7 @@ def words_in(*patterns: str) -> set[str]:
 
 
 def rows_of_manual() -> set[str]:
-    first_cells = re.findall(r"^\| (`.*?) \|", (ROOT / "docs/queues.md").read_text(), re.MULTILINE)
+    first_cells = re.findall(r"^\| (`.*?) \|", (ROOT / "docs/writing-jobs/queues.md").read_text(), re.MULTILINE)
     return set(re.findall(r"\w+", " ".join(first_cells)))
 
 
@@ -36,7 +36,7 @@ SETTING_PLACES = {
     "SETTINGS in cli/queues/queue_setting_options.py": {*SETTINGS, "paused", "partitions"},
     "NUMERIC_SETTINGS in api/dashboard/page/queue_actions.js": words_in("api/dashboard/page/queue_actions.js")
     | {"backoff", "dedup_window_seconds", "fair", "group_rate_limit", "partitions"},
-    "the table of settings in docs/queues.md": rows_of_manual(),
+    "the table of settings in docs/writing-jobs/queues.md": rows_of_manual(),
 }
 #: Place -> the words in it, which must include the stored name of each option.
 OPTION_PLACES = {

@@ -180,7 +180,7 @@ async def test_no_checkpoint_begins_between_a_timeout_and_the_settlement(client,
 
 
 async def test_the_long_job_of_the_manual_resumes_after_a_shutdown(client, pytestconfig):
-    page = (pytestconfig.rootpath / "docs/checkpoints.md").read_text()
+    page = (pytestconfig.rootpath / "docs/writing-jobs/checkpoints.md").read_text()
     [code] = [block for block in re.findall(r"```python\n(.*?)```", page, re.DOTALL) if "is_stopping" in block]
     pages = []
 

@@ -18,7 +18,7 @@ NOT_SHOWN = {"encoding", "delay_seconds", "dedup_id", "replace_key", "batch", "t
 #: Only an enqueue takes it, and `test_signals` checks its responses.
 NOT_SHOWN |= {"wait_for"}
 
-PAGE = Path(__file__).parents[4] / "docs/api.md"
+PAGE = Path(__file__).parents[4] / "docs/reference/api.md"
 
 each_field = pytest.mark.parametrize("name", SHOWN)
 

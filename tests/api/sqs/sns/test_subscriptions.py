@@ -228,6 +228,6 @@ def test_a_filter_of_another_client_is_shown_as_a_policy(served: Served, sqs: An
 
 
 def test_the_example_of_the_page_works(served: Served, capsys: pytest.CaptureFixture[str]) -> None:
-    [block] = blocks.of(blocks.ROOT / "docs/sns.md")
+    [block] = blocks.of(blocks.ROOT / "docs/integrations/sns.md")
     exec(block.text.replace("http://127.0.0.1:7701", served.url), {})  # noqa: S102 - the program of the page
     assert capsys.readouterr().out.endswith('{"order": {"total": 1200}}\n')
