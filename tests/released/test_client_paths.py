@@ -1,9 +1,10 @@
-"""The client's module paths, pickles and logger names of 0.6.0, which wrote `client_paths.json`."""
+"""Released import paths, and the client's pickles and logger names of 0.6.0, which wrote `client_paths.json`."""
 
 from __future__ import annotations
 
 import json
 import pickle
+import pkgutil
 import re
 import subprocess
 import sys
@@ -20,6 +21,11 @@ from raftq.client.connection.request_ids import FRESH
 from raftq.client.operations.archive import ArchiveForgotten
 
 RELEASED = json.loads(Path(__file__).with_name("client_paths.json").read_text())
+
+
+def test_every_path_that_a_released_manual_or_example_names_can_be_imported() -> None:
+    for name in Path(__file__).with_name("documented_imports.txt").read_text().split():
+        pkgutil.resolve_name(name)
 
 
 def test_released_modules_can_be_imported() -> None:
