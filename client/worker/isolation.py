@@ -22,6 +22,7 @@ from raftq.client.worker.failures.decision import DeliveryOutcome
 from raftq.client.worker.failures.failure_log import label
 from raftq.client.worker.handler import Handler
 from raftq.client.worker.handler_context import HandlerContext
+from raftq.client.worker.job_attempt import JobAttempt
 
 #: In each round, a suspect waits this long for the other jobs. If they still run, the worker leases again.
 WAIT_SECONDS = 60.0
@@ -80,7 +81,7 @@ class Work(Protocol):
 
 
 class Job(NamedTuple):
-    """A leased message with its handler. `free_slot` is the `on_work_done` of `Handler.handle`."""
+    """A leased message with its handler. `free_slot` is the `on_work_done` of `JobAttempt`."""
 
     handler: Handler
     delivery: Delivery
@@ -103,7 +104,7 @@ class Job(NamedTuple):
         return await self.handler.settings.cached(self.client, self.delivery.queue)
 
     async def run(self, after_lone_job: Callable[[], None] | None = None) -> DeliveryOutcome:
-        return await self.handler.handle(self.delivery, self.context, self.free_slot, after_lone_job)
+        return await JobAttempt(self.handler, self.delivery, self.context, self.free_slot).run(after_lone_job)
 
     async def give_up(self, reason: str) -> DeliveryOutcome:
         return await self.handler.settler.give_up(self.delivery, reason, self.context)
@@ -166,7 +167,7 @@ class Isolation:
         self._end(self._turn)
 
     async def handle(self, job: Work, lease_again: Callable[[], Awaitable[None]] | None) -> DeliveryOutcome:
-        """Like `Handler.handle`, for a message with earlier failures.
+        """Like `JobAttempt.run`, for a message with earlier failures.
 
         lease_again: leases the queue's next message, and handles it. None in that nested call, which has the turn.
         """

@@ -60,7 +60,7 @@ class RunServices(NamedTuple):
     isolation: Isolation
     #: Sets the queue up again if this message shows that the queue was created again.
     check_settings: Callable[[Delivery], Awaitable[None]]
-    #: Handles one message as for an ordinary handler. The second argument is `on_work_done` of `Handler.handle`.
+    #: Handles one message as for an ordinary handler. The second argument is `on_work_done` of `JobAttempt`.
     handle: Callable[[Delivery, Callable[[], Awaitable[None]]], Awaitable[DeliveryOutcome]]
 
 

@@ -6,6 +6,7 @@ import asyncio
 import os
 import socket
 import time
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any
 
@@ -78,7 +79,9 @@ class TaskHandler(Handler):
         except Rejected:
             return ""
 
-    async def _attempt(self, delivery: Delivery, context: HandlerContext, retries: Retries, work: WorkSpec) -> Outcome:
+    async def around_call(
+        self, call: Callable[[], Awaitable[Outcome]], delivery: Delivery, _context: HandlerContext, retries: Retries, /
+    ) -> Outcome:
         """Run the task. A retry is recorded before it starts, and a first attempt only after it has failed."""
         attempts = Attempts.from_progress(delivery.progress).with_attempt(
             delivery.failures + 1, time.time_ns() // 1_000_000, f"{socket.gethostname()}:{os.getpid()}"
@@ -91,7 +94,7 @@ class TaskHandler(Handler):
         outcomes: list[Outcome] = []
         attempt_outcomes.set(outcomes)
         try:
-            outcome = await super()._attempt(delivery, context, retries, work)
+            outcome = await call()
         except asyncio.CancelledError as error:
             outcomes.append(Outcome(error=error))
             raise
