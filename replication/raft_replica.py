@@ -39,7 +39,7 @@ class RaftReplica(Cycle[View]):
         status = self._raft_status()
         if not self.has_lost_files:
             return status
-        # Raft's state is still that of the moment before the withdrawal.
+        # Raft stopped when this node withdrew from the cluster, so the roles and the leader in `status` are outdated.
         peers = [replace(peer, role="unknown") if peer.voter else peer for peer in status.peers]
         return replace(status, role="follower", leader=None, ready=False, peers=peers, lags={}, has_lost_files=True)
 

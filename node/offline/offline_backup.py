@@ -311,4 +311,4 @@ def _missing_majority(newest: FolderSummary, folders: list[_Folder]) -> list[str
         return []
     warning = "without intact folders of a majority, acknowledged changes may be missing"
     absent = sorted(voters - {folder.summary.identity.node_id for folder in folders})
-    return [f"{warning}: add those of {', '.join(absent)}" if absent else warning]
+    return [f"{warning}: add the data folders of {', '.join(absent)}" if absent else warning]

@@ -29,7 +29,8 @@ class Protection(NamedTuple):
 TRACER: Final = "celery.app.trace", "trace_task"
 REPLACER: Final = "celery.app.task", "on_replace"
 _DISPATCHER: Final = "celery.app.trace", "_dispatch_callbacks_and_chain"
-#: What the tracer calls to send callbacks and steps. Early releases of 5.6 call `apply_async` directly.
+#: The functions with which Celery's tracer sends a task's callbacks and the next step of its chain.
+#: Early releases of 5.6 call `apply_async` directly.
 SENDERS: Final = (_DISPATCHER, ("celery.canvas", "apply_async"))
 #: The pools that report no exception of the tracer.
 SILENT_POOLS: Final = ("celery.concurrency.thread", "celery.concurrency.gevent")

@@ -1,4 +1,4 @@
-"""What several hooks need to know about Celery's requests and their outcomes."""
+"""Helpers that inspect Celery's task requests: the running task, the state of its message, and its exception."""
 
 from __future__ import annotations
 

@@ -105,7 +105,7 @@ def test_the_most_up_to_date_log_is_replayed_beyond_its_commit_index(tmp_path: P
 
 def test_a_minority_of_folders_gets_a_warning(tmp_path: Path, backup: Backup) -> None:
     [warning] = backup(folder_of(tmp_path / "n1", entry(put(b"1"))))[1]["warnings"]
-    assert warning.endswith("acknowledged changes may be missing: add those of n2, n3")
+    assert warning.endswith("acknowledged changes may be missing: add the data folders of n2, n3")
 
 
 @pytest.mark.usefixtures("defect")
@@ -278,6 +278,6 @@ def test_a_log_with_damage_in_the_middle_is_not_reported_as_complete(tmp_path, b
     segment.write_bytes(segment.read_bytes().replace(b"second body", b"Second body"))
     bodies, result = backup(folder)
     assert (bodies, result["log_complete"]) == ([b"1"], False)
-    assert result["warnings"][-1].endswith("add those of n2, n3")
+    assert result["warnings"][-1].endswith("add the data folders of n2, n3")
     assert run(arguments(tmp_path / "backup", folder)) == 0
     assert capsys.readouterr().out.splitlines()[-1].startswith("The log could not be read to its end")
