@@ -17,6 +17,8 @@ from collections.abc import Callable, Hashable
 from functools import partial
 from typing import Any, Final, Self
 
+from msgspec import Struct
+
 from raftq.api.interfaces import Node
 from raftq.api.state.shared_commands import Kind
 from raftq.queues import message_format
@@ -36,9 +38,19 @@ _IDLE_ITERATIONS: Final = 3
 _LONE_ROUNDS_MAX: Final = 8
 
 
-#: The outcome of a shared command for one request: its reply, an error that leaves its effect unknown, or None if it
-#: has had no effect.
-Outcome = Committed | BaseException | None
+class NoEffect(Struct):
+    """The shared command has changed nothing for the request, so the request's own command can be proposed."""
+
+
+class UnknownEffect(Struct):
+    """The shared command may have been applied, so the request fails with this error."""
+
+    error: BaseException
+
+
+NO_EFFECT: Final = NoEffect()
+#: The outcome of a shared command for one request.
+Outcome = Committed | NoEffect | UnknownEffect
 
 
 class Round:
@@ -70,7 +82,10 @@ class Round:
         self.futures.append(future)
 
     def gather(self, propose: Callable[[Self], None], idle_max: int, seen: int = -1, idle: int = 0) -> None:
-        """Call `propose` once the round has not grown for `idle_max` iterations of the event loop."""
+        """Call `propose` once the round has not grown for `idle_max` iterations of the event loop.
+
+        The method schedules itself: `seen` is the size of the round so far, which has lasted for `idle` iterations.
+        """
         loop, count = self.loop, len(self.commands)
         idle = idle + 1 if count == seen else 0
         if idle < idle_max and loop.time() < self.deadline:
@@ -83,7 +98,9 @@ class Round:
 
         A command of several clients must not wait behind the backlog of one of them, or of another queue.
         """
-        return self.clients[0] if len(set(self.clients)) == 1 else f"* {self.commands[0].queue}"
+        if len(set(self.clients)) == 1:
+            return self.clients[0]
+        return f"* {self.commands[0].queue}"
 
 
 class Coalescer:
@@ -106,27 +123,41 @@ class Coalescer:
         self.coalesced = 0
 
     def propose(self, proposal: Any, client: str, token: TokenRecord | None) -> asyncio.Future[Committed]:
-        """Like `Replica.propose`, but the command may be applied after commands that are proposed later."""
-        if not self._is_crowded and (self._latest is None or self._latest.done()):
+        """Add the command to the round of similar concurrent commands, or propose it at once if it can share none.
+
+        Like `Replica.propose`, but the command may be applied after commands that are proposed later.
+        """
+        is_alone = not self._is_crowded and (self._latest is None or self._latest.done())
+        if is_alone:
             self._latest = self._node.replica.propose(proposal, client, token)
             return self._latest
-        command: Any = proposal.command if type(proposal) is Guarded else proposal
-        if (described := self._kind.describe(command)) is None:
+
+        command: Any = proposal
+        attempt = None
+        if type(proposal) is Guarded:
+            command = proposal.command
+            attempt = proposal.attempts[0]
+        described = self._kind.describe(command)
+        if described is None:
             return self._node.replica.propose(proposal, client, token)
-        (common, size), request = described, command.request
-        key = token and self.sender(token), command.queue, common, request and request.keep_ms
+        common_options, message_bytes = described
+        sender = None if token is None else self.sender(token)
+        keep_ms = None if command.request is None else command.request.keep_ms
+        key = (sender, command.queue, common_options, keep_ms)
+
         requests = self._rounds.get(key)
         if requests is None:
-            previous_key, self._previous_key = self._previous_key, key
-            if (self._lone_rounds >= _LONE_ROUNDS_MAX and key != previous_key) or not self.can_share(command.queue):
+            would_stay_alone = self._lone_rounds >= _LONE_ROUNDS_MAX and key != self._previous_key
+            self._previous_key = key
+            if would_stay_alone or not self.can_share(command.queue):
                 return self._node.replica.propose(proposal, client, token)
             requests = self._open_round(key)
-        elif requests.bytes + size > message_format.BLOB_BYTES_MAX or len(requests.commands) == REQUESTS_MAX:
-            self._propose_round(requests)
+        elif requests.bytes + message_bytes > message_format.BLOB_BYTES_MAX or len(requests.commands) == REQUESTS_MAX:
+            self._propose_round(requests)  # the round is full
             requests = self._open_round(key)
         self._latest = future = self._loop.create_future()
-        requests.add(command, None if proposal is command else proposal.attempts[0], client, token, future)
-        requests.bytes += size
+        requests.add(command, attempt, client, token, future)
+        requests.bytes += message_bytes
         return future
 
     def is_busy(self) -> bool:
@@ -157,24 +188,27 @@ class Coalescer:
         requests.timer.cancel()
         del self._rounds[requests.key]
         if not self.may_act_for(requests.tokens):
-            self._deliver(requests, [None] * len(requests.commands))
+            self._deliver(requests, [NO_EFFECT] * len(requests.commands))
             return
         self._in_flight[requests.key] += len(requests.commands)
         self._is_crowded = len(requests.commands) > 1
-        self._lone_rounds = 0 if self._is_crowded else self._lone_rounds + 1
-        outcome = (
-            self.propose_shared(requests, requests.commands) if self._is_crowded else self._propose_own(requests, 0)
-        )
+        if self._is_crowded:
+            self._lone_rounds = 0
+            outcome = self.propose_shared(requests, requests.commands)
+        else:
+            self._lone_rounds += 1
+            outcome = self._propose_own(requests, 0)
         outcome.add_done_callback(partial(self._on_outcome, requests))
 
     def propose_shared(self, requests: Round, commands: list[Any]) -> asyncio.Future[Committed]:
         """Propose one command of each of the round's requests as one. Check `may_act_for` first."""
-        first, ids = commands[0], [command.request.id if command.request else "" for command in commands]
-        shared = self._kind.join(commands, ids, first.request.keep_ms if first.request else 0)
+        request_ids = [command.request.id if command.request else "" for command in commands]
+        keep_ms = commands[0].request.keep_ms if commands[0].request else 0
+        shared = self._kind.join(commands, request_ids, keep_ms)
         attempts = list(filter(None, requests.attempts))
-        self._latest = self._submit(
-            Guarded(attempts, shared) if attempts else shared, requests.shared_client(), requests.tokens[0]
-        )
+        if attempts:
+            shared = Guarded(attempts, shared)
+        self._latest = self._submit(shared, requests.shared_client(), requests.tokens[0])
         return self._latest
 
     def split(self, requests: Round, shared: asyncio.Future[Committed]) -> list[Outcome]:
@@ -182,11 +216,13 @@ class Coalescer:
         count = len(requests.commands)
         if (error := shared.exception()) is not None:
             had_no_effect = isinstance(error, ReplicaError) and not isinstance(error, OutcomeUnknown)
-            return [None if had_no_effect else error] * count
+            if had_no_effect:
+                return [NO_EFFECT] * count
+            return [UnknownEffect(error)] * count
         results = self._kind.split(shared.result(), count)
         if count > 1:
             self.coalesced += len(results)
-        return [*results, *[None] * (count - len(results))]
+        return [*results, *[NO_EFFECT] * (count - len(results))]
 
     def sender(self, token: TokenRecord) -> Hashable:
         """Return what the tokens of a round must have in common.
@@ -221,14 +257,15 @@ class Coalescer:
             waiting.gather(self._propose_round, _IDLE_ITERATIONS)  # the clients just served may be about to join
 
     def _deliver(self, requests: Round, outcomes: list[Outcome]) -> None:
+        """Complete the future of each request. Where the shared command had no effect, propose the request's own."""
         for at, future in enumerate(requests.futures):
             if isinstance(outcome := outcomes[at], Committed):
                 if not future.done():  # the request's task may have been cancelled
                     future.set_result(outcome)
-            elif outcome is None:
+            elif isinstance(outcome, NoEffect):
                 self._propose_own(requests, at).add_done_callback(partial(_copy_outcome, future))
             elif not future.done():
-                future.set_exception(outcome)
+                future.set_exception(outcome.error)
 
     def _propose_own(self, requests: Round, at: int) -> asyncio.Future[Committed]:
         command, attempt = requests.commands[at], requests.attempts[at]
