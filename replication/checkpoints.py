@@ -69,9 +69,10 @@ class Checkpoints:
         if immediately or self._waiters or self._overlay.pending_bytes > self._config.checkpoint_bytes:
             return True
         elapsed, pause = self._monotonic() - self._started_at, self._config.checkpoint_pause
-        return elapsed >= pause and (
-            elapsed >= self._config.checkpoint_quiet_factor * pause or not self._can_wait(applied)
-        )
+        if elapsed < pause:
+            return False
+        is_overdue = elapsed >= self._config.checkpoint_quiet_factor * pause
+        return is_overdue or not self._can_wait(applied)
 
     def _can_wait(self, applied: int) -> bool:
         """Return whether little has changed, and the disk does not need the space that a checkpoint frees."""

@@ -42,7 +42,10 @@ def fill(database: Database, checkpoint: Checkpoint) -> Transaction:
     txn = database.begin_write()
     try:
         if checkpoint.values:
-            named = [(key := name.encode(), add_checksum(key, value)) for name, value in checkpoint.values.items()]
+            named = []
+            for name, value in checkpoint.values.items():
+                key = name.encode()
+                named.append((key, add_checksum(key, value)))
             txn.cursor(database.meta_table).putmulti(named)
         database.records.change(txn, checkpoint.tables)
     except BaseException:
