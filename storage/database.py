@@ -47,7 +47,8 @@ def from_u64(data: bytes) -> int:
 #: The applied index before the first checkpoint.
 APPLIED_FIRST = 1
 
-DATA, LOCK = "data.mdb", "lock.mdb"
+DATA = "data.mdb"
+LOCK = "lock.mdb"
 #: Size of LMDB's lock file, with its default table of 126 readers.
 _LOCK_BYTES = 8192
 _NO_READER = 1 << 64
@@ -64,7 +65,8 @@ class Database:
         With `read_only`, nothing in the folder changes, and no other process may write there. Raises StorageError.
         """
         self.folder = folder
-        self._map_bytes, self._read_only = map_bytes or largest_map_bytes(), read_only
+        self._map_bytes = map_bytes or largest_map_bytes()
+        self._read_only = read_only
         #: True if LMDB's memory map is smaller than usual because the process lacks address space. The map limits the
         #: database's size and may then be smaller than the disk, so the node must refuse messages before the map is
         #: full.

@@ -40,10 +40,12 @@ class TablesState:
 
     def __init__(self, database: Database) -> None:
         with reading("table 'tables'"):
-            self._records, self._txn = database.records, database.begin_read()
+            self._records = database.records
+            self._txn = database.begin_read()
             #: Index of the last log entry that this state includes.
             self.applied = database.applied(self._txn)
-        self._database, self._hashed = database, xxh3_128()
+        self._database = database
+        self._hashed = xxh3_128()
         self._chunks = pack_chunks(self._records, self._txn, items_max=_STEP_ITEMS, look_up=True)
 
     def digest(self) -> str:
@@ -98,7 +100,8 @@ def pack_chunks(
     parts: list[bytes] = []
     size = count = 0
     previous = BEFORE_ALL
-    pack, checksum = SIZES.pack, xxh3_64_digest
+    pack = SIZES.pack
+    checksum = xxh3_64_digest
     with reading("table 'tables'"):
         cursor = txn.cursor()
         neighbours("tables", cursor, first, records.split_checker(txn))

@@ -29,7 +29,8 @@ class Format1Log:
         with database.begin_read() as txn, reading("table 'log'"):
             self.named = {name: value for name in _MOVED if (value := database.value_in(txn, name)) is not None}
             cursor = txn.cursor(database.old_log)
-            first, last = neighbours("log", cursor, BEFORE_ALL)[1], neighbours("log", cursor, AFTER_ALL)[0]
+            first = neighbours("log", cursor, BEFORE_ALL)[1]
+            last = neighbours("log", cursor, AFTER_ALL)[0]
             self.first, self.last = (from_u64(first), from_u64(last)) if last else (1, 0)
             self.committed = min(database.applied(txn), self.last)
 
@@ -54,7 +55,8 @@ def copy_log(database: Database, old: Format1Log, log: Log) -> None:
     with database.begin_read() as txn:
         stat = txn.stat(database.old_log)
     pages = stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"]
-    needed, free = pages * stat["psize"] + SEGMENT_BYTES, database.free_bytes()
+    needed = pages * stat["psize"] + SEGMENT_BYTES
+    free = database.free_bytes()
     if free < needed:
         raise StorageFull(
             f"{database.folder}: converting the data to this version needs {-(-needed >> 20)} MiB of free disk "

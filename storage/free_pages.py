@@ -67,7 +67,8 @@ class _PageCount(NamedTuple):
 
 class FreePages:
     def __init__(self, file: Path, page_bytes: int) -> None:
-        self._path, self._page_bytes = file, page_bytes
+        self._path = file
+        self._page_bytes = page_bytes
         #: `reusable_bytes`: disk space of the free pages, which new messages can use. `used_bytes`: disk space of the
         #: pages in use.
         self.reusable_bytes = self.used_bytes = 0
@@ -109,7 +110,8 @@ class FreePages:
         While the oldest reader stays the same, the previous count is reused, and only newer free list records are
         added.
         """
-        oldest, counted = min(oldest_reader, tree.transaction), self._last_count.newest
+        oldest = min(oldest_reader, tree.transaction)
+        counted = self._last_count.newest
         if self._last_count.oldest != oldest:
             self._last_count = _PageCount(oldest, oldest - 1, 0)
         pages = self._last_count.pages
@@ -156,7 +158,8 @@ class FreePages:
             runs = self._runs(file, oldest_reader)
             until = float("inf")  # the time limit starts with the first hole
             for first, pages in runs:
-                offset, end = first * self._page_bytes, (first + pages) * self._page_bytes
+                offset = first * self._page_bytes
+                end = (first + pages) * self._page_bytes
                 while (
                     wanted_bytes > 0
                     and perf_counter() < until
@@ -164,7 +167,8 @@ class FreePages:
                 ):
                     size = min(end - start, _HOLE_BYTES)
                     hole_punching.punch(file, start, size)
-                    until, self._has_punched = min(until, perf_counter() + _STEP_SECONDS), True
+                    until = min(until, perf_counter() + _STEP_SECONDS)
+                    self._has_punched = True
                     self.reusable_bytes = max(self.reusable_bytes - size, 0)
                     wanted_bytes -= size
                     offset = start + size
@@ -237,7 +241,8 @@ def _consecutive_runs(pages: memoryview) -> Iterator[tuple[int, int]]:
     """Yield (first page, count) for each run of consecutive page numbers. `pages` is sorted in descending order."""
     at = 0
     while at < len(pages):
-        highest, step = pages[at], 1
+        highest = pages[at]
+        step = 1
         end = at + 1
         while step:  # galloping search: double the step while the pages are consecutive, then halve it
             if end + step <= len(pages) and highest - pages[end + step - 1] == end + step - 1 - at:

@@ -35,7 +35,8 @@ class LiveSnapshot:
         `on_chunk` is called after each chunk, and may raise to cancel. `on_progress` gets the number of bytes read so
         far. Raises EnvironmentDamaged.
         """
-        self._lock, self._closed = Lock(), False
+        self._lock = Lock()
+        self._closed = False
         #: For each part of the snapshot file (header, chunks of records, trailer): its byte offset, and the table key
         #: from which to regenerate it. The header and the trailer have the key None, and are kept in `_fixed_parts`
         #: instead.

@@ -30,8 +30,11 @@ _META: Final = struct.Struct("=II16x 40xQ 40xQ QQ")
 _TABLE: Final = struct.Struct("=40xQ")
 NO_ROOT: Final = (1 << 64) - 1
 
-BRANCH, _LEAF, _KEYS_ONLY = 0x01, 0x02, 0x20
-OVERFLOW_DATA, _TABLE_RECORD = 0x01, 0x02
+BRANCH = 0x01
+_LEAF = 0x02
+_KEYS_ONLY = 0x20
+OVERFLOW_DATA = 0x01
+_TABLE_RECORD = 0x02
 
 
 class _Run(NamedTuple):
@@ -52,7 +55,9 @@ def check_reachable(file: Path, page_bytes: int) -> None:
 
 class _Pages:
     def __init__(self, file: Path, descriptor: int, page_bytes: int) -> None:
-        self._file, self._descriptor, self._page_bytes = file, descriptor, page_bytes
+        self._file = file
+        self._descriptor = descriptor
+        self._page_bytes = page_bytes
         self._bytes = os.fstat(descriptor).st_size
 
     def traverse(self) -> None:
@@ -90,7 +95,8 @@ class _Pages:
         This is fast for leaf pages, because most of their entries refer to no other page.
         """
         words = memoryview(page).cast("H")
-        flags, offsets_end = words[5], words[6]
+        flags = words[5]
+        offsets_end = words[6]
         if flags & _KEYS_ONLY:
             return
         if not flags & (BRANCH | _LEAF):

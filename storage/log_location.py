@@ -29,7 +29,8 @@ def find(database: Database) -> tuple[Path, int] | None:
 
     The directory still has the suffix PART if a crash came before it was renamed.
     """
-    folder, stored = database.folder, database.value("log")
+    folder = database.folder
+    stored = database.value("log")
     number = 0 if stored is None else from_u64(stored)
     for path in folder.glob("log.*"):
         other_number = number_of(path)

@@ -27,7 +27,8 @@ class Segment:
         self.path = path
         #: `first`: Raft index of the segment's first entry. `number`: serial number of its first record (one atomic
         #: write, which may hold many entries).
-        self.first, self.number = first, number
+        self.first = first
+        self.number = number
         #: True if the segment is in on-disk format 3 or later, in which a finished segment ends with a marker.
         self.marked = marked
         self.bytes = used_bytes
@@ -47,7 +48,8 @@ class Segment:
 class LogReader:
     def __init__(self, folder: Path, seed: int) -> None:
         """Read the newest segment completely, and check the start and end of the others. Raises OSError."""
-        self.folder, self._seed = folder, seed
+        self.folder = folder
+        self._seed = seed
         #: The log's metadata values (such as term and vote), and the highest commit index that was written.
         self.named: dict[str, bytes] = {}
         self.committed = 0
@@ -100,7 +102,8 @@ class LogReader:
 
     def _advance(self, stored: StoredRecord) -> None:
         """Update the reader's state with a record that is now the last one of the log."""
-        record, segment = stored.record, self._segments[-1]
+        record = stored.record
+        segment = self._segments[-1]
         segment.add_offset(record.first, stored.offset)
         self._begin = stored.offset
         segment.bytes = self._end = stored.end
@@ -108,7 +111,8 @@ class LogReader:
             self.named |= record.named
         if record.committed > self.committed:
             self.committed = record.committed
-        self.last, self._number = record.last, stored.number
+        self.last = record.last
+        self._number = stored.number
 
     def _add_older_segment(self, path: Path, newer: Segment) -> None:
         """Check the segment file at `path`, which precedes the segment `newer`, and add it to the list of segments.
@@ -178,12 +182,14 @@ class LogReader:
         """Read a segment from an earlier run to build its sparse index, and check that no record is missing before the
         segment `newer`.
         """
-        number, end = segment.number, 0
+        number = segment.number
+        end = 0
         for stored in log_format.read(segment.path, self._seed):
             if stored.number != number:
                 break
             segment.add_offset(stored.record.first, stored.offset)
-            number, end = number + 1, stored.end
+            number = number + 1
+            end = stored.end
         if number != newer.number:
             raise damaged(segment.path, end, f"record {number} is not readable")
         segment.bytes = end

@@ -35,7 +35,8 @@ def neighbours(
 
     Raises EnvironmentDamaged and lmdb.Error.
     """
-    before, after = BEFORE_ALL, AFTER_ALL
+    before = BEFORE_ALL
+    after = AFTER_ALL
     if cursor.set_range(key):
         after, stored = cursor.item()
         if stored:

@@ -32,7 +32,8 @@ _KEY_BYTES_MAX: Final = 511 - _NUMBER.size
 
 class Records:
     def __init__(self, records: _Database, parts: _Database, page_bytes: int) -> None:
-        self._records, self._parts = records, parts
+        self._records = records
+        self._parts = parts
         self._part_bytes = page_bytes - HEADER_BYTES
 
     def join_parts(self, txn: Transaction, key: bytes) -> bytes:
@@ -84,7 +85,8 @@ class Records:
 
     def _delete_all_parts(self, txn: Transaction, keys: list[bytes]) -> None:
         """Delete the parts of these sorted keys. Few keys have any, so each seek skips the keys up to the next part."""
-        cursor, at = txn.cursor(self._parts), 0
+        cursor = txn.cursor(self._parts)
+        at = 0
         while at < len(keys) and cursor.set_range(keys[at]):
             part_key = cursor.key()
             if part_key.startswith(keys[at]):

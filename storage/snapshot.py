@@ -57,7 +57,9 @@ _CHECKSUM = struct.Struct(">Q")
 #: Header of each part of the file (the metadata, a chunk of records, or the trailer): kind of part, number of items,
 #: size, checksum of the data. A checksum of the header follows it.
 _PART = struct.Struct(">BIIQ")
-_HEAD, _CHUNK, _END = 1, 2, 3
+_HEAD = 1
+_CHUNK = 2
+_END = 3
 
 
 class SnapshotError(Exception):
@@ -130,7 +132,8 @@ class SnapshotContent:
     """Generates the bytes of a snapshot from the tables as `txn` sees them."""
 
     def __init__(self, database: Database, txn: Transaction, cluster_id: str) -> None:
-        self._records, self._txn = database.records, txn
+        self._records = database.records
+        self._txn = txn
         index = database.applied(txn)
         #: The snapshot's metadata. Its item count and digest are set once `parts` is exhausted.
         self.head = SnapshotHead(
@@ -151,7 +154,8 @@ class SnapshotContent:
         prelude = _PRELUDE.pack(_MAGIC, FORMAT_VERSION)
         head = _part(_HEAD, 0, msgspec.msgpack.encode(self.head))
         yield None, prelude + _CHECKSUM.pack(xxh3_64_intdigest(prelude)) + head
-        items, hashed = 0, xxh3_128()
+        items = 0
+        hashed = xxh3_128()
         for count, chunk in digest.pack_chunks(self._records, self._txn):
             items += count
             hashed.update(chunk)
@@ -327,7 +331,8 @@ class _SnapshotReader:
     """Reads and verifies a snapshot file once, from start to end, with one part in memory at a time."""
 
     def __init__(self, path: Path, file: FileIO) -> None:
-        self._path, self._file = path, file
+        self._path = path
+        self._file = file
         self._left = os.fstat(file.fileno()).st_size
         self._at = 0
         self._check_prelude()
@@ -339,7 +344,8 @@ class _SnapshotReader:
 
     def chunks(self) -> Iterator[tuple[int, bytes]]:
         """Yield (number of items, chunk). Raises SnapshotDamaged at the end if the file is incomplete."""
-        items, hashed = 0, xxh3_128()
+        items = 0
+        hashed = xxh3_128()
         while True:
             kind, count, data = self._part()
             if kind == _END:

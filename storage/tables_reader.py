@@ -49,7 +49,8 @@ class TablesReader:
     )
 
     def __init__(self, begin_read: Callable[[], Transaction], records: Records) -> None:
-        self._begin_read, self._records = begin_read, records
+        self._begin_read = begin_read
+        self._records = records
         #: Called after each access to LMDB, which may have waited for the disk. It must not use the tables.
         self.on_read: Callable[[], None] = lambda: None
         self._begin()
@@ -67,7 +68,8 @@ class TablesReader:
     def _clear_pairs(self) -> None:
         #: Sorted cache of adjacent keys whose checksums were verified: no key exists between `_befores[i]` and
         #: `_afters[i]`. The last pair is a sentinel that encloses no key, so that every bisection finds a pair.
-        self._befores, self._afters = [AFTER_ALL], [AFTER_ALL]
+        self._befores = [AFTER_ALL]
+        self._afters = [AFTER_ALL]
 
     def renew(self) -> None:
         """Switch to a new read transaction, which sees the latest LMDB commit."""

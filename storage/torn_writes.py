@@ -30,7 +30,8 @@ def inspect_tail(path: Path, seed: int, offset: int, number: int, *, marked: boo
     with path.open("rb") as file:
         file.seek(offset)
         rest = file.read()
-    header, end = decode_header(rest, seed), offset + len(rest)
+    header = decode_header(rest, seed)
+    end = offset + len(rest)
     if header is not None and header.number == number:
         if not header.length:
             return SegmentTail.CONTINUED if header.checksum else SegmentTail.END

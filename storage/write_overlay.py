@@ -42,7 +42,8 @@ class Layer:
 
     def order(self) -> list[bytes]:
         """Return the sorted keys that have a value. New keys are sorted only when this is called."""
-        order, unsorted = self._order, self.unsorted
+        order = self._order
+        unsorted = self.unsorted
         if unsorted:
             # Sorting again takes time in proportion to all keys, while inserting takes time mostly in proportion to the
             # new keys. So sort only if many keys are new, and otherwise insert them one by one.
@@ -81,10 +82,13 @@ class Gaps:
 
     def add(self, start: bytes, end: bytes) -> None:
         """Add the skippable key range from `start` to `end`, and merge it with the ranges that it touches."""
-        first, last = bisect_left(self._ends, start), bisect_right(self._starts, end)
+        first = bisect_left(self._ends, start)
+        last = bisect_right(self._starts, end)
         if first < last:
-            start, end = min(start, self._starts[first]), max(end, self._ends[last - 1])
-        self._starts[first:last], self._ends[first:last] = [start], [end]
+            start = min(start, self._starts[first])
+            end = max(end, self._ends[last - 1])
+        self._starts[first:last] = [start]
+        self._ends[first:last] = [end]
 
     def clear(self) -> None:
         self._starts.clear()
@@ -235,7 +239,8 @@ class Overlay:
         They stay readable as a separate layer until `end_flush`.
         """
         assert self._flushing is None, "the last changes are still being committed"
-        self._flushing, self._flushing_changes = self._current, self._changes
+        self._flushing = self._current
+        self._flushing_changes = self._changes
         self._current = Layer()
         self._changes = self._current.changes
         self.pending_bytes = 0

@@ -22,7 +22,8 @@ Done = Callable[[BaseException | None], None]
 class Writer(Generic[Item]):
     def __init__(self, folder: Path, write: Callable[[Item], None], name: str) -> None:
         """`write` writes one item and returns when it is on disk. It runs in a new thread with the name `name`."""
-        self._folder, self._write = folder, write
+        self._folder = folder
+        self._write = write
         self._queue: SimpleQueue[tuple[Item, Done] | None] = SimpleQueue()
         self._busy = self._closed = False
         #: The first write error. After it, nothing more is written.
