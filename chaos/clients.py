@@ -58,16 +58,21 @@ class Client:
         `folder` contains the files that the `files` workload copies. With `to_followers`, the client avoids the leader,
         so that followers have to forward its requests.
         """
-        self.name, self.folder = name, folder
+        self.name = name
+        self.folder = folder
         #: Node -> URL.
         self.urls = {node: cluster.url(node) for node in (*cluster.nodes, *cluster.standbys)}
-        self._patience, self.access, self._to_followers = patience, cluster.access, to_followers
+        self._patience = patience
+        self.access = cluster.access
+        self._to_followers = to_followers
         self.client = self._connect()
-        self._history, self._ids = history, ids
+        self._history = history
+        self._ids = ids
         self._incarnation = 1
 
     def _connect(self) -> AsyncClient:
-        urls, (_, token, ca_file) = list(self.urls.values()), self.access
+        urls = list(self.urls.values())
+        _, token, ca_file = self.access
         transport = FollowerTransport(urls, ca_file) if self._to_followers else None
         return AsyncClient(urls, patience=self._patience, transport=transport, token=token, ca_file=ca_file)
 
@@ -103,9 +108,13 @@ class Client:
             completed.got, completed.index = await _OPERATIONS[op.op](self, op)
             acked = completed.got.pop("acked", ()) if ack is not None else ()
         except NotApplied as error:
-            completed.outcome, completed.error, acked = "fail", f"{type(error).__name__}: {error}", error.acked
+            completed.outcome = "fail"
+            completed.error = f"{type(error).__name__}: {error}"
+            acked = error.acked
         except OutcomeUnknown as error:
-            completed.outcome, completed.error, acked = "unknown", str(error), error.acked
+            completed.outcome = "unknown"
+            completed.error = str(error)
+            acked = error.acked
         if ack is not None and acked:
             self._history.write(Complete(id=ack.id, outcome="ok", got={"results": msgspec.to_builtins(acked)}))
         elif ack is not None:
@@ -216,7 +225,8 @@ async def _schedule(actor: Client, op: Op) -> OperationResponse:
 
     If `op.given["schedule"]` is missing or None, delete the named schedule instead, and return its last state.
     """
-    name, given = op.given["name"], op.given.get("schedule")
+    name = op.given["name"]
+    given = op.given.get("schedule")
     if given is None:
         state = await actor.client.schedule(name)
         await actor.client.delete_schedule(name)

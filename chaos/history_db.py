@@ -151,7 +151,8 @@ class HistoryDb:
             loader.add_line(number, line)
             if number % _LINES_PER_INSERT == 0:
                 self._insert(loader.rows)
-            self.ended, self.lines = max(self.ended, line.at), number
+            self.ended = max(self.ended, line.at)
+            self.lines = number
         if not self.lines:
             raise ValueError(f"{path} is empty")
         loader.finish()

@@ -36,7 +36,8 @@ class Probes:
 
     async def get(self, node: str, path: str, *, seconds: float = _SECONDS) -> bytes | None:
         """Return the body of a GET response, or None unless the node responds with 200."""
-        url, headers = self._cluster.direct_url(node) + path, authorization(self._cluster.access)
+        url = self._cluster.direct_url(node) + path
+        headers = authorization(self._cluster.access)
         exchange = Exchange("GET", url, headers, None, seconds)
         try:
             response = await self._transport.send(exchange)

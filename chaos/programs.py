@@ -41,7 +41,10 @@ class Programs:
     def __init__(
         self, cluster: Cluster, history: Writer, ids: itertools.count[int], is_stopping: Callable[[], bool]
     ) -> None:
-        self._cluster, self._history, self._ids, self._is_stopping = cluster, history, ids, is_stopping
+        self._cluster = cluster
+        self._history = history
+        self._ids = ids
+        self._is_stopping = is_stopping
 
     async def run(self, drain_seconds: float) -> None:
         """Run until the clients are to stop. Then give the worker `drain_seconds` to empty its queue."""
@@ -66,7 +69,8 @@ class Programs:
             worker.stop()
 
     def _client(self, **options: Any) -> AsyncClient:
-        urls, access = list(map(self._cluster.url, self._cluster.nodes)), self._cluster.access
+        urls = list(map(self._cluster.url, self._cluster.nodes))
+        access = self._cluster.access
         return AsyncClient(urls, token=access.token, ca_file=access.ca_file, **options)
 
     async def _record(self, name: str, kind: str, queue: str, call: Awaitable[Any], **given: Any) -> dict[str, Any]:
@@ -77,15 +81,19 @@ class Programs:
             result = await call
             completed.got = result if kind == "inspect" else {}
         except (NotApplied, NotSent) as error:
-            completed.outcome, completed.error = "fail", f"{type(error).__name__}: {error}"
+            completed.outcome = "fail"
+            completed.error = f"{type(error).__name__}: {error}"
         except (OutcomeUnknown, Lost, TimeoutError) as error:
-            completed.outcome, completed.error = "unknown", str(error)
+            completed.outcome = "unknown"
+            completed.error = str(error)
         return self._history.write(completed).got
 
     async def _baseline(self, node: str) -> None:
         """Enqueue through one node. These messages also keep the worker busy while the producers pause."""
-        name, access = f"baseline-{node}", self._cluster.access
-        transport, url = AiohttpTransport(ca_file=access.ca_file), self._cluster.url(node)
+        name = f"baseline-{node}"
+        access = self._cluster.access
+        transport = AiohttpTransport(ca_file=access.ca_file)
+        url = self._cluster.url(node)
         headers = Headers({**authorization(access), **FORWARD_HEADERS, "Content-Type": "application/json"})
 
         async def enqueue(key: str) -> None:

@@ -41,7 +41,8 @@ def render_page(db: HistoryDb, analysis: Analysis) -> str:
 
 
 def _figures(analysis: Analysis) -> Iterator[str]:
-    messages, available = analysis.verdicts["messages"].counts, analysis.verdicts["availability"].counts
+    messages = analysis.verdicts["messages"].counts
+    available = analysis.verdicts["availability"].counts
     figures = {
         "operations": f"{analysis.operations:,}",
         "faults": f"{analysis.faults:,}",

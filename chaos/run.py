@@ -107,7 +107,11 @@ class Runner:
     ) -> None:
         """folder: contains the files that clients copy. take_defects: see `defects.collect`."""
         self._take_defects = take_defects
-        self.plan, self._cluster, self._folder, self._history, self._log = plan, cluster, folder, history, log
+        self.plan = plan
+        self._cluster = cluster
+        self._folder = folder
+        self._history = history
+        self._log = log
         self._workload = get_workload(plan.workload, plan.messages)
         #: Number of messages that clients have enqueued successfully so far. Each line of a copied file counts as one.
         self._enqueued = 0
@@ -117,7 +121,8 @@ class Runner:
         self._drill: StandbyDrill | None = None
         if isinstance(cluster, LocalCluster) and cluster.standbys:
             self._drill = StandbyDrill(cluster, self._probes, history, log)
-        self._operations, self._faults = itertools.count(1), itertools.count(1)
+        self._operations = itertools.count(1)
+        self._faults = itertools.count(1)
         #: Name of a nemesis -> number of faults that it has injected.
         self._injected: Counter[str] = Counter()
         self._restarter = Restarter(cluster, self._on_exit)
@@ -132,7 +137,8 @@ class Runner:
         """Run all phases on a cluster that is already started, and leave it running."""
         await self._wait_for_leader()
         self._history.write(self._first_line())
-        setup, drain = self._client("setup", _LONG_TIMEOUTS), self._client("drain", _LONG_TIMEOUTS)
+        setup = self._client("setup", _LONG_TIMEOUTS)
+        drain = self._client("drain", _LONG_TIMEOUTS)
         tasks = [asyncio.create_task(self._sample()), asyncio.create_task(self._restarter.run())]
         try:
             if self._drill is not None:

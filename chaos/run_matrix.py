@@ -79,7 +79,8 @@ def run_or_load(plan: Plan, folder: Path) -> Analysis:
 
 
 def format_row(analysis: Analysis) -> str:
-    run, messages = analysis.run, analysis.verdicts["messages"].counts
+    run = analysis.run
+    messages = analysis.verdicts["messages"].counts
     longest = analysis.verdicts["availability"].counts.get("longest_seconds")
     cells = (
         run.cluster,

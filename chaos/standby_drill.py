@@ -32,12 +32,17 @@ _REPORTED_TIME: Final = re.compile(r"acknowledged before (\S+ \S+) UTC")
 
 class StandbyDrill:
     def __init__(self, cluster: LocalCluster, probes: Probes, history: Writer, log: Callable[[str], None]) -> None:
-        self._cluster, self._probes, self._history, self._log = cluster, probes, history, log
-        self._voters, [self._standby] = list(cluster.nodes), cluster.standbys
+        self._cluster = cluster
+        self._probes = probes
+        self._history = history
+        self._log = log
+        self._voters = list(cluster.nodes)
+        [self._standby] = cluster.standbys
 
     async def add_standby(self) -> None:
         """Start the standby, add it to the cluster, and delay its links."""
-        address, url = await self._cluster.start_empty(self._standby), self._cluster.url(self._voters[0])
+        address = await self._cluster.start_empty(self._standby)
+        url = self._cluster.url(self._voters[0])
         await self._probes.wait_ready(self._voters[0])
         await _run_raftq("cluster", "add", self._standby, "--standby", "--peer-address", address, "--url", url)
         await self.delay_links()
@@ -48,10 +53,12 @@ class StandbyDrill:
 
     async def lose_site(self, fault_id: int) -> None:
         """Kill all voters at once, and make the standby the only node of a new cluster."""
-        cluster, standby = self._cluster, self._standby
+        cluster = self._cluster
+        standby = self._standby
         self._log(f"  standby: the site is lost ({', '.join(self._voters)})")
         fault = Fault(id=fault_id, nemesis="standby", what="loss of the site", nodes=self._voters, phase="begin")
-        lost_at, lost_at_wall = self._history.write(fault).at, time.time()
+        lost_at = self._history.write(fault).at
+        lost_at_wall = time.time()
         # Cut the links first, so that the data that is still delayed in the proxies does not reach the standby.
         links = [(voter, standby) for voter in self._voters]
         await cluster.cut(links)
@@ -88,7 +95,8 @@ class StandbyDrill:
 
 async def _run_raftq(*arguments: str) -> str:
     """Run a `raftq` command, and return its output. Raises RuntimeError if it fails."""
-    pipe, stdout = asyncio.subprocess.PIPE, asyncio.subprocess.STDOUT
+    pipe = asyncio.subprocess.PIPE
+    stdout = asyncio.subprocess.STDOUT
     process = await asyncio.create_subprocess_exec(*RAFTQ, *arguments, stdout=pipe, stderr=stdout)
     try:
         output = (await process.communicate())[0].decode()

@@ -54,7 +54,8 @@ class Timeline:
     def __init__(self, db: HistoryDb) -> None:
         self._db = db
         #: Range of the time axis: from the start of the clients to the end of the history.
-        self._began, self._ended = db.phases.get("faults", 0.0), db.ended
+        self._began = db.phases.get("faults", 0.0)
+        self._ended = db.ended
         self._seconds = max(self._ended - self._began, 1.0)
         self._bucket = max(self._seconds / _BUCKETS, _BUCKET_SECONDS_MIN)
         self._lanes = _lanes(db.faults, lambda fault: self._fault_width(fault) / self._per_second)
@@ -75,7 +76,8 @@ class Timeline:
         ]
         if self._db.ended >= cluster_health.TREND_SECONDS:
             rows += [Row(limit.name.split()[-1], 90, self._measure(limit)) for limit in cluster_health.RESOURCE_LIMITS]
-        parts, y = [], 18
+        parts = []
+        y = 18
         for row in rows:
             parts += [_text(0, y + 12, row.title, "title"), *row.draw(y)]
             y += row.height + 22
@@ -90,14 +92,16 @@ class Timeline:
         """Yield (x, width) of the background bands that mark when any fault was active."""
         end = -1.0
         for fault in sorted(self._db.faults, key=lambda fault: fault.began):
-            began, ended = max(self.x(fault.began), end), self.x(fault.ended)
+            began = max(self.x(fault.began), end)
+            ended = self.x(fault.ended)
             if ended > began:
                 yield began, round(ended - began, 1)
                 end = ended
 
     def _fault_width(self, fault: FaultSpan) -> float:
         """Return the width of a fault's box in pixels, including its label if that does not fit inside."""
-        inside, label_width = (fault.ended - fault.began) * self._per_second, len(fault.what) * _CHARACTER_WIDTH + 10
+        inside = (fault.ended - fault.began) * self._per_second
+        label_width = len(fault.what) * _CHARACTER_WIDTH + 10
         if self._crowded:
             return max(inside, 4)
         return inside if inside > label_width else inside + label_width
@@ -112,7 +116,8 @@ class Timeline:
             yield _text(_LEFT, top + 12, "none", "quiet")
         for lane, faults in enumerate(self._lanes):
             for fault in faults:
-                x, y = self.x(fault.began), top + lane * 20
+                x = self.x(fault.began)
+                y = top + lane * 20
                 width = max(self.x(fault.ended) - x, 3)
                 tip = f"{fault.what} ({', '.join(fault.nodes)}), {fault.began:.1f} to {fault.ended:.1f} s"
                 yield _box("fault", x, y, width, 16, tip)
@@ -147,10 +152,12 @@ class Timeline:
         for value in (0.0, maximum / 2, maximum):
             yield from self._grid(top + height * (1 - value / maximum), f"{value:,.0f}")
         for bucket, ok, bad in rates:
-            x, width = self.x(bucket * self._bucket), round(self._bucket * self._per_second + 0.15, 2)
+            x = self.x(bucket * self._bucket)
+            width = round(self._bucket * self._per_second + 0.15, 2)
             for kind, low, high in (("ok", 0.0, ok), ("bad", ok, ok + bad)):
                 if high > low:
-                    y, tall = top + height * (1 - high / maximum), height * (high - low) / maximum
+                    y = top + height * (1 - high / maximum)
+                    tall = height * (high - low) / maximum
                     yield _box(kind, x, y, width, tall)
         yield from self._longest(top + height)
 
@@ -158,14 +165,17 @@ class Timeline:
         """Draw a marker for the longest interval without a successful operation."""
         window = max(cluster_health.success_gaps(self._db), key=lambda window: window.seconds, default=None)
         if window is not None and window.seconds >= 0.5:
-            x, end = self.x(window.began), self.x(window.ended)
+            x = self.x(window.began)
+            end = self.x(window.ended)
             yield f'<path class="gap" d="M{x} {y - 5}v5H{end}v-5"/>'
             label = f"{window.seconds:.1f} s without success"
             middle = min((x + end) / 2, _WIDTH - len(label) * _CHARACTER_WIDTH / 2 - 5)
             yield _text(middle, y - 9, label, "gap-text")
 
     def _latency(self, top: int) -> Iterator[str]:
-        height, low, high = 130, math.log10(_LATENCIES[0]), math.log10(_LATENCIES[-1])
+        height = 130
+        low = math.log10(_LATENCIES[0])
+        high = math.log10(_LATENCIES[-1])
 
         def y(seconds: float) -> float:
             fraction = (min(max(math.log10(max(seconds, 1e-9)), low), high) - low) / (high - low)
@@ -185,7 +195,8 @@ class Timeline:
         self, points: Sequence[tuple[float, float]], y: Callable[[float], float], gap: float | None = None
     ) -> str:
         """Return the SVG path of a line, with gaps where there are no values."""
-        parts, last = [], -math.inf
+        parts = []
+        last = -math.inf
         for at, value in points:
             parts.append(f"{'L' if at - last <= (gap or self._bucket * 1.6) else 'M'}{self.x(at)} {y(value)}")
             last = at

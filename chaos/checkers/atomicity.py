@@ -15,7 +15,8 @@ from raftq.chaos.checkers.verdict import Findings, Verdict
 from raftq.chaos.checkers.workload import Op, Sleep, Steps, Workload, unique_keys
 from raftq.chaos.history_db import CANCELLED_BATCHES, HistoryDb
 
-_ORDERS, _INVOICES = "orders", "invoices"
+_ORDERS = "orders"
+_INVOICES = "invoices"
 _TOPIC: Final = "orders"
 _COLORS: Final = ("red", "green", "blue")
 #: Subscribed queue -> filter.

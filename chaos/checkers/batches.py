@@ -68,9 +68,11 @@ AND seen < coalesce((SELECT min(began) FROM leased JOIN settled USING (receipt) 
 
 
 def check(db: HistoryDb) -> Verdict:
-    findings, done = Findings(db), 0
+    findings = Findings(db)
+    done = 0
     for home, key, arrived, closed in db.query(_ARRIVALS):
-        least, most = int(closed == "ok" and db.drained), int(closed != "never")
+        least = int(closed == "ok" and db.drained)
+        most = int(closed != "never")
         if not least <= arrived <= most:
             findings.add_messages(f"{key} came {arrived} times, and its batch was closed: {closed}", home, key)
         done += arrived

@@ -68,7 +68,8 @@ JOIN op ON op.id = leased.op WHERE op.first > returned"""
 
 
 def check(db: HistoryDb) -> Verdict:
-    findings, cancelled = Findings(db), 0
+    findings = Findings(db)
+    cancelled = 0
     for queue, batch, is_cancelled, may_be_cancelled, has_ended, *callbacks in db.query(_OUTCOMES):
         success_key, successes, failure_key, failures = callbacks
         if is_cancelled and successes:

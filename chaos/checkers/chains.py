@@ -85,7 +85,8 @@ def _violation(arrived: dict[str, int], known: tuple[Any, ...], *, is_drained: b
     """
     existed, was_dead, may_be_acked, is_acked, is_acked_first = known
     has_failure_message = "failed" in arrived
-    succeeded, failed = arrived["succeeded"], arrived.get("failed", 0)
+    succeeded = arrived["succeeded"]
+    failed = arrived.get("failed", 0)
     if succeeded + failed > 1 or arrived.get("always", 0) > 1:
         return "has more than one outcome"
     if succeeded and (not may_be_acked or (was_dead and has_failure_message)):
@@ -99,7 +100,9 @@ def _violation(arrived: dict[str, int], known: tuple[Any, ...], *, is_drained: b
 
 
 def check(db: HistoryDb) -> Verdict:
-    findings, continued, stopped = Findings(db), 0, 0
+    findings = Findings(db)
+    continued = 0
+    stopped = 0
     for (queue, key, *known), rows in groupby(db.query(_CHAINED), lambda row: row[:-2]):
         arrived = {row[-2]: row[-1] for row in rows}
         if (violation := _violation(arrived, tuple(known), is_drained=db.drained)) is not None:

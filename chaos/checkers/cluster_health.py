@@ -61,7 +61,8 @@ def check_replicas(db: HistoryDb) -> Verdict:
     final = db.final
     if final is None or not final.digests or not final.replicas:
         return Verdict("undecided", "the nodes were not compared at the end")
-    digests, index = final.digests["nodes"], final.digests["index"]
+    digests = final.digests["nodes"]
+    index = final.digests["index"]
     silent = sorted(
         {node for node, digest in digests.items() if digest is None} | {n for n, c in final.replicas.items() if not c}
     )

@@ -50,7 +50,8 @@ def _work(client: str, rng: random.Random) -> Steps:
     while True:
         given = {"max": 10, "lease_seconds": _LEASE_SECONDS, "wait_seconds": 0.5, "request_id": f"l-{next(names)}"}
         leased = yield from _retry_until_ok(Op("lease", _QUEUE, given | ack), rng, again=0.0)
-        receipts, ack = [message["receipt"] for message in leased.messages], {}
+        receipts = [message["receipt"] for message in leased.messages]
+        ack = {}
         if not receipts:
             yield Sleep(rng.uniform(0, 0.05))
         elif rng.random() < 0.5:

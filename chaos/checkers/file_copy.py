@@ -152,7 +152,8 @@ def check(db: HistoryDb) -> Verdict:
     queues = [queue for (queue,) in db.query("SELECT DISTINCT queue FROM op WHERE kind = 'write_file'")]
     if not queues:
         return Verdict("valid", "no files")
-    findings, lines = Findings(db), 0
+    findings = Findings(db)
+    lines = 0
     for queue in queues:
         written, read = (next(db.query(_LAST, kind, queue), None) for kind in ("write_file", "read_file"))
         if written is None or read is None:

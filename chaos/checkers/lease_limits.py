@@ -66,7 +66,8 @@ def _leased_counts(db: HistoryDb, queue: str) -> Iterator[tuple[int, int]]:
 
 
 def check(db: HistoryDb) -> Verdict:
-    findings, summaries = Findings(db), []
+    findings = Findings(db)
+    summaries = []
     for queue in db.run.queues:
         if (limit := db.setting(queue, "max_leased")) is None:
             continue

@@ -101,11 +101,13 @@ def conflicts(db: HistoryDb, positions: str) -> Iterator[Conflict]:
     """
     ended = db.query(f"SELECT op, ended, highest FROM ({positions}) WHERE ended IS NOT NULL ORDER BY ended")
     before, before_ended, before_highest = next(ended, (0, float("inf"), 0))
-    highest, holder = -1, 0
+    highest = -1
+    holder = 0
     for after, first, lowest in db.query(f"SELECT op, first, lowest FROM ({positions}) ORDER BY first"):
         while before_ended < first:
             if before_highest > highest:
-                highest, holder = before_highest, before
+                highest = before_highest
+                holder = before
             before, before_ended, before_highest = next(ended, (0, float("inf"), 0))
         if lowest <= highest:
             yield Conflict(holder, highest, after, lowest)

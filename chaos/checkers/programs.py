@@ -52,7 +52,8 @@ def check_pauses(db: HistoryDb) -> Verdict:
     served = list(_served_windows(db))
     if not served:
         return Verdict("undecided", "no node served steadily")
-    findings, longest = Findings(db), defaultdict[str, float](float)
+    findings = Findings(db)
+    longest = defaultdict[str, float](float)
     for name in (*PRODUCERS, WORKER):
         for began, ended in pairwise([0.0, *(at for (at,) in db.query(_SUCCESSES, name)), db.ended]):
             if ended - began <= min(longest[name], PAUSE_SECONDS_MAX):
@@ -81,7 +82,8 @@ def _served_windows(db: HistoryDb) -> Iterator[Window]:
 
 def check_jobs(db: HistoryDb) -> Verdict:
     """Check that each successful enqueue has made one message, which the worker has handled."""
-    findings, is_empty = Findings(db), db.scalar(_TASKS_LEFT, TASKS) == 0
+    findings = Findings(db)
+    is_empty = db.scalar(_TASKS_LEFT, TASKS) == 0
     queries = {"doubled": _DOUBLED, "unexpected": _UNEXPECTED} | ({"lost": _NOT_RUN} if is_empty else {})
     for kind, query in queries.items():
         for op, key in db.query(query):
@@ -94,7 +96,8 @@ def check_jobs(db: HistoryDb) -> Verdict:
 
 def check_late_attempts(db: HistoryDb) -> Verdict:
     """Check that each queue that one program deletes or pauses is as the program's completed calls have left it."""
-    findings, inspections = Findings(db), 0
+    findings = Findings(db)
+    inspections = 0
     for queue in (*DELETED, *PAUSED):
         expected: dict[str, Any] = {"messages": 0, "paused": False}
         changes: list[int] = []

@@ -75,11 +75,13 @@ def _reads(db: HistoryDb, queue: str, *, stale: bool) -> Iterator[Read]:
 def _find_outdated_reads(db: HistoryDb, queue: str, findings: Findings) -> None:
     """Find linearizable reads that miss operations acknowledged before the read began."""
     for total, query in _ACKNOWLEDGED.items():
-        acknowledged, known = (at for (at,) in db.query(query, queue)), 0
+        acknowledged = (at for (at,) in db.query(query, queue))
+        known = 0
         next_at = next(acknowledged, None)
         for read in _reads(db, queue, stale=False):
             while next_at is not None and next_at < read.began:
-                known, next_at = known + 1, next(acknowledged, None)
+                known = known + 1
+                next_at = next(acknowledged, None)
             if read.totals[total] < known:
                 text = f"{read.totals[total]:,} {total} were read when {known:,} were acknowledged"
                 findings.add(f"{queue}: {text}", read.id)

@@ -40,7 +40,8 @@ _REMOVED: Final = (
 
 
 def check(db: HistoryDb) -> Verdict:
-    findings, ticks = Findings(db), 0
+    findings = Findings(db)
+    ticks = 0
     for schedule, number, messages, *ops in db.query(_DOUBLED):
         findings.add(f"tick {number} of {schedule} is {messages} messages", *ops)
     for op, got in db.query(_REMOVED) if db.drained else ():

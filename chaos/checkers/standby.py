@@ -54,7 +54,8 @@ WHERE op.ended < ?1 AND late.ended > ?1 AND status = 'done'"""
 
 def check_messages(db: HistoryDb) -> Verdict:
     """Check that the recovered standby has every enqueue and ack that was acknowledged before the reported time."""
-    recovery, findings = db.recovery, Findings(db)
+    recovery = db.recovery
+    findings = Findings(db)
     counts: dict[str, float] = {"acknowledged": db.scalar(f"SELECT count(*) {_ACKNOWLEDGED}"), "doubled": 0}
     if recovery is None or not db.drained:
         return Verdict("undecided", _UNFINISHED, counts)
@@ -86,7 +87,8 @@ def check_ids(db: HistoryDb) -> Verdict:
     """Check that the recovered cluster issues no message id or fence of the lost cluster, and refuses its receipts."""
     if db.recovery is None or not db.drained:
         return Verdict("undecided", _UNFINISHED)
-    findings, recovered_at = Findings(db), db.recovery.at
+    findings = Findings(db)
+    recovered_at = db.recovery.at
     for first, second in db.query(_SHARED_IDS):
         findings.add_messages(f"{first} and {second} have the same message id", QUEUE, first, second)
     highest = db.scalar(f"SELECT coalesce(max(fence), 0) {_LEASES} WHERE ended < ?", recovered_at)

@@ -44,10 +44,12 @@ _LABELS: Final = {"raftq.chaos": ""}
 
 class _Node:
     def __init__(self, folder: Path, name: str, host: str) -> None:
-        self.name, self.host = name, host
+        self.name = name
+        self.host = host
         self.port = free_port()
         self.disk = LoopbackDisk(folder / f"{name}.disk", folder / name)
-        self.log, self.clock = folder / f"{name}.log", folder / f"{name}.clock" / "now"
+        self.log = folder / f"{name}.log"
+        self.clock = folder / f"{name}.clock" / "now"
         self.container: Any = None
         self.address = ""
         self.joins = False
@@ -76,7 +78,8 @@ class DockerCluster(Cluster):
         names = [f"n{number + 1}" for number in range(size)]
         self._nodes = {name: _Node(folder, name, f"{self._label}-{name}") for name in names}
         self.nodes = names
-        self.old_version_nodes, self._older = set(names if older else ()), older
+        self.old_version_nodes = set(names if older else ())
+        self._older = older
         self._network: Any = None
         self._gateway = ""
         self._with_clocks = with_clocks

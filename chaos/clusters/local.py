@@ -31,7 +31,8 @@ _VERIFY_SECONDS = 15
 class _Node:
     def __init__(self, folder: Path, name: str, network: ProxyNetwork) -> None:
         self.name = name
-        self.api_port, self.peer_port = free_port(), free_port()
+        self.api_port = free_port()
+        self.peer_port = free_port()
         self.api = PortProxy(network, name, self.api_port, peers=False)
         self.peers = PortProxy(network, name, self.peer_port, peers=True)
         self.data, self.log, self.clock = (folder / f"{name}{end}" for end in ("", ".log", ".clock"))
@@ -74,13 +75,15 @@ class LocalCluster(Cluster):
         self.network = ProxyNetwork()
         self._nodes = {name: _Node(folder, name, self.network) for name in (f"n{number + 1}" for number in range(size))}
         self.nodes = list(self._nodes)
-        self.old_version_nodes, self._older = set(self.nodes if older else ()), older
+        self.old_version_nodes = set(self.nodes if older else ())
+        self._older = older
         self._members = ",".join(f"{node.name}={node.peer_address}" for node in self._nodes.values())
         self.standbys = ["dr1"] if with_standby else []
         self._nodes |= {name: _Node(folder, name, self.network) for name in self.standbys}
         self._with_clocks = with_clocks
         self._defect_file = folder / "defect"
-        self._raftq, self._own_settings = command, settings or {}
+        self._raftq = command
+        self._own_settings = settings or {}
         if with_defects:
             self._raftq = (*RAFTQ[:-1], "raftq.chaos.clusters.defective_node", str(self._defect_file))
             self.set_defect("")
@@ -185,7 +188,8 @@ class LocalCluster(Cluster):
     async def start_recovered(self, node: str, cluster_id: str) -> None:
         """Start a node after `raftq recover`. From now on, the cluster consists of this node."""
         self._nodes[node].cluster_id = cluster_id
-        self.nodes, self.standbys = [node], []
+        self.nodes = [node]
+        self.standbys = []
         await self.start(node)
 
     def _settings(self, node: _Node) -> list[str]:
@@ -227,7 +231,9 @@ class LocalCluster(Cluster):
         return NodeExit(node, code, last_line(state.log)) if alone else None
 
     def _reap(self, node: _Node) -> int:
-        process, node.process, node.terminating_calls = node.process, None, 0
+        process = node.process
+        node.process = None
+        node.terminating_calls = 0
         assert process is not None
         assert process.stdin is not None
         if node.opening is not None:

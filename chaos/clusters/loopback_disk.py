@@ -16,7 +16,8 @@ class LoopbackDisk:
     def __init__(self, image: Path, mount_point: Path) -> None:
         """image: the file that contains the file system. mount_point: where it is mounted."""
         self.mount_point = mount_point
-        self._image, self._ballast = image, mount_point / "ballast"
+        self._image = image
+        self._ballast = mount_point / "ballast"
         self._hangs = False
 
     async def mount(self, owner: int) -> None:

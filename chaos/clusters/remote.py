@@ -40,9 +40,12 @@ class RemoteCluster(Cluster):
 
     def __init__(self, folder: Path, urls: Mapping[str, str], commands: Mapping[str, str]) -> None:
         """urls: node -> URL. commands: option name, such as `kill` -> shell command."""
-        self.nodes, self.old_version_nodes = list(urls), set()
+        self.nodes = list(urls)
+        self.old_version_nodes = set()
         self.access = environment.access()
-        self._folder, self._urls, self._commands = folder, urls, commands
+        self._folder = folder
+        self._urls = urls
+        self._commands = commands
         #: Active faults, as (name of the command that undoes the fault, node, source node of the cut link). The source
         #: is "" unless the fault is a cut link.
         self._faults: set[tuple[str, str, str]] = set()

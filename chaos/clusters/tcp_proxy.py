@@ -51,7 +51,8 @@ class DirectedLink:
             self._open.set()
 
     def heal(self) -> None:
-        self.degradation, self._cuts = LinkDegradation(), 0
+        self.degradation = LinkDegradation()
+        self._cuts = 0
         self._open.set()
 
     async def transmit(self, size: int) -> None:
@@ -75,7 +76,10 @@ class PortProxy:
 
     def __init__(self, network: ProxyNetwork, node: str, target: int, *, peers: bool) -> None:
         self.port = free_port()
-        self._network, self._node, self._target, self._peers = network, node, target, peers
+        self._network = network
+        self._node = node
+        self._target = target
+        self._peers = peers
         self._server: asyncio.Server | None = None
 
     async def open(self) -> None:
@@ -83,7 +87,8 @@ class PortProxy:
             self._server = await asyncio.start_server(self._accept, "127.0.0.1", self.port, backlog=256)
 
     def close(self) -> None:
-        server, self._server = self._server, None
+        server = self._server
+        self._server = None
         if server is not None:
             loop = asyncio.get_running_loop()
             for listening in server.sockets:
@@ -134,7 +139,8 @@ class ProxyNetwork:
         """Forward data in both directions between `source` and `port` of the node, starting with `first_frame`, until
         both sides have closed.
         """
-        outbound, inbound = self.links[source, node], self.links[node, source]
+        outbound = self.links[source, node]
+        inbound = self.links[node, source]
         await outbound.transmit(0)
         target_reader, target_writer = await asyncio.open_connection("127.0.0.1", port)
         async with _closing(target_writer), asyncio.TaskGroup() as group:

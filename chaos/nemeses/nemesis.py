@@ -29,7 +29,8 @@ class Restarter:
         """on_exit: called for each unreserved node that exited on its own, and for each node that was stopped and
         exited with a code other than 0.
         """
-        self._cluster, self.on_exit = cluster, on_exit
+        self._cluster = cluster
+        self.on_exit = on_exit
         self._reserved: dict[str, asyncio.Future[NodeExit]] = {}
 
     @contextmanager
@@ -101,7 +102,8 @@ class NemesisContext(msgspec.Struct):
         from `choices`.
         """
         word: str = self.target or self.rng.choice(choices or TARGETS)
-        free, count = self.unreserved_nodes(), len(self.cluster.nodes)
+        free = self.unreserved_nodes()
+        count = len(self.cluster.nodes)
         nodes = self.rng.sample(free, len(free))
         if word == "leader":
             return "the leader", [await self.leader()]

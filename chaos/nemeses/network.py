@@ -27,7 +27,8 @@ def links_between(some: Iterable[str], others: Sequence[str]) -> DirectedLinks:
 
 async def halves(context: NemesisContext) -> tuple[str, DirectedLinks]:
     nodes = context.rng.sample(context.cluster.nodes, len(context.cluster.nodes))
-    few, many = nodes[: len(nodes) // 2], nodes[len(nodes) // 2 :]
+    few = nodes[: len(nodes) // 2]
+    many = nodes[len(nodes) // 2 :]
     return f"{', '.join(sorted(few))} cut off from the others", links_between(few, many)
 
 

@@ -34,7 +34,8 @@ _DETECTION_SECONDS: Final = 30.0
     alarms=OF_DAMAGE,
 )
 async def damage_messages(context: NemesisContext) -> AsyncIterator[None]:
-    state, cluster = _STATES[context.number], context.cluster
+    state = _STATES[context.number]
+    cluster = context.cluster
     async with context.data_loss_lock, victim_queue(context, f"damaged-{context.number + 1}") as victim:
         await retry_until("there is a leader", context.probes.leader)
         leader = await context.leader()
@@ -59,7 +60,8 @@ async def damage_messages(context: NemesisContext) -> AsyncIterator[None]:
 
 async def _damage(context: NemesisContext, victim: VictimQueue, node: str, state: str) -> bool:
     """Flip bits, make the node read them, and return whether it has noticed the damage."""
-    cluster, folder = context.cluster, context.cluster.data(node)
+    cluster = context.cluster
+    folder = context.cluster.data(node)
     if _has_noticed(folder):
         return True
     bodies = context.rng.sample(victim.acknowledged, 3)
@@ -87,7 +89,8 @@ def flip_bodies(file: Path, bodies: list[str], rng: random.Random) -> None:
     """Flip one bit in every copy of each body. One copy is in the live record, and the others are in free pages."""
     with file.open("r+b") as opened, mmap.mmap(opened.fileno(), 0) as content:
         for body in map(str.encode, bodies):
-            offset, bit = rng.randrange(len(body)), 1 << rng.randrange(8)
+            offset = rng.randrange(len(body))
+            bit = 1 << rng.randrange(8)
             at = -1
             while (at := content.find(body, at + 1)) >= 0:
                 content[at + offset] ^= bit

@@ -36,7 +36,8 @@ async def retry_until(what: str, done: Callable[[], Awaitable[object]]) -> None:
 
 class VictimQueue:
     def __init__(self, name: str, client: Client) -> None:
-        self.name, self._client = name, client
+        self.name = name
+        self._client = client
         #: For requests that the history does not record.
         self.api = client.client
         #: The bodies of the messages whose enqueue has succeeded.

@@ -177,7 +177,9 @@ class Clients:
     def __init__(
         self, cluster: Cluster, listener: Listener, *, rate: float, clients: int = 6, large: bool = False
     ) -> None:
-        self.cluster, self.listener, self._large = cluster, listener, large
+        self.cluster = cluster
+        self.listener = listener
+        self._large = large
         self.ids = count(1)
         #: Statistics: the number of operations by kind (without retries), and of attempts by outcome.
         self.operations: Counter[str] = Counter()
@@ -254,7 +256,11 @@ class Clients:
 
 class SimClient:
     def __init__(self, clients: Clients, name: str, rng: Random, pause: float) -> None:
-        self._clients, self._cluster, self.name, self._rng, self._pause = clients, clients.cluster, name, rng, pause
+        self._clients = clients
+        self._cluster = clients.cluster
+        self.name = name
+        self._rng = rng
+        self._pause = pause
         self._node = ""
         self._serial = count(1)
         self._sessions = 0
@@ -289,7 +295,8 @@ class SimClient:
 
     async def write_at(self, node: str, seconds: float) -> None:
         async def write() -> None:
-            self._node, command = node, self._enqueue(HOT)
+            command = self._enqueue(HOT)
+            self._node = node
             await self._attempt_write(command, commands.encode(command), 0.5)
 
         until = self._cluster.now() + seconds
@@ -453,7 +460,8 @@ class SimClient:
         op = await self._write(self._lease(queue))
         if op is None or not isinstance(op.reply, Leased) or not op.reply.ranges:
             return
-        rng, lease = self._rng, op.reply
+        rng = self._rng
+        lease = op.reply
         await asyncio.sleep(rng.choice((0.01, 0.05, 0.2, 0.6)) * rng.random())
         if rng.random() < 0.15:
             await self._write(Extend(queue, lease.queue_number, [self._receipts(lease)], rng.choice((None, 500))))
@@ -467,7 +475,8 @@ class SimClient:
 
     async def _work_together(self, queue: str) -> None:
         """Act like several workers whose leases and acks a node coalesces. Without a reply, each retries by itself."""
-        rng, count = self._rng, self._rng.choice((2, 3, 6))
+        rng = self._rng
+        count = self._rng.choice((2, 3, 6))
         ids = [f"{self.name}-{next(self._serial)}" for _ in range(count)]
         shared = LeaseSingles(queue, count, request_ids=ids, keep_ms=20_000, workers=[self.name] * count)
         op = await self._write(shared)
@@ -479,7 +488,8 @@ class SimClient:
         await asyncio.sleep(rng.choice((0.01, 0.2, 1.0)) * rng.random())
         if not leases:
             return
-        number, receipts = leases[0].queue_number, [self._receipts(lease) for lease in leases]
+        number = leases[0].queue_number
+        receipts = [self._receipts(lease) for lease in leases]
         op = await self._write(AckSingles(queue, number, receipts, None, ids[: len(leases)], 20_000))
         if op is None or rng.random() < 0.2:
             for lease, name in zip(leases, ids, strict=False):
@@ -530,7 +540,8 @@ class SimClient:
         op = await self._write(self._lease(queue))
         operations: list[Operation] = []
         if op is not None and isinstance(op.reply, Leased) and op.reply.ranges:
-            number, slots = op.reply.queue_number, _all_slots(op.reply)
+            number = op.reply.queue_number
+            slots = _all_slots(op.reply)
             some = self._receipts(op.reply, rng.sample(slots, rng.randint(1, len(slots))))
             operations.append(rng.choice((Ack, Ack, Ack, Nack, Release, Reject))(queue, number, [some]))
             await asyncio.sleep(rng.choice((0.01, 0.1, 1.0)) * rng.random())
@@ -574,7 +585,8 @@ class SimClient:
         if rng.random() < 0.3:
             await self._write(RevokeToken(token))
             return
-        digest, expires_ms = bytes([rng.randrange(2)]) * 32, rng.choice((None, None, 1, 1 << 50))
+        digest = bytes([rng.randrange(2)]) * 32
+        expires_ms = rng.choice((None, None, 1, 1 << 50))
         grants = [Grant("consume", "jobs*"), Grant("produce", "*")]
         await self._write(CreateToken(token, digest, "worker", "default", grants, expires_ms, rng.random() < 0.3))
 
@@ -626,7 +638,8 @@ class SimClient:
             await self._write(Subscribe(TOPIC, queue, filter_text))
 
     async def _change_queue(self, queue: str) -> None:
-        rng, settings = self._rng, _SETTINGS[queue]
+        rng = self._rng
+        settings = _SETTINGS[queue]
         if queue == FAIR:
             await self._define(queue, settings)
         if queue == TEMPORARY:
@@ -669,7 +682,9 @@ class SimClient:
         op = self._invoke("write", encoded)
         committed = await self._attempt(op, partial(self._cluster.submit, op.node, command), timeout)
         if isinstance(committed, Committed):
-            op.index, op.position, op.reply = committed.index, committed.position, committed.reply
+            op.index = committed.index
+            op.position = committed.position
+            op.reply = committed.reply
             op.messages = committed.details
         self._returned(op)
         if isinstance(committed, Quarantined):  # A quarantine lasts longer than a client retries.
@@ -705,7 +720,8 @@ class SimClient:
             op.outcome = "unknown"
             self._switch_node(op, op.node if self._rng.random() < 0.4 else None)
         except Quarantined as refusal:
-            op.outcome, result = "no", refusal
+            op.outcome = "no"
+            result = refusal
         except ReplicaError as error:
             op.outcome = "no"
             self._switch_node(op, getattr(error, "leader", None))

@@ -91,7 +91,8 @@ def defect(rng: Random, at: float) -> Fault:
     queue: str | None = rng.choice(_QUEUES)
     command = rng.choice(_QUEUE_COMMANDS) if place == "command" else None
     if place == "command" and rng.random() < 0.3:
-        queue, command = None, rng.choice(_OTHER_COMMANDS)
+        queue = None
+        command = rng.choice(_OTHER_COMMANDS)
     node = rng.choice(("all", "all", "all", "all", "leader", "follower"))
     arguments = {"node": node, "place": place, "queue": queue, "command": command, "once": rng.random() < 0.15}
     return Fault(at, "defect", arguments)
@@ -116,5 +117,6 @@ def _aim(rng: Random, generator: FaultGenerator, at: float, kind: str) -> Fault:
         arguments["node"] = "same"
     if "count" in arguments and fault.kind == "crash_at":
         arguments["count"] = 1
-    step, after = rng.choice(STEPS[kind]), rng.choice((0.0, 0.0, round(0.05 * rng.random() ** 2, 4)))
+    step = rng.choice(STEPS[kind])
+    after = rng.choice((0.0, 0.0, round(0.05 * rng.random() ** 2, 4)))
     return Fault(at, "aim", {"step": step, "after": after, "kind": fault.kind, "arguments": arguments})

@@ -52,7 +52,9 @@ class _Aim(NamedTuple):
 
 class ContainmentNemesis:
     def __init__(self, target: ContainmentTarget) -> None:
-        self._target, self._scheduler, self._nemesis = target, target.scheduler, target.nemesis
+        self._target = target
+        self._scheduler = target.scheduler
+        self._nemesis = target.nemesis
         self._rng = target.scheduler.rng_for("containment nemesis")
         self.operator = ContainmentOperator(target)
         self._aims: list[_Aim] = []
@@ -62,7 +64,9 @@ class ContainmentNemesis:
         self._damaged: dict[SimNode, str] = {}
         self._had_damage = False
         #: The node that may give wrong replies in this run, whether it has led since, and when its folder was moved.
-        self._suspect, self._suspect_led, self._repaired_at = "", False, float("inf")
+        self._suspect = ""
+        self._suspect_led = False
+        self._repaired_at = float("inf")
         self._nemesis.injectors |= {
             "defect": self._defect,
             "damage": self._damage,
@@ -94,7 +98,8 @@ class ContainmentNemesis:
         Unless the damage is cold, the first record of a table is chosen, because the next commands read it. If there is
         none, try again later.
         """
-        node, key = self._nemesis.resolve_node(name), None
+        node = self._nemesis.resolve_node(name)
+        key = None
         if node in self._damaged:
             name = "follower"
         elif node.id in self._target.standbys() and not how.startswith("cold"):
@@ -104,7 +109,8 @@ class ContainmentNemesis:
         if key is None:
             self._damage(name, how, queue)
             return
-        self._damaged[node], self._had_damage = how, True
+        self._damaged[node] = how
+        self._had_damage = True
         if not how.startswith("cold") and not self._suspect:
             self._suspect = node.id
         self._target.checkers.damaged.add(node.id)
@@ -174,7 +180,8 @@ class ContainmentNemesis:
             self._suspect_led |= node.role == "leader" and node.id == self._suspect
         elif alarm := node.alarm(after_damage=self._had_damage):
             raise Violation("no false alarm", f"{node.id}: {alarm}")
-        halt, void_index = node.halt, node.void_index
+        halt = node.halt
+        void_index = node.void_index
         before, void_before = self._seen.get(node.id, (None, 0))
         if halt is before and void_index == void_before:
             return

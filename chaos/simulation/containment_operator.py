@@ -42,10 +42,13 @@ class ContainmentTarget(NemesisTarget, Protocol):
 
 class ContainmentOperator:
     def __init__(self, target: ContainmentTarget) -> None:
-        self._target, self._scheduler, self._counts = target, target.scheduler, target.nemesis.fault_counts
+        self._target = target
+        self._scheduler = target.scheduler
+        self._counts = target.nemesis.fault_counts
         self._rng = target.scheduler.rng_for("containment operator")
         #: Index of the entry at which the cluster was last seen halted, and when the operator may act on that halt.
-        self._halt_index, self._act_at = 0, 0.0
+        self._halt_index = 0
+        self._act_at = 0.0
         #: The leader, and the number of its start, while it works on this operator's request to void an entry.
         self._request: tuple[SimNode, int] | None = None
         #: Nodes named in such a request -> the uuid of their folder. With a fix, they would apply the voided entries.
@@ -92,9 +95,11 @@ class ContainmentOperator:
             self._extend_recovery()
 
     def _on_halt(self, leader: SimNode, status: Status, halt: HaltSummary) -> None:
-        now, nodes = self._scheduler.now, self._target.nodes
+        now = self._scheduler.now
+        nodes = self._target.nodes
         if halt.index != self._halt_index:
-            self._halt_index, self._act_at = halt.index, now + _PATIENCE_SECONDS
+            self._halt_index = halt.index
+            self._act_at = now + _PATIENCE_SECONDS
         if now < self._act_at:
             return
         needs_person = self._needs_person(leader, status, halt)
@@ -117,7 +122,8 @@ class ContainmentOperator:
 
     def _needs_person(self, leader: SimNode, status: Status, halt: HaltSummary) -> bool:
         """Return whether the manual says that this halt does not end by itself once all members are reachable."""
-        members, nodes = leader.configuration.members, self._target.nodes
+        members = leader.configuration.members
+        nodes = self._target.nodes
         is_lost = any(
             name not in members
             or not nodes[name].name_in_use

@@ -56,7 +56,8 @@ class DefectiveMachine(QueueMachine):
         self._defects = defects
         self._is_expiring = False
         queues: Any = self._state.queues
-        self._mark_changed, queues.mark_changed = queues.mark_changed, self._on_queue_change
+        self._mark_changed = queues.mark_changed
+        queues.mark_changed = self._on_queue_change
 
     def run(self, meta: Meta, command: Command) -> tuple[Reply, list[Effect]]:
         if not self._defects:

@@ -126,7 +126,8 @@ class Disk(msgspec.Struct):
     def commit_seconds(self, rng: Random) -> float:
         spread = rng.random()
         seconds = self.seconds_min + (self.seconds_max - self.seconds_min) * spread**6
-        hang, self.hang = self.hang, 0.0
+        hang = self.hang
+        self.hang = 0.0
         return seconds * self.slow + hang
 
     def sync(self, file: int) -> None:
@@ -179,7 +180,8 @@ class SimLog(Log):
         super().__init__(folder, seed, segment_bytes=disk.segment_bytes, sync=disk.sync)
 
     def write(self, record: Record) -> None:
-        segment, offset = self._segments[-1:], self._end
+        segment = self._segments[-1:]
+        offset = self._end
         super().write(record)
         if self._segments[-1:] != segment:
             offset = 0
@@ -199,7 +201,8 @@ class SimEnvironment(Environment):
     log: SimLog
 
     def __init__(self, folder: Path, disk: Disk, process: Process) -> None:
-        self.disk, self.process = disk, process
+        self.disk = disk
+        self.process = process
         super().__init__(folder, map_bytes=MAP_BYTES)
         # Opening syncs the data folder, so earlier renames and deletions are durable now.
         self.disk.replaced = self.disk.deleted = None
@@ -211,7 +214,8 @@ class SimEnvironment(Environment):
         """Return the current content of LMDB's two meta pages (the file's first pages, which record the latest
         commits), so that a simulated power cut can undo a later write to them.
         """
-        data, end = self.folder / DATA, 2 * self._page_bytes
+        data = self.folder / DATA
+        end = 2 * self._page_bytes
         with data.open("rb") as file:
             return UnsyncedRange(data, os.fstat(file.fileno()).st_ino, 0, end, file.read(end))
 
@@ -269,7 +273,8 @@ class SimEnvironment(Environment):
 
     def _install_open(self) -> None:
         self.process.reach_crash_point("install")
-        copy, log = self.folder.with_suffix(".deleted"), self.log.folder
+        copy = self.folder.with_suffix(".deleted")
+        log = self.log.folder
         shutil.rmtree(copy, ignore_errors=True)
         shutil.copytree(log, copy, copy_function=os.link)
         super()._install_open()
@@ -301,8 +306,11 @@ class SimWriter(Generic[Item]):
         what: Literal["log", "tables"],
         begin: Callable[[Item], _PendingWrite],
     ) -> None:
-        self._environment, self._what, self._begin = environment, what, begin
-        self._disk, self._process = environment.disk, environment.process
+        self._environment = environment
+        self._what = what
+        self._begin = begin
+        self._disk = environment.disk
+        self._process = environment.process
         self._dice = rng
         #: `_batch`: (the log record or checkpoint being written, its completion callback), or None while idle.
         #: `_pending`: the write itself, once it has started.
@@ -346,8 +354,10 @@ class SimWriter(Generic[Item]):
     def _finish_write(self) -> None:
         if self._pending is None or self._process.defer_if_paused(self._finish_write):
             return
-        pending, self._pending = self._pending, None
-        failure, self._disk.failure = self._disk.failure, None
+        pending = self._pending
+        self._pending = None
+        failure = self._disk.failure
+        self._disk.failure = None
         if failure == "lost":
             pending.undo()
         else:
@@ -361,7 +371,8 @@ class SimWriter(Generic[Item]):
 
     def _complete(self, error: StorageError | None) -> None:
         assert self._batch is not None
-        (_, done), self._batch = self._batch, None
+        _, done = self._batch
+        self._batch = None
         self.failure = self.failure or error
         done(error)
 
@@ -370,7 +381,8 @@ class SimWriter(Generic[Item]):
 
 
 def log_writer(environment: SimEnvironment, rng: Random) -> SimWriter[Record]:
-    log, disk = environment.log, environment.disk
+    log = environment.log
+    disk = environment.disk
 
     def begin(record: Record) -> _PendingWrite:
         log.write(record)
@@ -406,7 +418,8 @@ def table_writer(environment: SimEnvironment, rng: Random) -> SimWriter[Checkpoi
             """Simulate a crash during the checkpoint: while writing the data pages or the meta page, or while deleting
             log segments.
             """
-            before, metas = data.read_bytes(), environment.meta_pages()
+            before = data.read_bytes()
+            metas = environment.meta_pages()
             environment.commit(txn)
             match rng.choice(("pages", "meta page", "segments")):
                 case "pages":

@@ -61,7 +61,11 @@ class Event(asyncio.TimerHandle):
         arguments: tuple[Any, ...],
         context: contextvars.Context | None,
     ) -> None:
-        self.at, self.loop, self.call, self.arguments, self.context = at, loop, call, arguments, context
+        self.at = at
+        self.loop = loop
+        self.call = call
+        self.arguments = arguments
+        self.context = context
         self.dropped = False
 
     def cancel(self) -> None:
@@ -120,7 +124,8 @@ class Scheduler:
 
     def run(self, until: float) -> None:
         """Run all events up to the simulated time `until`."""
-        heap, add_to_hash = self._heap, self.trace.update
+        heap = self._heap
+        add_to_hash = self.trace.update
         while heap and not self.stopped:
             if heap[0][0] > until:
                 break
@@ -163,7 +168,8 @@ class Clock:
 
     def drift(self, rate: float) -> None:
         """From now on, let this clock advance by `rate` seconds per simulated second."""
-        self._monotonic, self._since = self.monotonic(), self._scheduler.now
+        self._monotonic = self.monotonic()
+        self._since = self._scheduler.now
         self.rate = rate
 
     def step(self, seconds: float) -> None:
@@ -184,7 +190,10 @@ class NodeLoop(asyncio.AbstractEventLoop):
     def __init__(
         self, scheduler: Scheduler, clock: Clock, rng: Random, on_error: Callable[[BaseException], None]
     ) -> None:
-        self._scheduler, self._clock, self._rng, self._on_error = scheduler, clock, rng, on_error
+        self._scheduler = scheduler
+        self._clock = clock
+        self._rng = rng
+        self._on_error = on_error
         self._closed = False
         #: Events that became due while the process is paused. None: the process is not paused.
         self._delayed: list[Event] | None = None
@@ -243,7 +252,8 @@ class NodeLoop(asyncio.AbstractEventLoop):
 
     def thread_switch_point(self) -> None:
         """Give another simulated thread a chance to run now, in the middle of an event loop callback."""
-        thread, now = self._thread_event, self._scheduler.now
+        thread = self._thread_event
+        now = self._scheduler.now
         if thread is None or thread.at > now + _STEP_SECONDS:
             return
         self._switch_points_left -= 1
@@ -260,7 +270,8 @@ class NodeLoop(asyncio.AbstractEventLoop):
             self._delayed = []
 
     def resume(self) -> None:
-        delayed, self._delayed = self._delayed or [], None
+        delayed = self._delayed or []
+        self._delayed = None
         for event in delayed:
             self._scheduler.push(self._scheduler.now, event)
 
@@ -273,7 +284,8 @@ class NodeLoop(asyncio.AbstractEventLoop):
     def close_tasks(self) -> None:
         """Close the coroutines of the dead process, so that none of them warns when it is garbage collected."""
         self._reap_tasks()
-        tasks, self._tasks = self._tasks, []
+        tasks = self._tasks
+        self._tasks = []
         _set_running_loop(self)
         try:
             for task in tasks:
@@ -281,7 +293,8 @@ class NodeLoop(asyncio.AbstractEventLoop):
                 _close_coroutine(task.get_coro())
         finally:
             _set_running_loop(None)
-        on_closed, self.on_closed = self.on_closed, lambda: None
+        on_closed = self.on_closed
+        self.on_closed = lambda: None
         on_closed()
 
     # The asyncio event loop interface, and delivery of external events

@@ -72,7 +72,8 @@ def clocks_ahead(rng: Random, seconds: float) -> list[Fault]:
     """
     if rng.random() > 1 / 3:
         return []
-    ahead, apart = round(3600 ** rng.random(), 3), round(rng.random() ** 2 / 2, 3)
+    ahead = round(3600 ** rng.random(), 3)
+    apart = round(rng.random() ** 2 / 2, 3)
     return [Fault(0.0, "clocks_ahead", {"seconds": ahead, "lasts": round(0.1 * seconds, 3), "apart": apart})]
 
 
@@ -153,7 +154,9 @@ class FaultGenerator:
         weights: dict[str, float] | None = None,
         lasts: float = DURATION_SECONDS_MAX,
     ) -> None:
-        self._rng, self._names, self._duration_max = rng, names, lasts
+        self._rng = rng
+        self._names = names
+        self._duration_max = lasts
         #: Seconds from the start of the fault being generated to the time by which it must have ended.
         self._seconds_left = lasts
         self._weights = {kind: weight * (0.2 + rng.random() * 2) for kind, weight in (weights or _WEIGHTS).items()}

@@ -29,7 +29,8 @@ class Violation(Exception):
 
     def __init__(self, invariant: str, details: str) -> None:
         super().__init__(f"{invariant}: {details}")
-        self.invariant, self.details = invariant, details
+        self.invariant = invariant
+        self.details = details
 
 
 class Op(msgspec.Struct):

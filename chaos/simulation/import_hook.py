@@ -32,7 +32,8 @@ def install(sources: Mapping[str, SourceTransformer], trees: Mapping[str, TreeTr
 
 class _Finder(importlib.abc.MetaPathFinder):
     def __init__(self, sources: dict[str, SourceTransformer], trees: dict[str, TreeTransformer]) -> None:
-        self._sources, self._trees = sources, trees
+        self._sources = sources
+        self._trees = trees
 
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
@@ -48,7 +49,8 @@ class _Finder(importlib.abc.MetaPathFinder):
 class _Loader(importlib.machinery.SourceFileLoader):
     def __init__(self, name: str, path: str, source: SourceTransformer | None, tree: TreeTransformer | None) -> None:
         super().__init__(name, path)
-        self._source, self._tree = source, tree
+        self._source = source
+        self._tree = tree
 
     def get_code(self, fullname: str) -> CodeType:
         """Compile the changed source. Cached bytecode is neither read nor written."""

@@ -15,14 +15,16 @@ from raftq.chaos.simulation.seed_runner import Run
 def minimise(result: Result, run: Run, tries: int = 60) -> Result:
     """Return the failed `result` with as few faults as `tries` more runs can find."""
     assert result.failure is not None
-    smallest, chunks = _drop_late_faults(result, run), 2
+    smallest = _drop_late_faults(result, run)
+    chunks = 2
     while (kept := smallest.kept) and tries > 0:
         size = max(len(kept) // chunks, 1)
         for start in range(0, len(kept), size):
             tries -= 1
             rerun = _rerun_without(smallest, kept[start : start + size], run)
             if rerun is not None:
-                smallest, chunks = rerun, max(chunks - 1, 2)
+                smallest = rerun
+                chunks = max(chunks - 1, 2)
                 break
             if tries == 0:
                 return smallest

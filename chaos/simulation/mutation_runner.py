@@ -104,7 +104,8 @@ def _conditions(options: Options) -> str:
 def run_trial(trial: Trial) -> TrialResult:
     """Run the seeds of `trial` until one fails. Must run in a fresh process, because it rewrites modules at import."""
     seed_runner.prepare(trial.options)
-    tried, result = 0, None
+    tried = 0
+    result = None
     for seed in trial.seeds:
         tried += 1
         result = seed_runner.run(seed, trial.options)

@@ -75,7 +75,9 @@ class NemesisTarget(Protocol):
 
 class Nemesis:
     def __init__(self, target: NemesisTarget) -> None:
-        self._target, self._scheduler, self._network = target, target.scheduler, target.network
+        self._target = target
+        self._scheduler = target.scheduler
+        self._network = target.network
         self._rng = target.scheduler.rng_for("nemesis")
         self.fault_counts: Counter[str] = Counter()
         #: Kind of fault -> the function that injects it, for the faults that other modules implement.
@@ -120,12 +122,14 @@ class Nemesis:
         self._repair_all(dead)
 
     def _repair_all(self, dead: Sequence[SimNode] = ()) -> None:
-        repairs, self._repairs = self._repairs, {}
+        repairs = self._repairs
+        self._repairs = {}
         for repair in repairs.values():
             repair()
         for node in self._target.nodes.values():
             node.crash_trigger = None
-            node.device.failure, node.device.hang = None, 0.0
+            node.device.failure = None
+            node.device.hang = 0.0
             node.resume()
             if node.name_in_use and node not in dead:
                 node.start()
@@ -243,7 +247,8 @@ class Nemesis:
         self._repair_after(lasts, lambda: setattr(self._network, "slow", 1.0))
 
     def _full_links(self, bytes_per_second: float) -> None:
-        network, before = self._network, self._network.bytes_per_second
+        network = self._network
+        before = self._network.bytes_per_second
         network.bytes_per_second = bytes_per_second
         self._repair_after(_FOREVER, lambda: setattr(network, "bytes_per_second", before))
 
@@ -336,7 +341,8 @@ class Nemesis:
 
     def _wrong_clocks(self, seconds: float) -> None:
         """Set the wall clocks of a minority wrong, and replace the leader once those nodes have detected it."""
-        voters, leader = self._target.voters(), self._target.leader()
+        voters = self._target.voters()
+        leader = self._target.leader()
         lacks_spare = self.spare() is None
         if lacks_spare:  # Remove a follower, so that its machine becomes the spare that replaces the leader.
             self._shrink("follower")
@@ -531,7 +537,10 @@ class Nemesis:
     def start_empty(node: SimNode) -> None:
         node.kill()
         node.wipe()
-        node.exclusion, node.join, node.name_in_use, node.version = None, True, True, VERSION_MAX
+        node.exclusion = None
+        node.join = True
+        node.name_in_use = True
+        node.version = VERSION_MAX
         node.start()
 
     def wipe_once_replaced(self, node: SimNode, uuid: str) -> None:

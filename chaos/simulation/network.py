@@ -76,7 +76,10 @@ class Connection:
     )  # fmt: skip
 
     def __init__(self, number: int, dialer: SimPeers, acceptor: SimPeers, lane: wire.Lane) -> None:
-        self.number, self.dialer, self.acceptor, self.lane = number, dialer, acceptor, lane
+        self.number = number
+        self.dialer = dialer
+        self.acceptor = acceptor
+        self.lane = lane
         self.dialed_open = self.accepted_open = True
         #: `dialed`: id of the node that the dialing side meant to reach. `admitted`: id of the dialing node, set once
         #: the accepting side has approved its handshake.
@@ -89,7 +92,8 @@ class Connection:
 
 class Network:
     def __init__(self, scheduler: Scheduler, trace: Trace) -> None:
-        self.scheduler, self.trace = scheduler, trace
+        self.scheduler = scheduler
+        self.trace = trace
         self.rng = scheduler.rng_for("network")
         self.chances = MessageFaultRates()
         self.bytes_per_second = 50e6
@@ -130,7 +134,8 @@ class Network:
         link = self.link(source, target)
         link.cuts -= 1
         if link.cuts == 0:
-            kept, link.kept = link.kept or [], None
+            kept = link.kept or []
+            link.kept = None
             for connection, data in kept:
                 self._transmit(link, connection, data)
 
@@ -206,9 +211,11 @@ class Network:
     def close(self, connection: Connection, by: SimPeers, *, notify_peers: bool = True) -> None:
         """Close one end of a connection. The other end is notified if possible, and otherwise notices by timeout."""
         if by is connection.dialer:
-            connection.dialed_open, other = False, connection.acceptor
+            connection.dialed_open = False
+            other = connection.acceptor
         else:
-            connection.accepted_open, other = False, connection.dialer
+            connection.accepted_open = False
+            other = connection.dialer
         if not connection.dialed_open and not connection.accepted_open:
             self._connections.pop(connection.number, None)
             return
@@ -290,7 +297,9 @@ class _Peer:
     __slots__ = ("address", "hello", "lanes", "member", "node", "present")
 
     def __init__(self, node: str, address: str, *, member: bool) -> None:
-        self.node, self.address, self.member = node, address, member
+        self.node = node
+        self.address = address
+        self.member = member
         self.hello: Hello | None = None
         self.present = False
         self.lanes: dict[wire.Lane, _Lane] = {"main": _Lane(), "bulk": _Lane(), "work": _Lane()}
@@ -318,11 +327,19 @@ class SimPeers:
         process: Process,
         decode: Callable[[memoryview], dict[str, Any] | None] = wire.message,
     ) -> None:
-        self.hello, self.address = hello, listen
-        self.on_message, self.on_connected, self.on_disconnected = on_message, on_connected, on_disconnected
-        self.on_bytes, self.on_refused, self.on_work_lost = on_bytes, on_refused, on_work_lost
+        self.hello = hello
+        self.address = listen
+        self.on_message = on_message
+        self.on_connected = on_connected
+        self.on_disconnected = on_disconnected
+        self.on_bytes = on_bytes
+        self.on_refused = on_refused
+        self.on_work_lost = on_work_lost
         self._admit = admit
-        self.network, self.loop, self.process, self._decode = network, loop, process, decode
+        self.network = network
+        self.loop = loop
+        self.process = process
+        self._decode = decode
         self.alive = False
         self._own = hello().node_id
         self._peers: dict[str, _Peer] = {}
@@ -338,7 +355,8 @@ class SimPeers:
             peer = self._peers.get(node)
             if peer is None:
                 peer = self._peers[node] = _Peer(node, address, member=True)
-            peer.member, peer.address = True, address
+            peer.member = True
+            peer.address = address
             self._dial(peer, "main")
         for peer in [peer for peer in self._peers.values() if not peer.member]:
             if peer.hello is not None and self._admit(peer.hello) is not None:
@@ -445,7 +463,8 @@ class SimPeers:
         messages (lane "main") is redialed automatically; the others are dialed when there is something to send.
         """
         lane_state = peer.lanes[lane]
-        wait, lane_state.pause = pause or lane_state.pause, min(lane_state.pause * 2, REDIAL_SECONDS_MAX)
+        wait = pause or lane_state.pause
+        lane_state.pause = min(lane_state.pause * 2, REDIAL_SECONDS_MAX)
         self.loop.call_later(wait, self._redial, peer, lane)
 
     def _redial(self, peer: _Peer, lane: wire.Lane) -> None:
@@ -490,7 +509,9 @@ class SimPeers:
             if isinstance(frame, Refusal):
                 self.on_refused(peer.node, frame)
             return
-        lane.dialed, lane.dialing, lane.pause = connection, False, REDIAL_SECONDS_MIN
+        lane.dialed = connection
+        lane.dialing = False
+        lane.pause = REDIAL_SECONDS_MIN
         peer.hello = frame
         if connection.lane == "main":
             peer.present = True
@@ -510,7 +531,8 @@ class SimPeers:
             peer = self._peers[hello.node_id] = _Peer(hello.node_id, hello.peer_address, member=False)
         connection.admitted = peer.node
         lane = peer.lanes[connection.lane]
-        older, lane.accepted = lane.accepted, connection
+        older = lane.accepted
+        lane.accepted = connection
         if older is not None:
             self.network.close(older, self)
         if connection.lane == "main":

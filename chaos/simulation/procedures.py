@@ -39,7 +39,8 @@ class ProcedureOperator:
     """Begins each procedure once the cluster has completed the previous one, as the manual demands."""
 
     def __init__(self, target: NemesisTarget, nemesis: Nemesis) -> None:
-        self._target, self._nemesis = target, nemesis
+        self._target = target
+        self._nemesis = nemesis
         self._waiting: deque[tuple[str, str]] = deque()
         nemesis.injectors["procedure"] = lambda name, node: self._waiting.append((name, node))
         segment_bytes = target.scheduler.rng_for("log reach").choice(_SEGMENT_BYTES)
@@ -68,7 +69,8 @@ class ProcedureOperator:
         )
 
     def _begin(self, name: str, node: SimNode) -> None:
-        nemesis, members = self._nemesis, self._target.members()
+        nemesis = self._nemesis
+        members = self._target.members()
         if len(members) < {"shrink": 2, "new disk": 3}.get(name, 1):
             name = "grow"
         # Prefer the name of a founder, which the oldest configurations list.

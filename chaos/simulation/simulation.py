@@ -130,7 +130,8 @@ class Simulation:
     """The state and phases of one simulated run. Implements `node.NodeHost` and `ContainmentTarget`."""
 
     def __init__(self, seed: int, options: Options, folder: Path, write: Callable[[str], None] | None) -> None:
-        self.options, self.folder = options, folder
+        self.options = options
+        self.folder = folder
         self._is_short = options.weather in containment_faults.WEATHERS
         self._has_standbys = options.weather == containment_faults.STANDBYS
         self._is_ageing = options.weather == containment_faults.AGEING
@@ -138,9 +139,11 @@ class Simulation:
         has_copies = options.weather == containment_faults.COPIES
         has_pairs = has_copies or options.weather == containment_faults.PAIRS
         share = containment_faults.SHORT_SHARE if self._is_short else 1.0
-        self._seconds, self._operations = share * options.seconds, share * options.operations
+        self._seconds = share * options.seconds
+        self._operations = share * options.operations
         if has_procedures:
-            self._seconds, self._operations = procedures.TIME_FACTOR * self._seconds, self._operations / 2
+            self._seconds = procedures.TIME_FACTOR * self._seconds
+            self._operations = self._operations / 2
         self.scheduler = scheduler = Scheduler(seed)
         self.trace = Trace(scheduler, write)
         self.trace.state = self._state
@@ -156,7 +159,8 @@ class Simulation:
         self._profile = _choose_profile(scheduler, options)
         self._limits = _choose_limits(scheduler, self._profile)
         self._large = large = scheduler.rng_for("bodies").random() < _LARGE_BODY_SHARE and not self._is_short
-        kind_rng, own_rng = scheduler.rng_for("added faults"), scheduler.rng_for("containment")
+        kind_rng = scheduler.rng_for("added faults")
+        own_rng = scheduler.rng_for("containment")
         may_lose_data = self._profile is None and not self._is_short
         #: `containment_faults.DEFECTS` or `DAMAGE` if the run has such faults.
         self._contained = (
@@ -359,7 +363,8 @@ class Simulation:
             self.run_check(stability.check, self.scheduler.now, self._live_members())
 
     def _has_recovered(self, liveness: RecoveryChecker, dead: int) -> bool:
-        live, members = self._live_members(), self.members()
+        live = self._live_members()
+        members = self.members()
         is_complete = bool(dead) or (self.nemesis.pending_tasks is None and len(live) == len(members))
         if self._contained is not None and is_complete and converged(live):
             nodes = [self.nodes[node.id] for node in live]
@@ -382,7 +387,8 @@ class Simulation:
         self.clients.close()
 
     def result(self) -> Result:
-        scheduler, network = self.scheduler, self.network
+        scheduler = self.scheduler
+        network = self.network
         counted = Counter(self.nemesis.fault_counts)
         counted += Counter(self.checkers.event_counts())
         counted.update({"messages lost": network.lost, "repeated": network.repeated, "overtaken": network.overtaken})
@@ -445,7 +451,8 @@ class Simulation:
             self.run_check(self.checkers.stepped, node)
             self.run_check(self._containment.stepped, node)
             if self._has_standbys and not self.nemesis.fault_counts["step_clock"]:
-                point, now = node.recovery_point_ms / 1000, node.true_wall_time()
+                point = node.recovery_point_ms / 1000
+                now = node.true_wall_time()
                 self.run_check(self.checkers.standbys.check_recovery_point, node, point, now)
             if self._contained is not None and not self.workload.checks_receipts and node.has_tables:
                 self.workload.checks_receipts = node.view().version >= versions.RECEIPT_CHECKS

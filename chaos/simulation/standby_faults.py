@@ -27,7 +27,8 @@ _STANDBY_WEIGHTS: Final = {
 _OTHER_WEIGHTS: Final = {"crash": 1.0, "isolate": 2.0, "partition": 2.0, "transfer": 1.0, "lossy": 1.0, "digest": 0.5}
 _LASTS_SECONDS_MAX: Final = 3.0
 #: The operator sends a promotion or demotion this often, this many seconds apart, because it may be refused at first.
-_ATTEMPTS, _ATTEMPT_SECONDS = 3, 0.4
+_ATTEMPTS = 3
+_ATTEMPT_SECONDS = 0.4
 
 
 def schedule(rng: Random, names: list[str], seconds: float, defects: list[Fault]) -> list[Fault]:
@@ -63,7 +64,8 @@ def _role_change(rng: Random) -> tuple[str, dict[str, Any]]:
 
 class StandbyOperator:
     def __init__(self, target: ContainmentTarget) -> None:
-        self._target, self._nemesis = target, target.nemesis
+        self._target = target
+        self._nemesis = target.nemesis
         self._nemesis.injectors |= {
             "add_standby": self._add,
             "renew_standby": self._renew,
@@ -77,7 +79,8 @@ class StandbyOperator:
 
     def _renew(self) -> None:
         """Remove a standby, and add it again with an empty data folder."""
-        leader, standbys = self._target.leader(), self._target.standbys()
+        leader = self._target.leader()
+        standbys = self._target.standbys()
         if leader is not None and standbys and not self._nemesis.pending_tasks:
             node = self._target.nodes[standbys[0]]
             leader.send_admin_request(

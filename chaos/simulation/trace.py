@@ -16,7 +16,8 @@ _TRACED_FIELDS = (
 
 class Trace:
     def __init__(self, scheduler: Scheduler, write: Callable[[str], None] | None) -> None:
-        self._scheduler, self._write = scheduler, write
+        self._scheduler = scheduler
+        self._write = write
         self.on = write is not None
         #: Callback that returns the current role and term of a node. The simulation sets it.
         self.state: Callable[[str], tuple[str, int | str]] = lambda _node: ("", "")

@@ -22,7 +22,8 @@ from raftq.replication.replica import View
 class CheckedReplica(RaftReplica[View]):
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
         super().__init__(*arguments, **keywords)
-        self._apply_unchecked, self._applier.apply_entry = self._applier.apply_entry, self._apply_entry  # type: ignore[method-assign]
+        self._apply_unchecked = self._applier.apply_entry
+        self._applier.apply_entry = self._apply_entry  # type: ignore[method-assign]
 
     def _apply_entry(self, command: bytes, index: int, term: int) -> None:
         waiters = self._applier.proposals.waiters(index, term)

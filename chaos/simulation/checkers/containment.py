@@ -57,7 +57,8 @@ class FolderChecker:
     """Follows the uuids of the members' data folders through the committed configurations."""
 
     def __init__(self, history: History) -> None:
-        self._history, self._scanned = history, 1
+        self._history = history
+        self._scanned = 1
         self._current: set[str] = set()
         self._gone: set[str] = set()
 

@@ -153,7 +153,8 @@ class LinearizabilityChecker:
                 *(PeekQuery(key, state, _MESSAGES_MAX) for state in states),
             ]
             for query in contents:
-                found, expected = query.run_on_view(view), query.run_on_model(self._model, self._clocks)
+                found = query.run_on_view(view)
+                expected = query.run_on_model(self._model, self._clocks)
                 if found != expected:
                     raise Violation("nothing is lost or doubled", f"{query}: {found}, the model has {expected}")
 
@@ -262,7 +263,8 @@ class LinearizabilityChecker:
             self._check_read(op)
 
     def _check_clocks(self, index: int, clocks: Clocks) -> None:
-        before, self._log_clocks = self._log_clocks, clocks
+        before = self._log_clocks
+        self._log_clocks = clocks
         if clocks < before or clocks.wall_ms < before.wall_ms:
             raise Violation("clocks only grow", f"entry {index} has {clocks}, one before it {before}")
         if clocks.wall_ms - before.wall_ms < clocks.lease_ms // 2 - before.lease_ms // 2:

@@ -20,13 +20,17 @@ class _DiskState:
     """
 
     def __init__(self, view: NodeView) -> None:
-        self.folder, self.first, self.durable = view.disk, view.first_index, view.durable_index
-        self.term, self.voters = view.term, view.voters()
+        self.folder = view.disk
+        self.first = view.first_index
+        self.durable = view.durable_index
+        self.term = view.term
+        self.voters = view.voters()
 
 
 class MajorityChecker:
     def __init__(self, raft: RaftChecker, history: History) -> None:
-        self._raft, self._history = raft, history
+        self._raft = raft
+        self._history = history
         #: Id of a pending read -> the highest committed index when the read began.
         self._committed: dict[int, int] = {}
         self._disks: dict[str, _DiskState] = {}
@@ -48,12 +52,14 @@ class MajorityChecker:
         self._leading.pop(view.id, None)
 
     def stepped(self, view: NodeView) -> None:
-        before, disk = self._disks[view.id].voters, _DiskState(view)
+        before = self._disks[view.id].voters
+        disk = _DiskState(view)
         self._disks[view.id] = disk
         if view.role != "leader":
             self._leading.pop(view.id, None)
             return
-        term, commit = view.term, view.commit_index
+        term = view.term
+        commit = view.commit_index
         led_term, checked_commit = self._leading.get(view.id, (0, 0))
         if led_term != term:
             elected_by = self._votes.get((term, view.id), set()) | {view.id}
@@ -80,7 +86,9 @@ class MajorityChecker:
 
         The log of a member that has moved to a later term or lost its data folder is not checked.
         """
-        term, leader, first = view.term, view.id, view.first_index
+        term = view.term
+        leader = view.id
+        first = view.first_index
         for node in voters:
             match = 0 if node == leader else view.match(node)
             if match == 0:
@@ -104,7 +112,8 @@ class MajorityChecker:
         if kind == "append_answer":  # Record the disk state now, because the node may crash before `stepped` is called.
             self._disks[node] = _DiskState(self._raft.view(node))
             self._lost_folders.discard(node)
-            term, match = message["term"], message["match"]
+            term = message["term"]
+            match = message["match"]
             assert isinstance(term, int)
             assert isinstance(match, int)
             if message["ok"]:
@@ -121,7 +130,8 @@ class MajorityChecker:
         """
         led_term, checked_commit = self._leading.get(view.id, (0, 0))
         if view.role == "leader" and led_term == view.term and view.commit_index > checked_commit:
-            before, disk = self._disks[view.id].voters, _DiskState(view)
+            before = self._disks[view.id].voters
+            disk = _DiskState(view)
             self._disks[view.id] = disk
             self._check_commit(view, disk.voters, before)
             self._leading[view.id] = (led_term, view.commit_index)

@@ -18,7 +18,8 @@ class MembershipChecker:
     """Checks membership changes. Must receive each event after the `RaftChecker`, whose view of the logs it uses."""
 
     def __init__(self, raft: RaftChecker, history: History) -> None:
-        self._raft, self._history = raft, history
+        self._raft = raft
+        self._history = history
         #: Cache that avoids repeating a comparison. Node -> ((index, term) of the newest configuration entry in its
         #: log, the configuration that the node was using), as of the last time that the two were found equal.
         self._compared: dict[str, tuple[tuple[int, int], Configuration]] = {}
@@ -33,7 +34,8 @@ class MembershipChecker:
         if newest is None:
             return
         index, term, command = newest
-        active, compared = view.configuration, self._compared.get(view.id)
+        active = view.configuration
+        compared = self._compared.get(view.id)
         if compared is not None and compared[0] == (index, term) and compared[1] is active:
             return
         if membership.decode(memoryview(command)[1:]) != active:
@@ -49,7 +51,8 @@ class MembershipChecker:
 
         Return None for the cluster's initial configuration, and if the entry is not in the collected history yet.
         """
-        found, first = self._raft.configurations(view.id), view.first_index
+        found = self._raft.configurations(view.id)
+        first = view.first_index
         index = max(found, default=0)
         if index > first:
             return index, *found[index]
@@ -70,7 +73,8 @@ class MembershipChecker:
         Checking after the fact is valid because the commit index only grows: an entry that is uncommitted now was also
         uncommitted when the leader made its change.
         """
-        term, commit = view.term, view.commit_index
+        term = view.term
+        commit = view.commit_index
         uncommitted = [
             entry_index
             for entry_index, found in self._raft.configurations(view.id).items()

@@ -72,8 +72,11 @@ class RaftChecker:
                 "applied once",
                 f"{view.id} starts with applied index {view.applied_index}, but had only applied {state.applied}",
             )
-        state.view, state.incarnation = view, view.incarnation
-        state.term, state.commit, state.applied = view.term, view.commit_index, view.applied_index
+        state.view = view
+        state.incarnation = view.incarnation
+        state.term = view.term
+        state.commit = view.commit_index
+        state.applied = view.applied_index
         if view.term < state.sent_term:
             raise Violation("term", f"{view.id} starts in term {view.term}, but had sent term {state.sent_term}")
         if view.commit_index < view.synced_commit:
@@ -82,13 +85,15 @@ class RaftChecker:
                 f"{view.id} starts with commit index {view.commit_index}, but its log has {view.synced_commit}",
             )
         state.led_term = 0
-        state.compared, state.compared_first = min(state.compared, view.commit_index), 0
+        state.compared = min(state.compared, view.commit_index)
+        state.compared_first = 0
         self.stepped(view)
         self._check_log_matching(view, state, view.first_index + 1)
 
     def stepped(self, view: NodeView) -> None:
         state = self._nodes[view.id]
-        term, commit = view.term, view.commit_index
+        term = view.term
+        commit = view.commit_index
         if term < state.term:
             raise Violation("term", f"{view.id} is in term {term}, but was in term {state.term}")
         state.term = term
@@ -104,7 +109,8 @@ class RaftChecker:
                 "commit of the own term",
                 f"{view.id} leads term {term} and committed entry {commit} of term {view.term_at(commit)} by counting",
             )
-        state.commit, state.led_term = commit, term if view.role == "leader" else 0
+        state.commit = commit
+        state.led_term = term if view.role == "leader" else 0
         if commit > state.compared:
             self._compare_committed(view, state, commit)
         self._check_applied(view, state)
@@ -117,7 +123,8 @@ class RaftChecker:
 
         The node must honour it from now on, even after a crash.
         """
-        state, kind = self._nodes[node], message["type"]
+        state = self._nodes[node]
+        kind = message["type"]
         term = message.get("term")
         if kind == "snapshot_offer":
             self._check_offer(state.view, message["index"], target)
@@ -160,7 +167,8 @@ class RaftChecker:
 
         A vote that was never sent may be lost in a crash.
         """
-        sent_vote, vote = state.votes.get(state.term), view.vote
+        sent_vote = state.votes.get(state.term)
+        vote = view.vote
         if sent_vote is not None and vote != sent_vote:
             raise Violation(
                 "one vote a term", f"{view.id} votes for {vote} in term {state.term}, but had voted for {sent_vote}"
@@ -226,7 +234,9 @@ class RaftChecker:
 
     def _check_log_matching(self, view: NodeView, state: _NodeState, index: int) -> None:
         """Compare the node's entries from `index` on with the copies of the same (index, term) seen on other nodes."""
-        known, terms, node = self._entries, state.terms, view.id
+        known = self._entries
+        terms = state.terms
+        node = view.id
         previous = self.term_at(view, index - 1)
         last = view.last_index
         entries = view.entries(index, last)
@@ -256,7 +266,8 @@ class RaftChecker:
     # Checks of committed entries
 
     def _compare_committed(self, view: NodeView, state: _NodeState, commit: int) -> None:
-        first, history = view.first_index, self._history
+        first = view.first_index
+        history = self._history
         boundary = history.log.get(first) if first != state.compared_first else None
         if boundary is not None and view.term_at(first) != boundary.term:
             raise Violation(

@@ -21,7 +21,8 @@ class StandbyChecker:
     """Must receive each event after the `RaftChecker`, whose view of the nodes it uses."""
 
     def __init__(self, raft: RaftChecker, history: History) -> None:
-        self._raft, self._history = raft, history
+        self._raft = raft
+        self._history = history
         #: (log index, configuration) of the committed configurations, up to the index `_scanned`.
         self._committed: list[tuple[int, Configuration]] = []
         self._scanned = 1
@@ -40,7 +41,8 @@ class StandbyChecker:
                 raise Violation("a standby never leads", f"the standby {view.id} is {view.role} in term {view.term}")
 
     def sent(self, node: str, target: str, message: dict[str, Any]) -> None:
-        view, kind = self._raft.view(node), message["type"]
+        view = self._raft.view(node)
+        kind = message["type"]
         if kind in ("prevote", "vote", "timeout_now") and target in view.configuration.standbys:
             raise Violation("a standby never votes", f"{node} sends {kind} to the standby {target}")
         if kind == "append":

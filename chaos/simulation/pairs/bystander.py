@@ -32,7 +32,8 @@ class Bystander(SimClient):
         on that clock between the last extension and the loss of the lease.
         """
         super().__init__(clients, "c98", clients.cluster.rng_for("c98"), 0.0)
-        self._serving_seconds, self._on_lost = serving_seconds, on_lost
+        self._serving_seconds = serving_seconds
+        self._on_lost = on_lost
 
     async def run(self) -> None:
         # A lookup that misses reads the neighbouring records, so the cold record lies between two others.

@@ -31,7 +31,9 @@ def has_stopped_as_damaged(node: SimNode) -> bool:
 class PairChecks:
     def __init__(self, target: ContainmentTarget) -> None:
         self._target = target
-        self._serving_seconds, self._sampled_at, self._is_serving = 0.0, 0.0, False
+        self._serving_seconds = 0.0
+        self._sampled_at = 0.0
+        self._is_serving = False
         #: Uuid of a folder -> for each of its starts, the commit index and the terms of the entries after it.
         self._logs_at_start: dict[str, list[tuple[int, dict[int, int | None]]]] = {}
         #: Node -> the voters that it knew at its last step.
@@ -51,7 +53,8 @@ class PairChecks:
         self._logs_at_start.setdefault(node.uuid, []).append((node.commit_index, tail))
 
     def stepped(self, node: SimNode) -> None:
-        self._serving_seconds, self._sampled_at = self.serving_seconds(), self._target.scheduler.now
+        self._serving_seconds = self.serving_seconds()
+        self._sampled_at = self._target.scheduler.now
         running = (each for each in self._target.nodes.values() if each.replica is not None)
         self._is_serving = any(each.role == "leader" and each.halt is None for each in running)
         self._voters[node.id] = node.voters()

@@ -11,7 +11,8 @@ from raftq.chaos.simulation.faults import Fault, FaultGenerator
 
 #: The numbers of voters to choose from. Fewer than three voters get two standbys.
 VOTERS: Final = (3, 3, 3, 3, 3, 5, 2, 1, 1)
-_KILL, _MEMBERS = "kill", "members"
+_KILL = "kill"
+_MEMBERS = "members"
 #: Kills and changes of members meet each other in all other weathers.
 _PAIRS: Final = (
     (DEFECTS, DEFECTS),

@@ -69,7 +69,8 @@ class PairOperator(ContainmentOperator):
         super()._on_inspected(leader, result)
         if isinstance(result, Exception) or leader is not self._target.leader() or self.is_voiding:
             return
-        status, now = result[0], self._scheduler.now
+        status = result[0]
+        now = self._scheduler.now
         causes = [cause for cause in _why(status) if cause.type in ("damaged-node", "differing-nodes", "halted")]
         causes += [cause for cause in _why(status) if cause.type == "reseed" and "waits" in cause.text]
         if not causes or not self._target.nemesis.has_healed:
@@ -125,7 +126,8 @@ class PairOperator(ContainmentOperator):
 
     def _check_majority(self) -> None:
         """End the run if clients have met damage on so many voters that no leader can be elected."""
-        nodes, now = self._target.nodes, self._scheduler.now
+        nodes = self._target.nodes
+        now = self._scheduler.now
         running = [nodes[name] for name in self._target.members() if nodes[name].replica is not None]
         voter_sets = [node.voters() for node in running] or [tuple(self._target.voters())]
         is_lost = any(

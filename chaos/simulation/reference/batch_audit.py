@@ -66,13 +66,15 @@ def check(txn: Tables, live: Mapping[int, Iterable[tuple[int, int]]], *, from_ve
     running = {number: batch for number, batch in batches.items() if batch.ended_ms is None}
     names = {key[1:].decode(): number for key, number in _table(txn, BATCH_NAME, int.from_bytes)}
     counted = decode_counters(txn.get(BATCH_COUNTERS) or b"\x90")
-    left, dead = Counter(_future_parts(running.values())), Counter[int]()
+    left = Counter(_future_parts(running.values()))
+    dead = Counter[int]()
     left.update(
         number for _, batch in _table(txn, BACKLOG, decode_batch) for number in _parts_in_follow_ups(batch.then)
     )
     dead_letters = Counter[bytes]()
     for key, parts in _table(txn, PARTS, decode_parts):
-        queue, (priority, first) = keys.queue_of(key), keys.position_of(key)
+        queue = keys.queue_of(key)
+        priority, first = keys.position_of(key)
         positions = {(priority, first + offset) for offset in range(parts.count)}
         if not 0 < parts.live_count <= parts.count or (
             queue in live and len(positions.intersection(live[queue])) != parts.live_count
@@ -136,7 +138,8 @@ def _check_part_queues(txn: Tables, batches: Mapping[int, BatchRecord]) -> None:
     names = {queue.number: queue.key for _, queue in _table(txn, keys.QUEUE, records.decode_queue)}
     for key, parts in _table(txn, PARTS, decode_parts):
         parent = batches[parts.batch].parent if parts.batch in batches else None
-        batch_queues, queue = listed.get(parts.batch if parent is None else parent[0]), names.get(keys.queue_of(key))
+        batch_queues = listed.get(parts.batch if parent is None else parent[0])
+        queue = names.get(keys.queue_of(key))
         if batch_queues is None or queue is None or queue in batch_queues:
             continue
         if len("\n".join(["", *batch_queues, queue, ""])) <= queues_with_parts.RECORD_BYTES_MAX:

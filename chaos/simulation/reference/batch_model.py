@@ -44,7 +44,8 @@ class BatchPart:
 
     def complete(self, outcome: str, result: bytes = b"") -> None:
         if not self.outcome and self.batch.final_state is None:
-            self.outcome, self.result = outcome, result
+            self.outcome = outcome
+            self.result = result
 
     @property
     def named_part(self) -> BatchPart:
@@ -180,7 +181,9 @@ class Batches:
 
         `version` returns the machine version.
         """
-        self._send, self._version, self._partitioned = send, version, partitioned
+        self._send = send
+        self._version = version
+        self._partitioned = partitioned
         self._last = 0
         self.stored: list[Batch] = []
         #: Jobs of batches whose queue was purged or deleted. The next `Expire` command finishes them as unsuccessful
@@ -234,7 +237,8 @@ class Batches:
             >= limits.RUNNING_MAX
         ):
             return Refused("too_many_batches")
-        then, due_ms = self._plan_follow_ups(definition.then), meta.wall_ms + definition.open_ms
+        then = self._plan_follow_ups(definition.then)
+        due_ms = meta.wall_ms + definition.open_ms
         batch = self._new(definition, then, created_ms=meta.wall_ms, due_ms=due_ms)
         return msgspec.structs.replace(batch.info(), created=True)
 
@@ -247,7 +251,8 @@ class Batches:
         if batch.info().state == "failed":
             return batch.info() if isinstance(command, CancelBatch) else Refused("batch_ended")
         if not batch.closed:
-            batch.closed, batch.due_ms = True, None
+            batch.closed = True
+            batch.due_ms = None
         self._complete_finished(meta)
         return batch.info()
 
@@ -294,13 +299,16 @@ class Batches:
     def _plan_follow_ups(self, then: list[FollowUp]) -> list[PendingFollowUp]:
         planned = []
         for follow_up in then:
-            batch, nested, when = None, list[FollowUp](), None
+            batch = None
+            nested = list[FollowUp]()
+            when = None
             for option in map(message_options.decode, follow_up.options):
                 if isinstance(option, SendCondition):
                     when = option.when
                 else:
                     assert isinstance(option, InBatch)
-                    batch, nested = self.find(option.batch or "-"), option.then
+                    batch = self.find(option.batch or "-")
+                    nested = option.then
             part = None if batch is None else batch.add_part()
             planned.append(PendingFollowUp(follow_up, part, self._plan_follow_ups(nested), when))
         return planned
@@ -314,7 +322,8 @@ class Batches:
     def _complete_finished(self, meta: Meta) -> None:
         """Complete the closed batches that have no open parts, oldest first. This may complete further batches."""
         if meta.index != self._index:
-            self._sent, self._index = 0, meta.index
+            self._sent = 0
+            self._index = meta.index
         while done := [
             batch for batch in self.stored if batch.closed and not batch.final_state and not batch.open_parts()
         ]:
@@ -419,8 +428,10 @@ def _follow_up_message(batch: Batch, follow_up: FollowUp) -> EnqueuePart:
     attributes = msgspec.json.encode(
         msgspec.json.decode(content.attributes or b"{}") | name | counts | batch.failure_attribute
     )
-    kind, body = content.kind, content.body
+    kind = content.kind
+    body = content.body
     if follow_up.takes_result:
-        kind, body = message_format.JSON, (b"" if batch.definition.batch else batch.parts[0].result) or b"null"
+        kind = message_format.JSON
+        body = (b"" if batch.definition.batch else batch.parts[0].result) or b"null"
     data = message_format.pack_message(body, kind=kind, group=content.group.encode(), attributes=attributes)
     return msgspec.structs.replace(follow_up.part, blob=message_format.pack([data]))

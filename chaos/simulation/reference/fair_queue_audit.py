@@ -33,10 +33,12 @@ def check(
         return dict(txn.scan(keys.queue_prefix(table, queue.number), keys.queue_prefix(table, queue.number + 1)))
 
     is_fair = b"fair" in (txn.get(OPTIONS_TABLE + queue.key.encode()) or b"")
-    expected, subqueues = Counter[tuple[int, bytes]](), dict[bytes, bytes]()
+    expected = Counter[tuple[int, bytes]]()
+    subqueues = dict[bytes, bytes]()
     behind = of_queue(TAIL_POSITION)
     for key, value in of_queue(SUBQUEUE_ENTRY).items():
-        bits, (priority, first) = decode_entry(value).bitmap(), keys.position_of(key)
+        bits = decode_entry(value).bitmap()
+        priority, first = keys.position_of(key)
         [group] = {group_of((priority, first + offset)) for offset in range(bits.bit_length()) if bits >> offset & 1}
         expected[priority, group] += bits.bit_count()
         position = behind.get(TAIL_POSITION + key[1:], key[-8:])

@@ -47,7 +47,8 @@ def check(txn: Tables, live: Mapping[int, Collection[tuple[int, int]]]) -> None:
     """Check the history tables. `live` maps each queue number to the positions of the queue's live messages."""
     histories = {key[1:]: decode_history(value) for key, value in txn.scan(HISTORY, HISTORY + b"\xff" * 16)}
     for message_key, record in histories.items():
-        queue, at = keys.queue_of(HISTORY + message_key), keys.position_of(HISTORY + message_key)
+        queue = keys.queue_of(HISTORY + message_key)
+        at = keys.position_of(HISTORY + message_key)
         if queue in live and (at not in live[queue] or not record.entries):
             raise_invariant_broken(f"{record} at {at} of queue {queue}")
     for key, message_key in txn.scan(MOVED, MOVED + b"\xff" * 16):
@@ -62,7 +63,8 @@ def check(txn: Tables, live: Mapping[int, Collection[tuple[int, int]]]) -> None:
         priority, number = keys.position_of(key)
         with_outcome |= {(keys.queue_of(key), priority, number + at) for at in range(decode_outcome(value).count)}
     for key, value in txn.scan(FINISHED_HISTORY, FINISHED_HISTORY + b"\xff" * 16):
-        queue, (priority, number) = keys.queue_of(key), keys.position_of(key)
+        queue = keys.queue_of(key)
+        priority, number = keys.position_of(key)
         if queue in live and not with_outcome.issuperset(
             (queue, priority, number + at) for at in range(decode_finished_history(value).count)
         ):

@@ -116,7 +116,8 @@ class MessageOptions:
         link = self._held.pop((queue.number, f"{unique_jobs.FIRST_LINK}{older.number}", -1), None)
         for held in self._held.values():
             held.message = copy if held.message is older else held.message
-        first, check_ms = older.number if link is None else link.first_number, queue.now_ms + unique_jobs.CHECK_DELAY_MS
+        first = older.number if link is None else link.first_number
+        check_ms = queue.now_ms + unique_jobs.CHECK_DELAY_MS
         for name in (f"{unique_jobs.COPY_LINK}{first}", f"{unique_jobs.FIRST_LINK}{copy.number}"):
             self._held[queue.number, name, -1] = HeldDedupId(copy, check_ms, first)
 
@@ -166,7 +167,8 @@ def check(txn: Tables, live: Mapping[int, Iterable[tuple[int, int]]]) -> None:
     """
     last = b"", 0
     for key, record in _records(txn):
-        queue, (priority, first) = keys.queue_of(key), keys.position_of(key)
+        queue = keys.queue_of(key)
+        priority, first = keys.position_of(key)
         positions = {(priority, first + offset) for offset in range(record.count)}
         overlaps = last[0] == key[:-8] and first < last[1]
         if (

@@ -123,7 +123,8 @@ class Outcomes:
         outcome = self.by_id.get(original_id)
         if outcome is None:
             return None
-        outcome.moved_to, outcome.state = to, "moved" if is_redrive else outcome.state
+        outcome.moved_to = to
+        outcome.state = "moved" if is_redrive else outcome.state
         return original_id
 
     def visible(self, message_id: MessageId, now_ms: int, live: Container[MessageId]) -> Outcome | None:
@@ -298,7 +299,9 @@ class RedriveState:
     ended_ms: int | None = None
 
     def end(self, state: str, ms: int) -> None:
-        self.state, self.ended_ms, self.due_ms = state, ms, None
+        self.state = state
+        self.ended_ms = ms
+        self.due_ms = None
 
     def info(self) -> RedriveProgress:
         left = 0 if self.due_ms is None else max(self.ready - self.moved - self.skipped, 0)
@@ -404,7 +407,8 @@ class Queue:
 
     def count_leased(self, group: str, now_ms: int, count: int) -> None:
         if ("group_rate" if group else "rate") in self.options:
-            window_ms, window = self.options.get("rate_ms", RATE_MS), self.windows.get(group)
+            window_ms = self.options.get("rate_ms", RATE_MS)
+            window = self.windows.get(group)
             if window is None or window.ms != window_ms:
                 window = self.windows[group] = RateWindow(window_ms)
             window.add(now_ms, count)

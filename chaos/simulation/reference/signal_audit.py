@@ -24,7 +24,8 @@ def check(txn: Tables, queues: Mapping[int, object]) -> None:
     """Check that each waiter is a delayed message that waits for its name, and the totals of the stored signals."""
     waiting = set()
     for key, value in _table(txn, keys.DELAYED):
-        held, position = records.decode_delayed(value).message_range, (keys.queue_of(key), *keys.position_of(key))
+        held = records.decode_delayed(value).message_range
+        position = (keys.queue_of(key), *keys.position_of(key))
         if position[0] in queues and held.block_count == 1 and held.in_side_table and not held.deliveries:
             [data] = Block(txn.get(keys.position_key(keys.SIDE_BLOCK, *position)) or b"").messages(0, 1)
             if (name := message_format.extension_of(data).awaited_name) is not None:

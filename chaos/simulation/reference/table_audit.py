@@ -169,7 +169,8 @@ def check(txn: Tables, *, from_version_10: bool = False) -> None:
     for queue in queues.values():
         scan = _QueueAudit(txn, queue, sparse)
         scan.check(from_version_10=from_version_10)
-        live[queue.number], unmoved[queue.number] = scan.live, scan.unmoved()
+        live[queue.number] = scan.live
+        unmoved[queue.number] = scan.unmoved()
     batch_audit.check(txn, unmoved, from_version_10=from_version_10)
     message_options.check(txn, live)
     signal_audit.check(txn, live)
@@ -227,7 +228,8 @@ def _check_topics(txn: Tables, cluster: Cluster, queues: set[str]) -> set[int]:
     """
     topics = {topic.key: topic.number for topic in map(decode_topic, dict(_table(txn, TOPIC)).values())}
     _expect_equal("topics", cluster.topics, len(topics))
-    by_topic, by_queue = set(), set()
+    by_topic = set()
+    by_queue = set()
     for key, _ in _table(txn, SUBSCRIPTION):
         if key[1:2] != b"\0":
             by_topic.add(_parse_subscription_key(key))
@@ -396,7 +398,8 @@ class _QueueAudit:
         value = self.txn.get(keys.queue_prefix(MOVE, self.queue.number))
         if value is None:
             return set(self.live)
-        record, key = decode_move(value), self.queue.key
+        record = decode_move(value)
+        key = self.queue.key
         found = {position for position in self.live if position[1] >= record.next_number}
         _expect_equal(f"moved messages of {key}", len(self.live) - len(found), record.moved)
         if all(self.txn.get(QUARANTINE + f"queue {name}".encode()) is None for name in (key, key.rpartition(".")[0])):
@@ -411,7 +414,8 @@ class _QueueAudit:
         """Check that the retention timer is due no later than the oldest ready message exceeds retention, or 1 ms from
         now if it already has.
         """
-        queue, retention_ms = self.queue, self.queue.settings.retention_ms
+        queue = self.queue
+        retention_ms = self.queue.settings.retention_ms
         now_ms = records.decode_cluster(self.txn.get(keys.CLUSTER) or b"\x90").wall_ms
         due_ms = queue.retention_due_ms
         enqueued_ms = {position: self.stored[position][0].enqueued_at_ms for position in self.live}
@@ -509,7 +513,8 @@ class _QueueAudit:
     def _count_in_fair_schedules(self) -> int:
         count = 0
         for key, value in self._scan_table(FAIR_SCHEDULE):
-            schedule, blocks = decode_fair_schedule(value), Counter[int]()
+            schedule = decode_fair_schedule(value)
+            blocks = Counter[int]()
             for number in [number for item in schedule.groups.values() for number in item.numbers]:
                 block = max(
                     first for priority, first in self.blocks if priority == schedule.priority and first <= number
@@ -570,12 +575,15 @@ class _QueueAudit:
         records do not overlap.
         """
         for key, value in self._scan_table(JOB):
-            position, job = keys.position_of(key), decode_job(value)
+            position = keys.position_of(key)
+            job = decode_job(value)
             if position not in self.live or job == JobRecord() or (job.cancelled and position in waiting):
                 raise_invariant_broken(f"{job} of {position} in {self.queue.key}")
-        last, unmoved = (-1, 0), self.unmoved()
+        last = (-1, 0)
+        unmoved = self.unmoved()
         for key, value in self._scan_table(OUTCOME):
-            (priority, number), end = keys.position_of(key), decode_outcome(value)
+            priority, number = keys.position_of(key)
+            end = decode_outcome(value)
             ended = {(priority, number + offset) for offset in range(end.count)}
             if (priority == last[0] and number < last[1]) or not ended.isdisjoint(unmoved) or not end.count:
                 raise_invariant_broken(f"{end} at {priority}-{number} in {self.queue.key}")
@@ -611,7 +619,8 @@ class _QueueAudit:
         """
         expected = set()
         for key, value in self._scan_table(GROUP_LEASE):
-            group_lease, group = decode_group_lease(value), tables.group_of(key)
+            group_lease = decode_group_lease(value)
+            group = tables.group_of(key)
             leased_in_group = sorted(position for position in leased if self.groups.get(position) == group)
             positions = [
                 keys.position_of(keys.queue_prefix(MEMBER, self.queue.number) + position)
@@ -665,7 +674,8 @@ class _QueueAudit:
 
         Add the records that the group must have in the tables GROUP and ELIGIBLE to `group_records` and `eligible`.
         """
-        queue, limit = self.queue, self.queue.settings.max_leased_per_group
+        queue = self.queue
+        limit = self.queue.settings.max_leased_per_group
         key = tables.group_record_key(queue.number, group)
         value = self.txn.get(key) or b"\x90"
         record = decode_group(value)
@@ -675,7 +685,8 @@ class _QueueAudit:
             room = record.eligible
         if room > LEASED_PER_GROUP_MAX:
             raise_invariant_broken(f"{room} messages of group {group!r} are eligible")
-        first, later = members[:room], members[room:]
+        first = members[:room]
+        later = members[room:]
         counted = record.leased, record.held_back, record.eligible, record.blocked
         _expect_equal(f"counts of group {group!r}", counted, (leased, held_back, len(first), len(later)))
         group_records[key] = value

@@ -15,7 +15,8 @@ from raftq.replication.state_machine import Meta
 def update_backups(model: ModelState, meta: Meta, command: RecordBackup | ExpectNightlyBackups) -> Reply:
     if model.version < command.since:
         return TOO_EARLY
-    nightly, was_expected = model.backups.nightly, bool(model.backups.nightly)
+    nightly = model.backups.nightly
+    was_expected = bool(model.backups.nightly)
     if isinstance(command, RecordBackup):
         model.backups.completed_ms = meta.wall_ms
         if command.nightly_node is not None:

@@ -38,7 +38,8 @@ def _cache(
     """`singles` has the own command and the reply of each of the first requests."""
     for request_id, (single, reply) in zip(command.request_ids, singles, strict=False):
         if request_id:
-            is_shared, subject = command.keep_ms <= SHARED_MS_MAX, subject_of(model.version, single, reply)
+            is_shared = command.keep_ms <= SHARED_MS_MAX
+            subject = subject_of(model.version, single, reply)
             cached = CachedReply(meta.wall_ms + command.keep_ms, reply, is_shared, subject)
             queue.requests[type(single), cache_ids(model.version, request_id).own] = cached
 

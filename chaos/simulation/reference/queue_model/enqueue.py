@@ -29,7 +29,8 @@ def check_limits(model: ModelState, parts: list[EnqueuePart], queue: Queue) -> R
     `max_bytes`.
     """
     settings = queue.settings
-    sizes, known = list[int](), set[str]()
+    sizes = list[int]()
+    known = set[str]()
     for _, part in queue_state.split_into_singles(parts):
         dedup_id = part.dedup_ids[0] if part.dedup_ids else None
         if dedup_id is None or (dedup_id not in known and find_duplicate(model, queue, dedup_id) is None):
@@ -52,10 +53,8 @@ def store_messages(model: ModelState, meta: Meta, parts: list[EnqueuePart], queu
         return Enqueued(queue.number, [(priority, number, len(stored))])
     if any(part.request_indexes for part in parts):
         stored.sort()
-    positions, numbers = (
-        [position_in_queue for _, position_in_queue, _ in stored],
-        [number for *_, number in stored],
-    )
+    positions = [position_in_queue for _, position_in_queue, _ in stored]
+    numbers = [number for *_, number in stored]
     return Enqueued(queue.number, None, positions, queue_numbers=None if set(numbers) == {queue.number} else numbers)
 
 
@@ -65,7 +64,8 @@ def _store_one(model: ModelState, meta: Meta, queue: Queue, part: EnqueuePart) -
     Return ((priority, sequence number, is duplicate), queue number). For a duplicate, the numbers identify the earlier
     message with the same dedup id.
     """
-    [data], settings = message_format.unpack(part.blob), queue.settings
+    [data] = message_format.unpack(part.blob)
+    settings = queue.settings
     dedup_id = part.dedup_ids[0] if part.dedup_ids else None
     replace_key = part.replace_keys[0] if part.replace_keys else None
     if dedup_id is not None and dedup_applies(queue, dedup_id):
@@ -80,7 +80,8 @@ def _store_one(model: ModelState, meta: Meta, queue: Queue, part: EnqueuePart) -
     message = Message(part.priority, queue.next_number, data, meta.wall_ms, replace_key=replace_key)
     delay_ms = settings.delay_ms if part.delay_ms is None else part.delay_ms
     if delay_ms > 0:
-        message.state, message.due_ms = "delayed", meta.wall_ms + delay_ms
+        message.state = "delayed"
+        message.due_ms = meta.wall_ms + delay_ms
     queue.add(message)
     model.message_options.hold(queue, dedup_id, message, model.version)
     return (message.priority, message.number, False), queue.number
@@ -133,7 +134,8 @@ def add_successor(
 ) -> None:
     """Add a new message that takes over the outcome, batch, progress and history of the message in `origin`."""
     before, older = origin
-    first, message_id = older.original_id or before.id_of(older), queue.id_of(message)
+    first = older.original_id or before.id_of(older)
+    message_id = queue.id_of(message)
     message.original_id = model.outcomes.record_move(
         before.options.get("result_ms"), first, message_id, meta.wall_ms, is_redrive=is_redrive
     )
@@ -207,9 +209,9 @@ def route(model: ModelState, key: str, part: EnqueuePart) -> str:
     partitioned = model.partitioned.get(key)
     if partitioned is not None:
         shares, uses_round_robin = partitioned.split([part], partitioned.next_enqueue_partition)
-        [key], partitioned.next_enqueue_partition = (
-            shares,
-            (partitioned.next_enqueue_partition + uses_round_robin) % len(partitioned.keys),
+        [key] = shares
+        partitioned.next_enqueue_partition = (partitioned.next_enqueue_partition + uses_round_robin) % len(
+            partitioned.keys
         )
     return key
 

@@ -78,8 +78,10 @@ def _take_turns(model: ModelState, meta: Meta, step: _Step, first: int) -> None:
     def waiting() -> set[int]:
         return {number for timer in _all_due(model, meta) if (number := _turn_of(model, timer)) is not None}
 
-    line, reserved = sorted(waiting(), key=lambda number: (number < first, number)), step.budget // 2
-    unserved, line = line, line[:TURNS_MAX]
+    line = sorted(waiting(), key=lambda number: (number < first, number))
+    reserved = step.budget // 2
+    unserved = line
+    line = line[:TURNS_MAX]
     this_round = list(line)
     while this_round and step.budget > reserved and not step.is_exhausted:
         others = step.budget - max((step.budget - reserved) // len(this_round), 1)

@@ -51,7 +51,8 @@ def lease_messages(model: ModelState, meta: Meta, command: Lease, queue: Queue) 
     several = {group for group, count in groups.items() if count > 1}
     whole = isinstance(command, commands.LeaseGroups) and model.version >= 7
     for message in taken:
-        message.state, message.position = "leased", None
+        message.state = "leased"
+        message.position = None
         message.deliveries += 1
         message.leased_with_group = whole and queue.settings.max_leased_per_group == 1
         message.leased_with_group = message.leased_with_group and message.group in several | before_leased.keys()
@@ -87,7 +88,8 @@ def lease_messages(model: ModelState, meta: Meta, command: Lease, queue: Queue) 
             queue.end(message, "acked")
             # With auto-ack, the state machine has already deleted the message's progress and batch membership when the
             # response is built. So the delivered message shows neither.
-            message.progress, message.part = b"", None
+            message.progress = b""
+            message.part = None
         queue.counts["acked"] += len(taken)
         return Leased(queue.number, model.last_lease, queue_state.ranges(taken), meta.wall_ms + lease_ms)
     return _store_lease(model, meta, queue, taken, lease_ms, getattr(command, "worker", None))
@@ -188,7 +190,8 @@ def _settle_one(model: ModelState, meta: Meta, command: Any, queue: Queue, messa
     last = is_last_failure(queue, message)
     message.failures += 1
     message.reason = getattr(command, "reason", "")
-    delay_ms, backoff = command.delay_ms, queue.settings.backoff
+    delay_ms = command.delay_ms
+    backoff = queue.settings.backoff
     if delay_ms is None and backoff is not None:
         delay_ms = backoff.initial_ms
         for _ in range(message.failures - 1):
@@ -208,7 +211,8 @@ def extend_leases(model: ModelState, meta: Meta, command: Extend, queue: Queue) 
     if model.version < command.since:
         return TOO_EARLY
     lease_ms = queue.settings.lease_ms if command.lease_ms is None else command.lease_ms
-    results, cancelled = [], []
+    results = []
+    cancelled = []
     if isinstance(command, commands.ExtendLate) and command.queue_number == queue.number:
         _resume_expired_leases(model, meta, command, queue)
     for named, slots in zip(command.leases, named_slots(command, queue), strict=True):
@@ -243,9 +247,11 @@ def _resume_expired_leases(model: ModelState, meta: Meta, command: commands.Exte
 
 
 def _resume_lease(meta: Meta, worker: str, queue: Queue, lease_id: int, at: int, message: Message) -> None:
-    lease, unknown = queue.leases.get(lease_id), Message(0, 0, b"", 0)
+    lease = queue.leases.get(lease_id)
+    unknown = Message(0, 0, b"", 0)
     if lease is None:
-        lease, queue.workers[lease_id] = [], queue_state.Worker(worker, meta.wall_ms, meta.wall_ms)
+        lease = []
+        queue.workers[lease_id] = queue_state.Worker(worker, meta.wall_ms, meta.wall_ms)
     if all(slot.state != "held" for slot in lease):
         lease = [Slot(unknown, slot.deadline_ms, slot.state) for slot in lease]
         if lease_id in queue.workers:
@@ -257,8 +263,10 @@ def _resume_lease(meta: Meta, worker: str, queue: Queue, lease_id: int, at: int,
     lease[at] = Slot(message, lease[at].deadline_ms)
     queue.leases[lease_id] = lease
     queue.leases = dict(sorted(queue.leases.items()))
-    message.state, message.position = "leased", None
-    message.failures, message.reason = max(message.failures - 1, 0), ""
+    message.state = "leased"
+    message.position = None
+    message.failures = max(message.failures - 1, 0)
+    message.reason = ""
 
 
 def dead_letter(
@@ -319,7 +327,8 @@ def requeue(meta: Meta, queue: Queue, message: Message, delay_ms: int | None) ->
     if not delay_ms:
         queue.make_ready(message)
     elif not queue.drop(message):
-        message.state, message.due_ms = "delayed", meta.wall_ms + delay_ms
+        message.state = "delayed"
+        message.due_ms = meta.wall_ms + delay_ms
 
 
 def is_last_failure(queue: Queue, message: Message) -> bool:

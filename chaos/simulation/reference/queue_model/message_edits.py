@@ -31,7 +31,8 @@ def edit_message(model: ModelState, meta: Meta, command: EditMessage, queue: Que
     is_dead = extension.dead is not None
     if is_dead:
         data = message_format.for_move(data, None, extension.redriven + 1, older.nack_reason)
-    replace_key, key = None if is_dead else older.replace_key, command.target
+    replace_key = None if is_dead else older.replace_key
+    key = command.target
     if key in model.partitioned:
         part = EnqueuePart(command.new_priority, 0, message_format.pack([data]), replace_keys=[replace_key])
         [key], _ = model.partitioned[key].split([part], 0)
@@ -46,8 +47,10 @@ def edit_message(model: ModelState, meta: Meta, command: EditMessage, queue: Que
     due_ms = max(due_ms, meta.wall_ms + 1) if expires_ms == meta.wall_ms else due_ms
     due_ms = max(due_ms, meta.wall_ms + 1) if message.awaited_name is not None else due_ms
     if due_ms > meta.wall_ms:
-        message.state, message.due_ms = "delayed", due_ms
-        message.failures, message.deliveries = older.failures, older.deliveries
+        message.state = "delayed"
+        message.due_ms = due_ms
+        message.failures = older.failures
+        message.deliveries = older.deliveries
     queue.messages.remove(older)
     queue.counts["redriven"] += 1
     queue.update_round_robin()

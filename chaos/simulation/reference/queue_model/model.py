@@ -116,7 +116,8 @@ class Model(ModelState):
         if self.skip_after is not None and meta.index > self.skip_after:
             skip_ids(self, meta)
         for queue in self.queues.values():
-            queue.now_ms, queue.retention_restarted_ms = meta.wall_ms, self.retention_restarted_ms
+            queue.now_ms = meta.wall_ms
+            queue.retention_restarted_ms = self.retention_restarted_ms
         reply = self._apply_idempotently(meta, command)
         self.batches.after_command(meta)
         for queue in self.queues.values():
@@ -176,7 +177,8 @@ class Model(ModelState):
     def _cached_by_name(self, meta: Meta, command: Any) -> str | None:
         """Return the name of the command's target, if the reply is cached by that name and outlives the target."""
         if isinstance(command, commands.PurgeQueue) and command.request is not None:
-            ids, known = cache_ids(self.version, command.request.id), self._reply_cache_for(command) or {}
+            ids = cache_ids(self.version, command.request.id)
+            known = self._reply_cache_for(command) or {}
             earlier = [known.get((commands.PurgeQueue, key)) for key in (ids.own, ids.own.split(SDK_MARK)[0])]
             is_older = any(reply is not None and reply.expires_ms > meta.wall_ms for reply in earlier)
             return None if is_older or self.version < versions.RETRIED_DELETIONS else command.queue
@@ -201,7 +203,8 @@ class Model(ModelState):
             case TakeDigest():
                 return replies.DigestTaken(meta.index)
             case SetVersion():
-                before, self.version = self.version, max(self.version, command.version)
+                before = self.version
+                self.version = max(self.version, command.version)
                 self.outcomes.records_history = self.version >= 10
                 self.outcomes.dead_letter_stays_dead = self.version >= 11
                 return replies.VersionSet(self.version, changed=self.version > before)
@@ -268,7 +271,8 @@ class Model(ModelState):
                 return pause_by_operator(self, meta, command)
             case commands.DefineQueueWithOptions():
                 return define_with_options(self, meta, command)
-        partitioned, queue = self.partitioned.get(command.queue), self.queues.get(command.queue)
+        partitioned = self.partitioned.get(command.queue)
+        queue = self.queues.get(command.queue)
         if partitioned is not None:
             return apply_to_partitioned(self, meta, command, partitioned)
         if isinstance(command, DefineQueue):

@@ -49,11 +49,13 @@ def pause_by_worker(model: ModelState, meta: Meta, released_from: Queue, lease_i
     """Pause the queue because a worker requested it while releasing messages, unless the queue is already paused for at
     least as long.
     """
-    worker, until_ms = released_from.workers.get(lease_id), meta.wall_ms + min(pause_ms, _HOUR_MS)
+    worker = released_from.workers.get(lease_id)
+    until_ms = meta.wall_ms + min(pause_ms, _HOUR_MS)
     pause = Pause("" if worker is None else worker.name, is_by_worker=True, since_ms=meta.wall_ms, until_ms=until_ms)
     for queue in name_and_queues(model, released_from.key)[1]:
         if not queue.settings.paused:
-            queue.settings, queue.pause = replace(queue.settings, paused=True), pause
+            queue.settings = replace(queue.settings, paused=True)
+            queue.pause = pause
         elif queue.pause is not None and (queue.pause.until_ms or until_ms) < until_ms:
             queue.pause = replace(pause, since_ms=queue.pause.since_ms)
 
@@ -62,5 +64,6 @@ def end_pause(model: ModelState, key: str) -> int:
     """Resume the queue with all its partitions, and return the number of resumed queues."""
     _, queues = name_and_queues(model, key)
     for queue in queues:
-        queue.settings, queue.pause = replace(queue.settings, paused=False), None
+        queue.settings = replace(queue.settings, paused=False)
+        queue.pause = None
     return len(queues)

@@ -74,6 +74,7 @@ def _lift(model: ModelState, command: commands.LiftQuarantine) -> Reply:
         return Refused("move_unfinished")
     for key, queue in model.queues.items():
         if model.owner_of_queue(key) == command.owner:
-            queue.is_quarantined, queue.announce_all = False, True
+            queue.is_quarantined = False
+            queue.announce_all = True
             queue.excused_leases = set(queue.leases)
     return replies.QuarantineLifted(model.quarantines.pop(command.owner))

@@ -52,8 +52,11 @@ def purge_queue(model: ModelState, command: commands.PurgeQueue, queue: Queue) -
         model.last_queue += 1
         _forget_outcomes(model, queue.number)
         queue.number = model.last_queue
-        queue.messages, queue.leases, queue.retention_check_ms = [], {}, None
-        queue.redrive, queue.redrives = None, []
+        queue.messages = []
+        queue.leases = {}
+        queue.retention_check_ms = None
+        queue.redrive = None
+        queue.redrives = []
         queue.copies = []
         queue.counts["removed"] += count
     return replies.Purged(count)
@@ -94,7 +97,8 @@ def toggles_group_limit(queue: Queue, settings: QueueSettings) -> bool:
 
 
 def apply_settings(queue: Queue, settings: QueueSettings, command: DefineQueue) -> None:
-    old_retention_ms, queue.settings = queue.settings.retention_ms, settings
+    old_retention_ms = queue.settings.retention_ms
+    queue.settings = settings
     asks_for_pause = command.settings.paused and (command.only is None or "paused" in command.only)
     if not settings.paused or (asks_for_pause and queue.pause is not None and queue.pause.until_ms is not None):
         queue.pause = None

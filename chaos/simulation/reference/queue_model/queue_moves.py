@@ -26,12 +26,14 @@ from raftq.replication.state_machine import Meta
 
 
 def move_messages(model: ModelState, meta: Meta, command: MoveMessages) -> Reply:
-    queues, targets = _queues(model, command.queue), _queues(model, command.target)
+    queues = _queues(model, command.queue)
+    targets = _queues(model, command.target)
     if model.version < command.since:
         return TOO_EARLY if command.queue in model.queues else UNKNOWN_QUEUE
     if (refusal := _refusal(model, command, queues)) is not None:
         return refusal
-    is_partitioned, reply = command.queue in model.partitioned, MessagesMoved(0, 0, True, not targets)
+    is_partitioned = command.queue in model.partitioned
+    reply = MessagesMoved(0, 0, True, not targets)
     source = _first_partition(queues[0])
     signals, counts = _check_signals(model, meta, source, targets)
     if counts.refused and not isinstance(command, commands.MoveSkippingSignals):
@@ -96,13 +98,17 @@ def _refusal(model: ModelState, command: MoveMessages, queues: list[Queue]) -> R
 
 
 def _step(model: ModelState, meta: Meta, queue: Queue, named_target: str, target: str) -> int:
-    is_quarantined, moved, size = model.receiver(queue.key) != queue.key, 0, 0
+    is_quarantined = model.receiver(queue.key) != queue.key
+    moved = 0
+    size = 0
     moved_max = queue_moves.step_messages_max(model.version)
     for message in sorted(queue.messages, key=lambda message: message.number):
         if message.moved_to is None and moved < moved_max and size < queue_moves.STEP_BYTES_MAX:
             _copy(model, meta, queue, message, target)
-            message.moved_to, message.part = named_target, None
-            moved, size = moved + 1, size + len(message.data)
+            message.moved_to = named_target
+            message.part = None
+            moved = moved + 1
+            size = size + len(message.data)
             if not is_quarantined:
                 queue.messages.remove(message)
     queue.counts["redriven"] += moved
@@ -127,7 +133,8 @@ def _copy(model: ModelState, meta: Meta, queue: Queue, older: Message, target_ke
     due_ms = max(due_ms, meta.wall_ms + 1) if expires_ms == meta.wall_ms and not is_finished else due_ms
     due_ms = max(due_ms, meta.wall_ms + 1) if message.awaited_name is not None else due_ms
     if due_ms > meta.wall_ms:
-        message.state, message.due_ms = "delayed", due_ms
+        message.state = "delayed"
+        message.due_ms = due_ms
         message.failures, message.deliveries = counts
     if not any(other.replace_key == replace_key and not other.superseded for other in target.messages):
         message.replace_key = replace_key

@@ -51,7 +51,8 @@ def define_with_metadata(model: ModelState, meta: Meta, command: commands.Define
     if model.version < command.since:
         return TOO_EARLY
     key = command.queue
-    before, only = model.metadata.get(key, {}), command.only
+    before = model.metadata.get(key, {})
+    only = command.only
     metadata: dict[str, str] | None = before
     if command.only_new and (key in model.queues or key in model.partitioned):
         only = []

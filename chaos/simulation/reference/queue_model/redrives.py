@@ -66,7 +66,8 @@ def step_redrive(
     if not more:
         redrive.end("done", meta.wall_ms)
     else:
-        due_ms, per_second = redrive.due_ms or 0, command.per_second
+        due_ms = redrive.due_ms or 0
+        per_second = command.per_second
         throttled_ms = max(due_ms + moved * 1000 // per_second, meta.wall_ms - 1_000) if per_second and moved else 0
         redrive.due_ms = throttled_ms or meta.wall_ms + 1
     return scanned, size

@@ -58,7 +58,8 @@ def apply_to_schedule(model: ModelState, meta: Meta, command: Any) -> Reply:
         return replies.Ticked(state.passed)
     number = state.passed + 1
     tick_attributes = {"schedule": command.schedule.partition("/")[2], "tick": number, "tick_at_ms": command.at_ms}
-    enqueued, duplicates = _total(model, "enqueued"), _total(model, "duplicates")
+    enqueued = _total(model, "enqueued")
+    duplicates = _total(model, "duplicates")
     reply = _enqueue_tick(model, meta, definition, tick_attributes)
     state.failure = reply.reason if isinstance(reply, Refused) else ""
     sent_nothing = _total(model, "enqueued") == enqueued and _total(model, "duplicates") > duplicates

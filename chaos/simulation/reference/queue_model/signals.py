@@ -66,7 +66,8 @@ def check_copies(
     meta: Meta, signals: Signals, target: Queue | None, is_from_source: Callable[[Message], bool]
 ) -> tuple[Signals, SignalsCopied]:
     """Return the signals that the target accepts, and the counts."""
-    accepted, reply = {}, SignalsCopied(len(signals))
+    accepted = {}
+    reply = SignalsCopied(len(signals))
     for name, (expires_ms, value) in signals.items():
         if expires_ms <= meta.wall_ms:
             continue
@@ -102,7 +103,8 @@ def wake_if_signalled(model: ModelState, queue: Queue, message: Message) -> None
     name = message.awaited_name
     if message.state != "delayed" or name is None or (value := _stored(queue, name)) is None:
         return
-    message.data, queue.announce_all = message_format.with_signal(message.data, value), True
+    message.data = message_format.with_signal(message.data, value)
+    queue.announce_all = True
     if model.message_options.is_overdue(queue, message, model.version):
         message.due_ms = queue.now_ms + 1
     else:

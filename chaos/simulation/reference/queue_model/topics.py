@@ -87,7 +87,8 @@ def _subscribe_durable(meta: Meta, command: commands.SubscribeDurable, topic: To
     if message_filter is None or command.replaces_filter:
         message_filter = filters.parse(command.filter)
         topic.filter_texts[command.queue] = command.filter
-    topic.subscriptions[command.queue], topic.durable[command.queue] = (message_filter, index), metadata
+    topic.subscriptions[command.queue] = (message_filter, index)
+    topic.durable[command.queue] = metadata
     return replies.TopicDefined(created=before is None)
 
 
@@ -208,7 +209,8 @@ def publish(model: ModelState, meta: Meta, command: commands.Publish, topic: Top
             grouped = model.queues[target].settings.max_leased_per_group is not None
             copies += len(share) * (2 * grouped + 10 * (partitioned is not None))
             for _, part in share:
-                [dedup_id], [replace_key] = part.dedup_ids or [None], part.replace_keys or [None]
+                [dedup_id] = part.dedup_ids or [None]
+                [replace_key] = part.replace_keys or [None]
                 if dedup_id is not None:
                     copies += 6 if dedup_id.startswith(HELD_PREFIX) else 1
                 copies += 0 if replace_key is None else 5
@@ -221,7 +223,8 @@ def publish(model: ModelState, meta: Meta, command: commands.Publish, topic: Top
         whole = [part for target, _, parts in plan if target is queue for part in parts]
         if check_limits(model, whole, queue):
             return Refused("full", queue=queue.key)
-    stored, duplicates = [0] * len(singles), [0] * len(singles)
+    stored = [0] * len(singles)
+    duplicates = [0] * len(singles)
     for index, (queue, positions, parts) in enumerate(plan):
         messages = [(0, 0, 0, True)] * len(singles)
         for position, message in zip(positions, store_messages(model, meta, parts, queue).messages(), strict=True):

@@ -129,7 +129,8 @@ def _operation_failures(model: ModelState, command: commands.Transact) -> list[O
         elif queue is None:
             failures.append(OperationFailure(at, "unknown_queue"))
         else:
-            results, held = [], set()
+            results = []
+            held = set()
             for slots in named_slots(operation, queue):
                 results.append(bytearray())
                 for slot in slots:
