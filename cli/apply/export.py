@@ -23,7 +23,9 @@ Skip = Callable[[str], None]
 
 async def read_cluster(client: AsyncClient, name: str, prefix: str, skip: Skip) -> Table:
     """Return the content of the file."""
-    queues, topics, schedules = await _queues(client, prefix, skip), {}, {}
+    queues = await _queues(client, prefix, skip)
+    topics = {}
+    schedules = {}
     for topic in await client.topics(prefix=prefix):
         topics[topic["name"]] = {"partitions": topic["partitions"]} if topic["partitions"] else {}
         for found in await if_exists(client.subscriptions(topic["name"])) or []:

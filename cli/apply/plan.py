@@ -43,7 +43,9 @@ async def make_plan(declared: Declarations, client: AsyncClient) -> Plan:
 
 class _Planner:
     def __init__(self, declared: Declarations, client: AsyncClient) -> None:
-        self._declared, self._client, self._error = declared, client, declared.error
+        self._declared = declared
+        self._client = client
+        self._error = declared.error
         self._plan = Plan()
         #: Deletions come last, so that a run which fails earlier deletes nothing.
         self._deletions: list[Change] = []
@@ -63,7 +65,8 @@ class _Planner:
         modes = await read_each([name for name in queues if name not in missing], partial(archive_mode, self._client))
         deferred = []
         for name in self._dead_letter_queues_first():
-            settings, state = queues[name].settings, states[name]
+            settings = queues[name].settings
+            state = states[name]
             await self._check_queue(name, state)
             # In a circle of dead-letter queues, the node would create the next queue without its partitions.
             if (dead := settings.get("dead_letter_queue")) in missing and state is None:
@@ -83,7 +86,8 @@ class _Planner:
 
     def _dead_letter_queues_first(self) -> list[str]:
         """Order the queues so that no queue creates a declared dead-letter queue with the default settings."""
-        queues, ordered = self._declared.queues, dict[str, None]()
+        queues = self._declared.queues
+        ordered = dict[str, None]()
         for first in queues:
             chain: dict[str, None] = {}
             name = first
@@ -95,7 +99,8 @@ class _Planner:
 
     async def _check_queue(self, name: str, state: Table | None) -> None:
         """Refuse the combinations of settings that a node would refuse."""
-        path, settings = ("queues", name), self._declared.queues[name].settings
+        path = ("queues", name)
+        settings = self._declared.queues[name].settings
         after = (state or {}) | settings
         if state is not None and after.get("partitions") != state.get("partitions"):
             cause = f"the queue has {state.get('partitions') or 'no'} partitions, and their number cannot change"
@@ -129,13 +134,16 @@ class _Planner:
         self._plan.changes.append(change)
         if None in differences.get("max_leased_per_group", ()):
             await self._check_group_limit(name, {"name": name} | kept | settings)
-        old, new, dead = state["retention_seconds"], after["retention_seconds"], after["dead_letter_queue"]
+        old = state["retention_seconds"]
+        new = after["retention_seconds"]
+        dead = after["dead_letter_queue"]
         if new is not None and (old is None or new < old or (dead is None and "dead_letter_queue" in differences)):
             await self._check_retention(change, new, dead, partition_names(name, state))
 
     async def _check_group_limit(self, name: str, wanted: Table) -> None:
         """Refuse to add or remove `max_leased_per_group` if the queue has messages, or if that would end a pause."""
-        path, stats = ("queues", name, "max_leased_per_group"), await self._client.stats(name)
+        path = ("queues", name, "max_leased_per_group")
+        stats = await self._client.stats(name)
         if count := stats["ready"] + stats["leased"] + stats["delayed"]:
             cause = f"can be added or removed only while the queue is empty, and it has {count:,} messages"
             mode = self._declared.queues[name].archive or await archive_mode(self._client, name)
@@ -143,7 +151,8 @@ class _Planner:
             raise self._error(path, f"{cause}. {complete_commands(advice)}")
         for partition in partition_names(name, wanted) if wanted["max_leased_per_group"] is None else ():
             if any(group.pause for group in await self._client.groups(partition)):
-                cause, command = "removing it would end the pause of a group", suggest("queues groups", partition)
+                cause = "removing it would end the pause of a group"
+                command = suggest("queues groups", partition)
                 raise self._error(path, f"{cause}: resume the groups that `{command}` lists")
 
     async def _refuse_partition(self, name: str) -> None:
@@ -167,7 +176,8 @@ class _Planner:
                 is_too_old = stats[state] > 0 and await has_retry_beyond(self._client, partitions, state, seconds)
                 if is_too_old is not False:
                     doubt = "" if is_too_old else ", unless they are younger (their age could not be read)"
-                    change.discards, change.remark = True, f"DISCARDS up to {stats[state]:,} {noun}{doubt}"
+                    change.remark = f"DISCARDS up to {stats[state]:,} {noun}{doubt}"
+                    change.discards = True
                     return
             if ready := stats["ready"]:
                 change.remark = f"also applies to {ready:,} ready messages, which expire unless delivered in time"
@@ -223,7 +233,8 @@ class _Planner:
                         cause = f"a topic or a queue can have at most {SUBSCRIPTIONS_MAX} subscriptions"
                         raise self._error(path, f"{cause}: remove some first")
                 if differences := _json_differences({"filter": old}, {"filter": conditions}):
-                    run, name = _request("subscribe", topic, queue, conditions), f"of {queue} to {topic}"
+                    run = _request("subscribe", topic, queue, conditions)
+                    name = f"of {queue} to {topic}"
                     change = Change("create" if old is None else "change", "subscription", name, run, differences)
                     self._plan.changes.append(change)
             for topic in current[queue]:
@@ -251,7 +262,8 @@ class _Planner:
                 self._delete("schedule", name, _request("delete_schedule", name))
 
     async def _schedule(self, name: str, request: Table, state: Mapping[str, Any] | None) -> None:
-        path, owner = ("schedules", name), None if state is None else values.owner_of(state)
+        path = ("schedules", name)
+        owner = None if state is None else values.owner_of(state)
         if owner not in (None, self._declared.name):
             raise self._error(path, f"the schedule belongs to the file named {owner!r}: choose another name for it")
         if name in self._declared.disabled_schedules:

@@ -34,7 +34,8 @@ async def if_exists(request: Awaitable[T]) -> T | None:
 
 async def read_each(names: Iterable[str], read: Callable[[str], Awaitable[T]]) -> dict[str, T]:
     """Read several names at a time, since a CI runner may be far from the cluster. Raises the first error."""
-    pending, results = list(names), {}
+    pending = list(names)
+    results = {}
     for start in range(0, len(pending), _CONCURRENT_READS):
         chunk = pending[start : start + _CONCURRENT_READS]
         for name, result in zip(chunk, await asyncio.gather(*map(read, chunk), return_exceptions=True), strict=True):

@@ -62,7 +62,8 @@ def archive() -> None:
         )
     echo("\n".join(output.completeness_lines(overview)))
     if overview.queues:
-        first, total = overview.queues[0], sum(queue.bytes for queue in overview.queues)
+        first = overview.queues[0]
+        total = sum(queue.bytes for queue in overview.queues)
         echo(f"{first.name} uses most of it: {first.bytes / total:.0%}\n")
         rows = [(queue.name, f"{queue.messages:,}", _size(queue.bytes)) for queue in overview.queues[:_QUEUES_SHOWN]]
         print_table([("queue", "messages", "size"), *rows], head=True)

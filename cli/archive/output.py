@@ -24,7 +24,8 @@ _PAGE_MESSAGES = 500
 
 async def pages(client: AsyncClient, queue: str, count: int | None = None, **query: Any) -> AsyncIterator[ArchivePage]:
     """Yield the pages of a query, with at most `count` messages in all."""
-    cursor, found = None, 0
+    cursor = None
+    found = 0
     while count is None or found < count:
         limit = _PAGE_MESSAGES if count is None else min(count - found, _PAGE_MESSAGES)
         page = await client.archived(queue, limit=limit, cursor=cursor, **query)

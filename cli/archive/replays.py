@@ -238,7 +238,8 @@ def confirm_purge(queue: str, question: str, yes: bool) -> None:
 
 async def _undo_sentence(client: AsyncClient, queue: str) -> str:
     try:
-        settings, size = await client.archive_settings(queue), (await client.stats(queue))["bytes"]
+        settings = await client.archive_settings(queue)
+        size = (await client.stats(queue))["bytes"]
     except NotFound:  # there is no such queue, or the nodes are older than the archive
         return "This cannot be undone."
     if not settings.enabled:

@@ -46,7 +46,8 @@ class ExpiringQueues:
 
     def _describe(self, backup_ms: int, until_ms: int) -> Iterator[str]:
         for queue in self._queues:
-            retention_ms, target = queue.settings.retention_ms or 0, queue.settings.dead_letter_queue
+            retention_ms = queue.settings.retention_ms or 0
+            target = queue.settings.dead_letter_queue
             are_all_old = backup_ms + retention_ms <= until_ms
             is_timer_due = queue.retention_due_ms is not None and queue.retention_due_ms <= until_ms
             count = queue.ready + queue.leased + queue.delayed
@@ -54,5 +55,6 @@ class ExpiringQueues:
                 continue
             amount = f"all {count:,}" if are_all_old and not queue.delayed else f"up to {count:,}"
             fate = "discarded" if target is None else f"moved to {target.removeprefix('default/')}"
-            name, retention = queue.key.removeprefix("default/"), format_duration(retention_ms / 1000)
+            name = queue.key.removeprefix("default/")
+            retention = format_duration(retention_ms / 1000)
             yield f"  {name} (retention {retention}): {amount} messages will be {fate}"

@@ -44,7 +44,8 @@ def _as_json(backup: OfflineBackup, size: int) -> dict[str, Any]:
 
 
 def _lines(backup: OfflineBackup, file: str | None, size: int) -> Iterator[str]:
-    head, failed = backup.head, backup.failed
+    head = backup.head
+    failed = backup.failed
     yield f"saved cluster {head.cluster_id} at entry {head.index:,} to {file or 'standard output'}: {size:,} bytes"
     when = f", and the state of {format_utc(wall_ms)}" if (wall_ms := backup_time_ms(head)) else ""
     log = f"the log of {backup.log_from}" if backup.has_log else "no log"

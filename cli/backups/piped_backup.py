@@ -59,7 +59,8 @@ def _folder_for_copy(data: Path | None) -> Path:
 
 def _is_in_memory(folder: Path) -> bool:
     try:
-        device, mounts = folder.stat().st_dev, _MOUNTS.read_text(encoding="utf-8", errors="replace").splitlines()
+        device = folder.stat().st_dev
+        mounts = _MOUNTS.read_text(encoding="utf-8", errors="replace").splitlines()
     except OSError:  # only Linux has this file
         return False
     number = f" {os.major(device)}:{os.minor(device)} "

@@ -118,7 +118,8 @@ def recover(
         if data is not None:
             raise click.UsageError("--config already names the data folder: leave out --data")
         settings = config_sources.load({}, os.environ, settings_file)
-        data, peer_address = settings.data, peer_address or settings.public_peer_address
+        data = settings.data
+        peer_address = peer_address or settings.public_peer_address
     if data is None or folders:
         raise click.UsageError("add --data FOLDER or --config FILE of the node to recover, or --look FOLDER ...")
     if serve_again:
@@ -270,7 +271,9 @@ def _compare_folders(folders: tuple[Path, ...]) -> None:
 
     Then raise Fatal if any folder is not the data folder of a stopped node.
     """
-    summaries, lines, refusals = list[FolderSummary](), list[str](), list[Fatal]()
+    summaries = list[FolderSummary]()
+    lines = list[str]()
+    refusals = list[Fatal]()
     for folder in folders:
         try:
             summaries.append(recovery.inspect_folder(folder))
@@ -343,7 +346,8 @@ class _LocalCluster:
         if self._node is None:
             return None
         folder = self._data.parent
-        start, add = suggest("up", data=folder), suggest("cluster add", "NODE", data=folder)
+        start = suggest("up", data=folder)
+        add = suggest("cluster add", "NODE", data=folder)
         return f"start it: {start}. Then add other nodes: {add}"
 
     def unlock(self) -> None:

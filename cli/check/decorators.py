@@ -28,7 +28,8 @@ class Layer(NamedTuple):
 
 def layers(function: Any) -> Iterator[Layer]:
     """Yield the wrappers from the outside in, and then the decorated function."""
-    gets_same_arguments, innermost = True, inspect.unwrap(function)
+    gets_same_arguments = True
+    innermost = inspect.unwrap(function)
     while True:
         if inspect.isfunction(function):
             yield Layer(inspect.signature(function, **_OPTIONS), gets_same_arguments)

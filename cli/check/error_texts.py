@@ -43,7 +43,8 @@ def describe(error: BaseException, declared: Collection[str]) -> str:
     found = _MSGSPEC_PATH.fullmatch(str(error))
     if found is None or not isinstance(error, msgspec.ValidationError) or error.__cause__ is not None:
         return f"a validator raised {type(error.__cause__ or error).__name__}"
-    text, path = found[1], re.sub(r"\[\d+\]", "[]", found[2] or "").replace("[...]", ".*").removeprefix(".")
+    text = found[1]
+    path = re.sub(r"\[\d+\]", "[]", found[2] or "").replace("[...]", ".*").removeprefix(".")
     if field := _MSGSPEC_FIELD.fullmatch(text):
         name = safe_name(field[3]) if field[1] else unknown_name(field[3])
         return f"{field[1] or field[2]} field `{join(path, name)}`"
@@ -53,7 +54,9 @@ def describe(error: BaseException, declared: Collection[str]) -> str:
 
 
 def _pydantic_text(detail: Mapping[str, Any], declared: Collection[str]) -> str:
-    path, steps, field_error = "", detail["loc"], _FIELD_ERRORS.get(detail["type"])
+    path = ""
+    steps = detail["loc"]
+    field_error = _FIELD_ERRORS.get(detail["type"])
     for index, step in enumerate(steps, 1):
         is_field = field_error is not None and index == len(steps)
         undeclared = unknown_name(step) if is_field and step not in declared else "*"

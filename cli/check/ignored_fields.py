@@ -45,7 +45,9 @@ def ignored_fields(body: Any, value: Any, declared: Collection[str], path: str =
 
 def declared_names(kind: Any) -> frozenset[str]:
     """Return the names and aliases of the fields of a type and of all its nested types."""
-    names, pending, seen = set[str](), [kind], set[type]()
+    names = set[str]()
+    pending = [kind]
+    seen = set[type]()
     for nested in pending:
         for part in pydantic_types.parts(nested):
             if isinstance(part, type) and part not in seen:

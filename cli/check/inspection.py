@@ -50,7 +50,8 @@ class _Unleased:
     parts = Delivery.parts
 
     def __init__(self, message: Message) -> None:
-        self.body, self.attributes = message.body, message.attributes
+        self.body = message.body
+        self.attributes = message.attributes
 
     def for_threads(self) -> _Unleased:
         return self
@@ -60,7 +61,8 @@ class Inspector:
     """bindings: the worker's bindings of one queue, with their client. There are several if handlers have `groups`."""
 
     def __init__(self, worker: Worker, bindings: Sequence[QueueBinding]) -> None:
-        self._worker, self._bindings = worker, bindings
+        self._worker = worker
+        self._bindings = bindings
         self.handlers = [handler for binding in bindings for handler in binding.handlers]
         self._declared = {
             handler: declared_names(body.kind) for handler in self.handlers if (body := handler.parameters.body)
@@ -142,7 +144,8 @@ class Inspector:
 
     def _mismatch(self, handler: Handler, error: Exception) -> Problem:
         cause = error.__cause__ if isinstance(error, Rejected) else None
-        reason, unless = describe(cause or error, self._declared[handler]), ""
+        reason = describe(cause or error, self._declared[handler])
+        unless = ""
         if self._worker._middlewares and not isinstance(handler, BulkHandler):
             unless = ", unless a middleware rewrites it"
         elif isinstance(cause, Exception) and _may_pass(cause, self._declared[handler]):
@@ -153,7 +156,8 @@ class Inspector:
 
 def _is_untyped(kind: Any) -> bool:
     """Return whether a type says nothing about the fields of a body, as `Any`, `dict | None` and `list[dict]` do."""
-    origin, arguments = get_origin(kind) or kind, [each for each in get_args(kind) if each is not ...]
+    origin = get_origin(kind) or kind
+    arguments = [each for each in get_args(kind) if each is not ...]
     if origin in (Union, UnionType):
         return any(map(_is_untyped, arguments))
     if origin in _CONTAINERS:

@@ -68,7 +68,9 @@ class QueueReport:
     """worker: MODULE:NAME, or None for a queue that no worker handles."""
 
     def __init__(self, queue: str, namespace: str | None, worker: str | None) -> None:
-        self.queue, self.namespace, self.worker = queue, namespace, worker
+        self.queue = queue
+        self.namespace = namespace
+        self.worker = worker
         #: Number of checked messages by source.
         self.checked: dict[Source, int] = {}
         self.handlers: dict[str, HandlerReport] = {}
@@ -95,7 +97,8 @@ class QueueReport:
     def count(self, origin: Origin, verdict: Verdict) -> None:
         """Count a checked message and its problems."""
         self.checked[origin.source] = self.checked.get(origin.source, 0) + 1
-        counted, levels = set[str](), list[Level]()
+        counted = set[str]()
+        levels = list[Level]()
         for level, text, details, rejects in verdict.problems:
             rejects |= level == "error"
             if level == "error" and origin.source in ("failed", "dead"):  # the deployment is not what broke it
@@ -106,7 +109,9 @@ class QueueReport:
             finding.rejects |= rejects
             levels.append(level)
             if finding.example is None or LEVELS.index(level) < LEVELS.index(finding.level):
-                finding.level, finding.example, finding.details = level, origin, details
+                finding.level = level
+                finding.example = origin
+                finding.details = details
             if text not in counted:
                 counted.add(text)
                 finding.counts[origin.source] = finding.counts.get(origin.source, 0) + 1

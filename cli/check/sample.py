@@ -20,7 +20,8 @@ class Sample:
     """The sample of one queue's archive. inspector: None if no worker handles the queue."""
 
     def __init__(self, report: QueueReport, inspector: Inspector | None) -> None:
-        self._report, self._inspector = report, inspector
+        self._report = report
+        self._inspector = inspector
         self._counts = Counter[tuple[str | None, object]]()
 
     def admit(self, message: Message) -> bool:

@@ -57,7 +57,8 @@ async def check_workers(
             for queue, own in by_queue.items():
                 client = own[0].client
                 assert client is not None
-                sources, key = by_client[client], (repr(client), await client.resolve_namespace())
+                sources = by_client[client]
+                key = (repr(client), await client.resolve_namespace())
                 namespaces.setdefault(key, (sources, []))[1].extend(own)
                 if not queues or queue in queues:
                     reports.append(report := QueueReport(queue, client.namespace, name))

@@ -27,7 +27,10 @@ class Sources:
     """The sources of one namespace of a cluster. For `prefix`, `since` and `limit`, see `raftq check --help`."""
 
     def __init__(self, client: AsyncClient, prefix: str | None, since: datetime | None, limit: int) -> None:
-        self.client, self._prefix, self._since, self._limit = client, prefix, since, limit
+        self.client = client
+        self._prefix = prefix
+        self._since = since
+        self._limit = limit
         self._settings: dict[str, QueueState | None] = {}
         self._schedules: list[ScheduleState] | None = None
         self.has_all_schedules = True
@@ -80,18 +83,22 @@ class Sources:
         """
         left = self._limit
         for partition in await self.partitions(queue):
-            end, cursor = (await self.client.peek(partition, state="any", cursor="end")).cursor, None
+            end = (await self.client.peek(partition, state="any", cursor="end")).cursor
+            cursor = None
             while cursor is None or _is_before(cursor, end):
                 limit = min(left + 1, _PAGE_MESSAGES)
                 page = await self.client.peek(partition, state="any", limit=limit, cursor=cursor)
-                messages, cursor = [each for each in page.messages if _is_before(each.id, end)], page.cursor
+                messages = [each for each in page.messages if _is_before(each.id, end)]
+                cursor = page.cursor
                 yield messages[:left]
                 if (left := left - len(messages)) < 0:
                     raise Incomplete(f"{queue} has more than {self._limit:,} messages: raise --limit")
 
     async def recent(self, queue: str, is_enough: Callable[[], Awaitable[bool]]) -> AsyncIterator[Sequence[Message]]:
         """Yield pages of acked messages, newest first. Raises Incomplete if the archive does not keep their bodies."""
-        left, cursor, lacks_bodies = max(self._limit, _PAGE_MESSAGES), None, False
+        left = max(self._limit, _PAGE_MESSAGES)
+        cursor = None
+        lacks_bodies = False
         while left and not lacks_bodies and not await is_enough():
             limit = min(left, _PAGE_MESSAGES)
             page = await self.client.archived(queue, since=self._since, outcomes=["acked"], limit=limit, cursor=cursor)
@@ -99,7 +106,8 @@ class Sources:
             lacks_bodies |= page.mode != "on" or not all(message.has_body for message in page.messages)
             if not page.enabled or page.mode == "off":
                 raise Incomplete("the archive is off")
-            left, cursor = (left - len(page.messages) if page.cursor else 0), page.cursor
+            left = left - len(page.messages) if page.cursor else 0
+            cursor = page.cursor
         if lacks_bodies:
             raise Incomplete("the archive has no bodies")
 
@@ -155,7 +163,8 @@ def _is_before(position: str, end: str | None) -> bool:
     """Compare a message id or a cursor with a cursor. Both begin with the number of the queue, which a purge changes,
     and end with a sequence number.
     """
-    numbers, last = position.split("-"), str(end).split("-")
+    numbers = position.split("-")
+    last = str(end).split("-")
     return numbers[0] == last[0] and int(numbers[-1]) < int(last[-1])
 
 

@@ -215,8 +215,10 @@ class _JoinProgress:
     """Prints the progress of a joining node until it has caught up and the node that it replaces is removed."""
 
     def __init__(self, node: str, replaces: str | None) -> None:
-        self._node, self._replaces = node, replaces
-        self._last_line, self._copy = "", CopyStatus()
+        self._node = node
+        self._replaces = replaces
+        self._last_line = ""
+        self._copy = CopyStatus()
         self._reachable_at = time.monotonic()
 
     async def follow(self, client: AsyncClient) -> None:
@@ -229,7 +231,8 @@ class _JoinProgress:
 
     def _is_complete(self, cluster: Cluster) -> bool:
         members = {member.id: member for member in cluster.nodes}
-        member, leader = members.get(self._node), members.get(cluster.leader or "")
+        member = members.get(self._node)
+        leader = members.get(cluster.leader or "")
         if member is None or leader is None:  # the responding node is behind, or there is currently no leader
             self._check_stall_timeout()
             return False
@@ -373,7 +376,8 @@ class _LocalCluster:
         """Add the node as a member. Return the log index of the change, or None if an interrupted run
         already added it.
         """
-        node, url = new_node.id, self._other_urls(new_node.id)
+        node = new_node.id
+        url = self._other_urls(new_node.id)
         if replaces != node:
             members = call_cluster(lambda client: client.cluster(), hints=_HINTS, url=url).nodes
             if any(member.id == node for member in members):
@@ -392,7 +396,8 @@ class _LocalCluster:
             restored = []
             for entry in state.nodes:
                 if (previous := before.find(entry.id)) is not None:
-                    previous.pid, previous.kept_down = entry.pid, entry.kept_down
+                    previous.pid = entry.pid
+                    previous.kept_down = entry.kept_down
                     restored.append(previous)
                 elif entry.id != node:
                     restored.append(entry)

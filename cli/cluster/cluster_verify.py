@@ -60,7 +60,8 @@ async def _run(client: AsyncClient) -> Verification:
     if older := [node.id for node in cluster.nodes if node.id == cluster.leader and _is_older(node.version)]:
         advice = "transfer the leadership to an upgraded node, or compare the digests of GET /v1/cluster/digest"
         raise Fatal(Exit.REFUSED, f"the leader {older[0]} is older than 0.5.0, and cannot verify: {advice}")
-    index, idle_polls = await client.start_verification(), 0
+    index = await client.start_verification()
+    idle_polls = 0
     while idle_polls < _IDLE_POLLS_MAX:
         cluster = await client.cluster()
         if cluster.verification is not None and cluster.verification.index >= index:
@@ -81,7 +82,8 @@ def _details(verification: Verification) -> str:
 
 def status_lines(cluster: Cluster) -> Iterator[str]:
     """Yield the lines that describe the last verification, and the damaged nodes."""
-    last, running = cluster.verification, "; one is running" * cluster.verifying
+    last = cluster.verification
+    running = "; one is running" * cluster.verifying
     if last is None:
         yield f"last verification of the data: none yet{running}"
     else:

@@ -14,7 +14,8 @@ _WITHOUT_ROUTE = ("0.1.", "0.2.", "0.3.")
 #: Leaders of these versions forgive 1,000 missing entries of any size.
 _WITHOUT_SIZES = (*_WITHOUT_ROUTE, "0.4.", "0.5.", "0.6.", "0.7.", "0.8.")
 #: Under such a leader, the missing entries count as small if a voter gets them within these polls.
-_POLLS, _POLL_SECONDS = 10, 0.1
+_POLLS = 10
+_POLL_SECONDS = 0.1
 
 
 def check_restarts(read_cluster: Callable[[], Cluster], read_restarts: Callable[[], Restarts]) -> list[Restart]:

@@ -151,7 +151,8 @@ def resolve_credentials(url: str | None = None) -> Credentials:
     """
     options = click.get_current_context().meta
     url = url or options.get("raftq.url")
-    ca, data = options.get("raftq.ca"), options.get("raftq.data")
+    ca = options.get("raftq.ca")
+    data = options.get("raftq.data")
     if ca is None:
         folder = data or LOCAL_CLUSTER
         state = _read_local_cluster(folder) if data or not url else _local_cluster_with_url(url)
@@ -280,7 +281,8 @@ class _WarningFormatter(logging.Formatter):
 @contextlib.contextmanager
 def _warnings_on_stderr() -> Iterator[None]:
     """Print the client's log warnings to stderr, for example that it is waiting for the cluster."""
-    handler, log = logging.StreamHandler(), logging.getLogger("raftq.client")
+    handler = logging.StreamHandler()
+    log = logging.getLogger("raftq.client")
     handler.setFormatter(_WarningFormatter())
     log.addHandler(handler)
     try:

@@ -15,13 +15,17 @@ _REPEAT_SECONDS: Final = 5.0
 class CopyStatus:
     def __init__(self) -> None:
         self._stage: str | None = None
-        self._line, self._changed_at = "", 0.0
+        self._line = ""
+        self._changed_at = 0.0
 
     def line(self, member: ClusterNode) -> str:
         """Return the line to show for `member`, or "" if it copies nothing."""
         now = time.monotonic()
         if member.copy_stage != self._stage or now - self._changed_at >= _REPEAT_SECONDS:
-            self._stage, self._line, self._changed_at = member.copy_stage, _describe(member), now
+            description = _describe(member)
+            self._stage = member.copy_stage
+            self._line = description
+            self._changed_at = now
         return self._line
 
 

@@ -34,7 +34,8 @@ async def require_local_node(read_state: Callable[[], LocalClusterState | None])
     read_state: returns the state of the cluster that `raftq up` has created in the current folder.
     """
     loop = asyncio.get_running_loop()
-    deadline, timeout = loop.time() + (_WAIT_SECONDS if _is_typed() else math.inf), asyncio.timeout(None)
+    deadline = loop.time() + (_WAIT_SECONDS if _is_typed() else math.inf)
+    timeout = asyncio.timeout(None)
     timer: asyncio.TimerHandle | None = None
     urls: Sequence[str] = ()
     is_absent = False

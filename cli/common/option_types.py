@@ -151,7 +151,8 @@ def resolve_period_end(end: datetime | time, start: datetime | None, now: dateti
     """
     if isinstance(end, datetime):
         return end
-    day, today = timedelta(days=1), datetime.combine(now.astimezone(UTC), end)
+    day = timedelta(days=1)
+    today = datetime.combine(now.astimezone(UTC), end)
     if start is None or start < now - day:
         return today
     if today - day >= start:

@@ -57,7 +57,8 @@ def _start(command: str, later_words: Sequence[str]) -> str:
 
     If the last word of `command` is no subcommand, it follows the options.
     """
-    words, context = command.split(), click.get_current_context(silent=True)
+    words = command.split()
+    context = click.get_current_context(silent=True)
     options = {} if context is None or "--data" in later_words else _user_options(context)
     if context is None or not options:
         return f"raftq {command}"
@@ -73,12 +74,14 @@ def _start(command: str, later_words: Sequence[str]) -> str:
 
 def _accepted_options(root: click.Context, words: Sequence[str]) -> tuple[int, set[str]]:
     """Return how many of the words name a subcommand, and the connection options of that subcommand."""
-    command, length = root.command, 0
+    command = root.command
+    length = 0
     try:
         for word in words:
             if not isinstance(command, click.Group) or (member := command.get_command(root, word)) is None:
                 break
-            command, length = member, length + 1
+            command = member
+            length = length + 1
     except ModuleNotFoundError:  # a command for a node's machine, and only the client is installed here
         return 0, set()
     # Connection options are not exposed. The --namespace of `raftq tokens create` is, and has another meaning.
@@ -90,7 +93,8 @@ def _user_options(context: click.Context) -> dict[str, str]:
 
     A URL or CA from the environment is left out, since the next command in that shell inherits it.
     """
-    stored, options = context.meta, {}
+    stored = context.meta
+    options = {}
     if namespace := stored.get("raftq.namespace"):
         options["--namespace"] = namespace
     if (data := stored.get("raftq.data")) is not None and (local := ClusterFile(data).read()) is not None:

@@ -145,7 +145,8 @@ def _milliseconds(fraction: str | None) -> str:
 def _date(fields: dict[str, str], today: date, is_future: bool) -> date:
     if "month" not in fields:
         return today + timedelta(days=_DAYS_FROM_TODAY[fields.get("relative", "today")])
-    name, day = fields["month"], int(fields["day"])
+    name = fields["month"]
+    day = int(fields["day"])
     month = int(name) if name.isdecimal() else [known[:3] for known in _MONTHS].index(name[:3]) + 1
     if year := fields.get("year", fields.get("late_year")):
         return date(int(year), month, day)

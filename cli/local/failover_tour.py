@@ -25,7 +25,8 @@ BODY = '{"pay": 250, "to": "ada"}'
 
 class Tour:
     def __init__(self, cluster: LocalCluster, credentials: Credentials) -> None:
-        self._cluster, self._credentials = cluster, credentials
+        self._cluster = cluster
+        self._credentials = credentials
         self._queue = f"/v1/queues/tour-{secrets.token_hex(3)}"
 
     def run(self) -> None:

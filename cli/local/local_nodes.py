@@ -41,7 +41,8 @@ def kill(node_id: str, data: Path) -> None:
     file = require_running_cluster(data)
     with file.change() as state:
         node = state.node(node_id)
-        node.kept_down, pid = True, node.pid
+        node.kept_down = True
+        pid = node.pid
     if pid is None:
         echo(f"{node_id} was already down; to start it: {suggest('start', node_id, data=data)}")
         return
@@ -58,7 +59,8 @@ def start(node_id: str, data: Path) -> None:
     file = require_running_cluster(data)
     with file.change() as state:
         node = state.node(node_id)
-        node.kept_down, pid = False, node.pid
+        node.kept_down = False
+        pid = node.pid
     if pid is not None:
         echo(f"{node_id} is already running (process {pid})")
         return

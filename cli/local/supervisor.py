@@ -126,9 +126,13 @@ class LeaderWatch:
             leader, term = found
             if leader != self._leader or self._last_warning:
                 print_event(f"{leader} leads (term {term})")
-            self._leader, self._term, self._last_warning, self._leader_seen_at = leader, term, "", time.monotonic()
+            self._leader = leader
+            self._term = term
+            self._last_warning = ""
+            self._leader_seen_at = time.monotonic()
         elif time.monotonic() - self._leader_seen_at > self.NO_LEADER_SECONDS:
-            before, self._last_warning = self._last_warning, self._no_leader_line()
+            before = self._last_warning
+            self._last_warning = self._no_leader_line()
             if self._last_warning != before:
                 print_event(self._last_warning)
 
@@ -146,7 +150,8 @@ class LeaderWatch:
         return None
 
     def _no_leader_line(self) -> str:
-        running, size = len(self._cluster.running), len(self._cluster.nodes)
+        running = len(self._cluster.running)
+        size = len(self._cluster.nodes)
         if running <= size // 2:
             return f"no leader: {running} of {size} nodes run, and writes need {size // 2 + 1}"
         return f"no leader, though {running} of {size} nodes run"

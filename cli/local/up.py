@@ -127,7 +127,8 @@ def _show_first_steps(cluster: LocalCluster, data: Path) -> None:
     curl = (
         "curl" if cluster.secure is None else f"curl{curl_flags(Credentials('', local_credentials.ca_file_path(data)))}"
     )
-    first, last = cluster.nodes[0].api_url, cluster.nodes[-1].api_url
+    first = cluster.nodes[0].api_url
+    last = cluster.nodes[-1].api_url
     raftq = "raftq" if shutil.which("raftq") else os.path.relpath(sys.argv[0])
     authority = shlex.quote(str(local_credentials.ca_file_path(data).resolve()))
     ca = "" if cluster.secure is None else f" RAFTQ_CA={authority}"
@@ -157,9 +158,11 @@ Ctrl-C stops the cluster. Its data stays in {data}.
 def _stop(cluster: LocalCluster) -> None:
     running = len(cluster.running)
     try:
-        killed, when = cluster.close(STOP_SECONDS), f"after {STOP_SECONDS:g} s"
+        killed = cluster.close(STOP_SECONDS)
+        when = f"after {STOP_SECONDS:g} s"
     except KeyboardInterrupt:
-        killed, when = cluster.close(0), "at the second signal"
+        killed = cluster.close(0)
+        when = "at the second signal"
     if running:
         print_event(
             f"stopped {_format_node_count(running)}" + (f"; killed {when}: {', '.join(killed)}" if killed else "")

@@ -155,7 +155,8 @@ def cancel(batch: str) -> None:
 
 
 async def _wait_with_progress(client: AsyncClient, name: str, wait_seconds: float) -> BatchState:
-    batch, deadline = client.batch(name), monotonic() + wait_seconds
+    batch = client.batch(name)
+    deadline = monotonic() + wait_seconds
     state = await batch.wait(0)
     if not wait_seconds or state.has_ended:
         return state

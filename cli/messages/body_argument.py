@@ -22,7 +22,8 @@ _INPUT_BYTES_MAX = 32 * 1024 * 1024
 #: Matches an option whose hyphens a word processor has replaced with a typographic dash.
 _OPTION_WITH_TYPOGRAPHIC_DASH = re.compile(r"[\u2010-\u2015\u2212]-?([a-z-]+)(=.*)?", re.DOTALL)
 #: Typographic quotes, as inserted by a word processor. A shell does not treat them as quotes.
-_OPENING_QUOTES, _CLOSING_QUOTES = ("“", "„", "«"), ("”", "“", "»")
+_OPENING_QUOTES = ("“", "„", "«")
+_CLOSING_QUOTES = ("”", "“", "»")
 
 
 class LiteralArgument(str):
@@ -51,7 +52,8 @@ def _check_accidental_split(arguments: list[str], bodies: tuple[str, ...]) -> No
         is_split = option == "--delay" and number.isdecimal() and unit.isalpha() and _is_duration(number + unit)
         if is_split and unit in bodies:  # if `unit` is not among the bodies, it is the queue name
             raise click.UsageError(f"{unit} would be a message: write --delay {number}{unit}, or -- before the texts")
-    first, last = bodies[0], bodies[-1]
+    first = bodies[0]
+    last = bodies[-1]
     is_quoted = (
         first.startswith(_OPENING_QUOTES) and last.endswith(_CLOSING_QUOTES) and not first.endswith(_CLOSING_QUOTES)
     )

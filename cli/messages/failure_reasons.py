@@ -93,7 +93,8 @@ def print_texts(texts: Counter[str]) -> None:
     """
     if not any(texts):
         return
-    seen, ranked = Counter[str](), []
+    seen = Counter[str]()
+    ranked = []
     for text, count in texts.most_common():
         seen[shape := _VARIABLE_WORD.sub("#", text)] += 1
         ranked.append((seen[shape], text, count))
@@ -164,7 +165,8 @@ async def find_ids(
     again.
     """
     id_pages: list[list[str]] = []
-    cursor, remaining = None, limit
+    cursor = None
+    remaining = limit
     while remaining != 0:
         count = _PAGE_MESSAGES if remaining is None else min(remaining, _PAGE_MESSAGES)
         page = await client.peek(queue, state="any", limit=count, cursor=cursor, **search)
@@ -175,7 +177,8 @@ async def find_ids(
             id_pages.append([message.id for message in page.messages])
         elif page.cursor == cursor:
             break
-        cursor, remaining = page.cursor, None if remaining is None else remaining - len(page.messages)
+        cursor = page.cursor
+        remaining = None if remaining is None else remaining - len(page.messages)
     return id_pages
 
 
@@ -216,7 +219,9 @@ async def delete_or_redrive(
     id_pages: the name of the queue, or of each of its partitions -> the ids in it.
     """
     requests = [(name, ids) for name, pages in id_pages.items() for ids in pages]
-    count, done, statuses = sum(len(ids) for _, ids in requests), 0, list[str]()
+    count = sum(len(ids) for _, ids in requests)
+    done = 0
+    statuses = list[str]()
     with progress_bar(f"{'deleting from' if action == 'delete' else 'redriving'} {queue}", count) as show:
         for name, ids in requests:
             with after_partial_change() if done else nullcontext():

@@ -43,7 +43,8 @@ _MESSAGE_BYTES_MAX = 48 * 1024 * 1024
 #: Limits that accept any body size, because only the node knows its configured maximum.
 _NO_LIMITS = NodeLimits(body_bytes=_MESSAGE_BYTES_MAX)
 #: Decoders that check the JSON syntax without building Python values.
-_json_decoder, _message_decoder = msgspec.json.Decoder(msgspec.Raw), msgspec.json.Decoder(MessageRequest)
+_json_decoder = msgspec.json.Decoder(msgspec.Raw)
+_message_decoder = msgspec.json.Decoder(MessageRequest)
 _AS_IS_HINT = "or add --as-is to write its lines unchecked"
 
 
@@ -141,7 +142,8 @@ def is_legacy_text(start: bytes) -> bool:
 
 
 def _iter_chunks(source: SourceFile) -> Iterator[Chunk | LongLine]:
-    offset, limits = 0, Limits()
+    offset = 0
+    limits = Limits()
     while chunk := source.read_chunk(offset, limits):
         yield chunk
         offset = chunk.end
@@ -156,7 +158,8 @@ def _is_message(line: bytes) -> bool:
 
 
 def _check_json(source: SourceFile, start: bytes, form: LineFormat) -> Iterator[None]:
-    file, number = source.path, 0
+    file = source.path
+    number = 0
     find_error = _json_error if form == "json" else _message_error
     for chunk in _iter_chunks(source):
         lines = _lines_to_check(source, chunk, number + 1, form)
@@ -240,7 +243,8 @@ def _check_csv(source: SourceFile, start: bytes) -> Iterator[None]:
     lines = start.decode("latin-1").split("\n")
     # the first line with a delimiter, skipping any title
     first = next((line for line in lines if any(map(line.count, _DELIMITERS))), "")
-    rows, lines_done = csv.reader(_text_lines(source), delimiter=max(_DELIMITERS, key=first.count)), 0
+    rows = csv.reader(_text_lines(source), delimiter=max(_DELIMITERS, key=first.count))
+    lines_done = 0
     while True:
         try:
             if next(rows, None) is None:

@@ -30,7 +30,8 @@ _PAGE_MESSAGES = 100
 #: Hits are collected for this long before they are printed, so that the hits of different queues share column widths.
 _COLLECT_SECONDS = 3.0
 #: How many queues a node lists in the overview of its archive, and how often each node's overview is requested.
-_OVERVIEW_QUEUES_MAX, _ATTEMPTS_PER_NODE = 10_000, 8
+_OVERVIEW_QUEUES_MAX = 10_000
+_ATTEMPTS_PER_NODE = 8
 
 
 class SearchHit(NamedTuple):
@@ -61,7 +62,8 @@ def find(text: str | None, group: str | None) -> None:
             pending += [hit for hit in hits if group is None or hit.message.get("group") == group]
             if len(pending) >= _PAGE_MESSAGES or monotonic() - printed_at >= _COLLECT_SECONDS:
                 yield pending
-                pending, printed_at = [], monotonic()
+                pending = []
+                printed_at = monotonic()
         yield pending
 
     async def run(client: AsyncClient) -> None:
@@ -87,13 +89,15 @@ async def _search(client: AsyncClient, text: str | None, group: str | None) -> A
         if cursor is None:
             break
     for name, start in unfinished:
-        before, after = "", start
+        before = ""
+        after = start
         while after != before:
             page = await client.read(
                 _search_path(f"/v1/queues/{name}/messages", text, after, state="any", group=group), dict[str, Any]
             )
             yield [SearchHit(name, message) for message in page["messages"]]
-            before, after = after, page["cursor"]
+            before = after
+            after = page["cursor"]
     is_id = text is not None and re.fullmatch(r"\d{1,10}-\d-\d{1,18}", text, re.ASCII)
     query = {"message_id": text} if is_id else {"text": text or group}
     for name in await _archived_queues(client):
@@ -111,7 +115,8 @@ async def _archived_queues(client: AsyncClient) -> list[str]:
     except NotFound:  # the nodes are older than the archive
         return []
     await _warn_of_narrow_token(client)
-    nodes, overviews = {node.id for node in (await client.cluster()).nodes}, {first.node: first}
+    nodes = {node.id for node in (await client.cluster()).nodes}
+    overviews = {first.node: first}
     # Such reads go to the nodes in turn. A load balancer may choose the same node again.
     for _ in range(_ATTEMPTS_PER_NODE * len(nodes)):
         if overviews.keys() >= nodes:

@@ -63,7 +63,8 @@ def show(schedule: str) -> None:
     """Show a schedule, its ticks, and how its latest runs have ended."""
 
     async def read(client: AsyncClient) -> tuple[Mapping[str, Any], list[str], ScheduleRuns | None]:
-        found, runs = await client.schedule(schedule), None
+        found = await client.schedule(schedule)
+        runs = None
         with suppress(NotFound):  # the node is older than 0.8.0
             runs = await client.schedule_runs(schedule)
         return found, await _job_outcomes(client, found["queue"]) if found["queue"] else [], runs
@@ -87,7 +88,8 @@ def _print_runs(latest: ScheduleRuns) -> None:
 async def _job_outcomes(client: AsyncClient, queue: str) -> list[str]:
     """Describe the jobs of a schedule's queue. The schedule itself knows only whether it could enqueue them."""
     try:
-        totals, causes = (await client.stats(queue))["totals"], await client.causes(queue)
+        totals = (await client.stats(queue))["totals"]
+        causes = await client.causes(queue)
     except Refused:  # the first tick has not created the queue yet, or the token has no scope on it
         return []
     counts = f"{totals['acked']:,} acked, {totals['dead_lettered']:,} dead-lettered, {totals['discarded']:,} discarded"

@@ -36,14 +36,16 @@ def stats(queue: str | None) -> None:
     counts, causes = call_cluster(find)
     if print_if_json(counts):
         return
-    totals, rates = counts.pop("totals", {}), counts.pop("rates", {})
+    totals = counts.pop("totals", {})
+    rates = counts.pop("rates", {})
     timings = [(title, format_percentiles(counts.pop(name))) for name, title in _TIMINGS.items() if name in counts]
     lines = [*((name, format_value(value)) for name, value in counts.items()), *timings]
     if queue is not None and (when := estimate_drain_time(counts, rates.get("last_60_seconds", {}))):
         lines.append(("empty", when))
     print_table(lines)
     echo("since the queue was created" if queue else "since the cluster was created")
-    short, long = rates.get("last_10_seconds", {}), rates.get("last_60_seconds", {})
+    short = rates.get("last_10_seconds", {})
+    long = rates.get("last_60_seconds", {})
     rows = [(f"  {name}", *map(format_value, (n, short.get(name), long.get(name)))) for name, n in totals.items()]
     print_table([("", "total", "per second, last 10 s", "last 60 s"), *rows])
     for cause in (causes or ())[:_CAUSES_MAX]:
@@ -68,7 +70,8 @@ def estimate_drain_time(counts: Mapping[str, Any], rates: Mapping[str, float]) -
     Return None if it is already empty or nothing is being acked.
     """
     backlog = counts["ready"] + counts["leased"]
-    enqueue_rate, ack_rate = rates.get("enqueued", 0.0), rates.get("acked", 0.0)
+    enqueue_rate = rates.get("enqueued", 0.0)
+    ack_rate = rates.get("acked", 0.0)
     if not backlog or not ack_rate:
         return None
     if ack_rate > enqueue_rate:

@@ -21,9 +21,14 @@ import click
 
 from raftq.common import terminals
 
-BOLD, INVERSE, WARNING = "bold", "reverse", "warning"
-_ENTER_FULL_SCREEN, _LEAVE_FULL_SCREEN = "\x1b[?1049h\x1b[?25l", "\x1b[?25h\x1b[?1049l"
-_HOME, _CLEAR_TO_LINE_END, _CLEAR_TO_SCREEN_END = "\x1b[H", "\x1b[K", "\x1b[J"
+BOLD = "bold"
+INVERSE = "reverse"
+WARNING = "warning"
+_ENTER_FULL_SCREEN = "\x1b[?1049h\x1b[?25l"
+_LEAVE_FULL_SCREEN = "\x1b[?25h\x1b[?1049l"
+_HOME = "\x1b[H"
+_CLEAR_TO_LINE_END = "\x1b[K"
+_CLEAR_TO_SCREEN_END = "\x1b[J"
 _KEYS = {b"\x1b": "escape", b"\r": "enter", b"\n": "enter", b"\x7f": "backspace", b"\x08": "backspace"}
 _KEYS |= {b"\x1b[A": "up", b"\x1b[B": "down", b"\x1b[5~": "page up", b"\x1b[6~": "page down"}
 _KEYS |= {b"\x1bOA": "up", b"\x1bOB": "down"}
@@ -49,7 +54,8 @@ class Screen:
     """
 
     def __init__(self, on_key: Callable[[str], None], on_resize: Callable[[], None]) -> None:
-        self._on_key, self._on_resize = on_key, on_resize
+        self._on_key = on_key
+        self._on_resize = on_resize
         self._loop = asyncio.get_running_loop()
         self._input = sys.stdin.fileno()
 

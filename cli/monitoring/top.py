@@ -29,7 +29,8 @@ QUEUES_MAX = 5_000
 #: Request timeout, after which an error is shown.
 _TIMEOUT_SECONDS = 2.0
 _NODE_COLUMNS = ("node", "role", "lag", "url")
-_NUMBER_WIDTH, _NAME_WIDTH_MIN = 9, 12
+_NUMBER_WIDTH = 9
+_NAME_WIDTH_MIN = 12
 _KEY_HELP = "q quit  s sort  r reverse  / filter  up, down"
 
 
@@ -102,12 +103,14 @@ async def _watch(client: AsyncClient, prefix: str, every: float, top: Top) -> No
             paint()
             await asyncio.sleep(every)
             try:
-                top.sample, top.error = await _fetch_sample(client, prefix), None
+                top.sample = await _fetch_sample(client, prefix)
+                top.error = None
             except Unavailable as error:
                 top.error = str(error)
 
     with Screen(press, paint) as screen:
-        refresh_task, quit_task = asyncio.ensure_future(look()), asyncio.ensure_future(top.quit.wait())
+        refresh_task = asyncio.ensure_future(look())
+        quit_task = asyncio.ensure_future(top.quit.wait())
         try:
             await asyncio.wait({refresh_task, quit_task}, return_when=asyncio.FIRST_COMPLETED)
         finally:
@@ -127,8 +130,11 @@ class Top:
         #: Error message of the last refresh, or None if it succeeded.
         self.error: str | None = None
         self.quit = asyncio.Event()
-        self._column, self._reverse, self._scroll_offset = QUEUE_COLUMNS.index("ready"), True, 0
-        self._filter, self._typing = "", False
+        self._column = QUEUE_COLUMNS.index("ready")
+        self._reverse = True
+        self._scroll_offset = 0
+        self._filter = ""
+        self._typing = False
 
     def press(self, key: str) -> None:
         if self._typing:
@@ -213,8 +219,10 @@ def _node_row(node: ClusterNode, newest: int) -> tuple[str, ...]:
 
 
 def _totals_line(queues: list[QueueCounts]) -> str:
-    ready, leased = sum(queue.ready for queue in queues), sum(queue.leased for queue in queues)
-    in_rate, out_rate = sum(queue.in_rate for queue in queues), sum(queue.out_rate for queue in queues)
+    ready = sum(queue.ready for queue in queues)
+    leased = sum(queue.leased for queue in queues)
+    in_rate = sum(queue.in_rate for queue in queues)
+    out_rate = sum(queue.out_rate for queue in queues)
     counts = f"{len(queues):,} queues: {ready:,} ready, {leased:,} leased"
     return f"{counts}; {format_rate(in_rate)} in/s, {format_rate(out_rate)} out/s"
 

@@ -90,7 +90,8 @@ async def _move(client: AsyncClient, report: _Report) -> None:
     report.created = step.created
     with after_partial_change():
         report.moved, step = await _finish(client, report, report.queue, step)
-        report.left, report.unreadable = step.left, step.unreadable
+        report.left = step.left
+        report.unreadable = step.unreadable
         # The messages of the holding queue are the newer ones, so they come last.
         if (held := step.holding_queue) is not None:
             try:
@@ -100,7 +101,8 @@ async def _move(client: AsyncClient, report: _Report) -> None:
                 report.next_steps.append(
                     f"With a token that has admin on {held}: {suggest('move', held, to=report.to)}"
                 )
-        queue, to = report.queue, report.to
+        queue = report.queue
+        to = report.to
         report.next_steps += await _next_steps(client, queue, to)
         if step.quarantined and not step.unreadable:
             report.next_steps += [
@@ -129,7 +131,8 @@ async def _finish(client: AsyncClient, report: _Report, queue: str, step: MoveSt
 
 async def _next_steps(client: AsyncClient, queue: str, to: str) -> list[str]:
     """Return what still refers to the old name, as far as the token may see it, and what to do about it."""
-    source, target = await client.queue_settings(queue), await client.queue_settings(to)
+    source = await client.queue_settings(queue)
+    target = await client.queue_settings(to)
     steps = [f"{to} is paused: {suggest('queues resume', to)}"] if target["paused"] else []
     if queue.endswith(HOLDING_SUFFIX):  # no program uses the name of a holding queue
         return steps

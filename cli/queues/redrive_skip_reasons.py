@@ -59,7 +59,9 @@ async def _count_reasons(client: AsyncClient, queue: str, redrive: Redrive, coun
 
     Return whether a reason was found for all of them.
     """
-    cursor, exists, is_complete = None, dict[str, bool](), True
+    cursor = None
+    exists = dict[str, bool]()
+    is_complete = True
     for _ in range(_PAGES_MAX):
         page = await client.peek(queue, limit=_PAGE_MESSAGES, cursor=cursor, filter=redrive.filter)
         for message in page.messages:

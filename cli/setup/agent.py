@@ -114,7 +114,8 @@ def serve(request: Request, machine: Machine, sockets: ExitStack) -> Response:
                     running = node_folder.load_settings(machine.path(ETC)) if is_running else None
                     sockets.enter_context(machine.listening(node_folder.load_settings(source), running))
         except Fatal as error:
-            response.error, response.exit_code = str(error).replace(temporary, request.label), int(error.code)
+            response.error = str(error).replace(temporary, request.label)
+            response.exit_code = int(error.code)
     return response
 
 
@@ -129,7 +130,8 @@ def _inspect(source: Path, machine: Machine) -> InstalledNode | None:
         is_running=machine.runs_node(config),
         different_settings=node_folder.different_settings(config, node_folder.load_settings(source)),
     )
-    node.settings, node.api_urls = (etc / SETTINGS).read_bytes(), config.public_url.split(",")
+    node.settings = (etc / SETTINGS).read_bytes()
+    node.api_urls = config.public_url.split(",")
     with suppress(ValueError):
         if config.bootstrap_record_file == str(etc / RECORD):
             node.has_been_member = node.has_recorded_cluster = config.cluster_id in bootstrap_record.read(etc / RECORD)
@@ -140,7 +142,8 @@ def _inspect(source: Path, machine: Machine) -> InstalledNode | None:
     node.has_matching_key = credentials.has_matching_key(etc, config.node_id)
     if (etc / SECRET).exists():
         secrets = credentials.read_secrets(etc / SECRET)
-        node.secret_stage, node.secret_fingerprints = secrets.stage, secrets.fingerprints
+        node.secret_stage = secrets.stage
+        node.secret_fingerprints = secrets.fingerprints
     return node
 
 
@@ -179,7 +182,8 @@ def _install(request: Request, source: Path, machine: Machine) -> Iterator[str]:
 
 def _plan_move(machine: Machine, old: Config) -> list[Step]:
     """The settings move last, so that a repeated run still finds the data."""
-    etc, data = machine.path(ETC), machine.path(old.data).resolve()
+    etc = machine.path(ETC)
+    data = machine.path(old.data).resolve()
     steps = []
     if machine.has_systemd() and machine.service_is("active"):
         steps.append(
@@ -199,7 +203,8 @@ def _plan_move(machine: Machine, old: Config) -> list[Step]:
 
 def _unused(path: Path, *, resume: bool = False) -> Path:
     """With `resume`, the target of an interrupted move counts as unused. It has no data.mdb, which moves last."""
-    number, found = 1, path
+    number = 1
+    found = path
     while found.is_symlink() or (found / "data.mdb" if resume else found).exists():
         number += 1
         found = Path(f"{path}.{number}")

@@ -76,7 +76,10 @@ class BackupDeployment:
         nodes: list[str],
         call_agent: Callable[[str, Request], InstalledNode | None],
     ) -> None:
-        self._folder, self._cluster, self._nodes, self._call_agent = folder, cluster, nodes, call_agent
+        self._folder = folder
+        self._cluster = cluster
+        self._nodes = nodes
+        self._call_agent = call_agent
         self._file = folder.path / BACKUP_TOKEN
 
     def will_replace_token(self) -> bool:

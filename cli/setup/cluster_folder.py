@@ -125,7 +125,8 @@ class ClusterFolder:
     def direct_url(self, node: str) -> str:
         """Return the URL of the node's own port."""
         config = self.nodes[node]
-        scheme, port = "https" if config.api_tls_cert else "http", addresses.split(config.api_listen)[1]
+        scheme = "https" if config.api_tls_cert else "http"
+        port = addresses.split(config.api_listen)[1]
         return f"{scheme}://{node_folder.host_and_port(self.host(node), port)}"
 
     def has_run(self) -> bool:
@@ -140,7 +141,8 @@ class ClusterFolder:
 
     def add(self, nodes: Sequence[NewNode], network: Network, joining: Joining) -> Path | None:
         """Write the folders of nodes that join the cluster. Return the new path of the replaced node's folder."""
-        replaces, cluster_id = joining.replaces, self.cluster_id()
+        replaces = joining.replaces
+        cluster_id = self.cluster_id()
         others = {name: config for name, config in self.nodes.items() if name != replaces}
         if replaces is not None and replaces not in self.nodes:
             raise Fatal(Exit.USAGE, f"{self.path} has no node {replaces}: its nodes are {', '.join(self.nodes)}")
@@ -158,7 +160,8 @@ class ClusterFolder:
         elif replaces is not None and self.is_standby(replaces):  # the cluster may lose that member before the join
             joining = Joining(True, replaces)
         members = {name: config.public_peer_address for name, config in others.items()}
-        env_file, moved = self.path / client_env.NAME, None
+        env_file = self.path / client_env.NAME
+        moved = None
         shared = shared_urls(config.public_url for config in self.nodes.values())
         removed = set(self.urls(replaces)) - shared if replaces else set()
         for node in nodes:
@@ -180,7 +183,8 @@ class ClusterFolder:
 
     def set_cluster(self, node: str, cluster_id: str, members: Mapping[str, str]) -> None:
         """Change the settings of a node for the cluster that a recovery has created."""
-        file, address = self.path / node / SETTINGS, self.nodes[node].public_peer_address
+        file = self.path / node / SETTINGS
+        address = self.nodes[node].public_peer_address
         others = {name: other for name, other in members.items() if name != node}
         text = config_file.with_cluster(
             text_files.read(file), cluster_id, address, others or {node: address}, join=bool(others)
@@ -215,7 +219,8 @@ class ClusterFolder:
         }
 
     def unused_path(self, node: str, suffix: str) -> Path:
-        number, target = 1, self.path / f"{node}.{suffix}"
+        number = 1
+        target = self.path / f"{node}.{suffix}"
         while target.exists():
             number += 1
             target = self.path / f"{node}.{suffix}.{number}"

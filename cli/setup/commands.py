@@ -28,7 +28,8 @@ if TYPE_CHECKING:
 
 
 def _network_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    port, default = Number(1024, 65535), "the same as on the other nodes, or"
+    port = Number(1024, 65535)
+    default = "the same as on the other nodes, or"
     api = click.option("--api-port", type=port, help=f"Port for clients.  [default: {default} 7701]")
     peer = click.option("--peer-port", type=port, help=f"Port for the other nodes.  [default: {default} 8701]")
     ipv6 = click.option("--ipv6", is_flag=True, help="Listen on IPv6, for host names that have only IPv6 addresses.")

@@ -29,15 +29,18 @@ def select(source: Path, installed: Path, node: str, *, is_deployed: bool = Fals
     straight from the set-up folder, and `raftq setup deploy` has checked that its CAs fit all nodes. Raises Fatal,
     UnusableFile and OSError.
     """
-    certificate, key = node_folder.certificate_name(node), node_folder.key_name(node)
+    certificate = node_folder.certificate_name(node)
+    key = node_folder.key_name(node)
     is_renewed = _check_certificate(source, installed, certificate, is_deployed)
-    names, notes = [], []
+    names = []
+    notes = []
     if is_renewed and (installed / certificate).exists():
         lost = lost_names(read_certificates(installed / certificate)[0], read_certificates(source / certificate)[0])
         if lost:
             notes.append(f"warning: the new certificate lacks {', '.join(lost)}, so clients can no longer use that")
     for name in (CA, FIRST_TOKEN, SECRET, key, certificate):
-        new, old = source / name, installed / name
+        new = source / name
+        old = installed / name
         if not old.exists() or (is_renewed and name in (key, certificate)):
             names.append(name)
         elif not new.exists() or _is_same(new, old):
@@ -102,11 +105,13 @@ def _host_names(certificate: x509.Certificate) -> set[str]:
 def _check_certificate(source: Path, installed: Path, name: str, is_deployed: bool) -> bool:
     """Return whether the copied certificate is new on this machine. Raises Fatal if it must not be installed."""
     ca_file = installed / CA if (installed / CA).exists() and not is_deployed else source / CA
-    chain, authorities = read_certificates(source / name), read_certificates(ca_file)
+    chain = read_certificates(source / name)
+    authorities = read_certificates(ca_file)
     if not (signers := issuers(chain, authorities)):
         line = f"{source / name} is not signed by the CA in {ca_file}: copy the folder of this cluster"
         raise Fatal(Exit.CONFIG, line)
-    new, old = chain[0], read_certificates(installed / name)[0] if (installed / name).exists() else None
+    new = chain[0]
+    old = read_certificates(installed / name)[0] if (installed / name).exists() else None
     if new == old:
         return False
     now = datetime.now(UTC)

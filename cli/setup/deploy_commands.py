@@ -199,7 +199,8 @@ def rotate_secret(folder: Path, ssh: list[str]) -> None:
     from raftq.cli.setup.deployment import Deployment, Options
 
     with _locked(folder) as cluster_folder:
-        deployment, file = Deployment(cluster_folder, Options(ssh=ssh)), folder / SECRET
+        deployment = Deployment(cluster_folder, Options(ssh=ssh))
+        file = folder / SECRET
         secrets, _ = _distribute(deployment, file)
         if secrets.stage == "switched":
             echo(
@@ -231,7 +232,8 @@ def retire_secret(folder: Path, aws_idle: float, ssh: list[str]) -> None:
     from raftq.cli.setup.deployment import Deployment, Options
 
     with _locked(folder) as cluster_folder:
-        deployment, file = Deployment(cluster_folder, Options(ssh=ssh)), folder / SECRET
+        deployment = Deployment(cluster_folder, Options(ssh=ssh))
+        file = folder / SECRET
         if secret_rotation.read_secrets(file).stage == "added":
             raise Fatal(
                 Exit.FILE_REFUSED,

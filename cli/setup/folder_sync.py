@@ -119,7 +119,9 @@ def _record_cluster(files: list[Path], cluster_id: str) -> None:
 
 def _describe(folder: ClusterFolder, member: ClusterNode) -> tuple[NewNode, Network]:
     """Return the hosts and ports of a member. The cluster lists no URL for a standby."""
-    (host, peer_port), url, usual = addresses.split(member.peer_address), urlsplit(member.api_url), folder.network()
+    host, peer_port = addresses.split(member.peer_address)
+    url = urlsplit(member.api_url)
+    usual = folder.network()
     hosts = list(dict.fromkeys([host.lower(), url.hostname or host.lower()]))
     return NewNode(member.id, hosts), Network(url.port or usual.api_port, peer_port, usual.ipv6)
 
@@ -146,6 +148,7 @@ def _client_env_steps(folder: ClusterFolder, cluster: Cluster, former: list[str]
     if listed and urls != listed:
         description = f"set RAFTQ_URL={','.join(urls)} in {file}"
         yield Step(description, partial(client_env.set_value, file, "RAFTQ_URL", ",".join(urls)))
-    old_ca, ca = client_env.value(file, "RAFTQ_CA"), str(folder.path.absolute() / CA)
+    old_ca = client_env.value(file, "RAFTQ_CA")
+    ca = str(folder.path.absolute() / CA)
     if old_ca.startswith("/") and old_ca != ca and not Path(old_ca).exists():  # the folder was moved
         yield Step(f"set RAFTQ_CA={ca} in {file}", partial(client_env.set_value, file, "RAFTQ_CA", ca))

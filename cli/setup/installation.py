@@ -56,8 +56,11 @@ class Installation:
         remove_backup: bool = False,
     ) -> None:
         """With `is_deployed`, `source` is a temporary copy that `raftq setup deploy` has sent."""
-        self._source, self._machine, self._etc = source, machine, machine.path(ETC)
-        self._is_deployed, self._replaces_settings = is_deployed, replace_settings
+        self._source = source
+        self._machine = machine
+        self._etc = machine.path(ETC)
+        self._is_deployed = is_deployed
+        self._replaces_settings = replace_settings
         self.steps: list[Step] = []
         #: What the installation leaves as it is, although the operator may expect a change.
         self.notes: list[str] = []
@@ -157,7 +160,8 @@ class Installation:
             )
 
     def _plan_user(self) -> None:
-        machine, program = self._machine, self._machine.program()
+        machine = self._machine
+        program = self._machine.program()
         if machine.is_superuser() and (done := machine.run(*program, "--version", as_service=True)).returncode != 0:
             raise Fatal(
                 Exit.CONFIG,
@@ -176,7 +180,8 @@ class Installation:
                 self.steps.append(Step(f"disable {unit}", disable))
 
     def _plan_data(self) -> None:
-        data, config = self._data, self.config
+        data = self._data
+        config = self.config
         if self._is_first and self._is_running:
             line = f"a node runs on this machine, but not with {ETC / SETTINGS}: stop it, or use another machine"
             raise Fatal(Exit.FOLDER_IN_USE, line)
@@ -231,7 +236,8 @@ class Installation:
             stop = partial(self._machine.must_run, "systemctl", "stop", UNIT)
             self.steps.append(Step("stop the service raftq", stop))
         if self._replaces_settings:
-            file, previous = self._etc / SETTINGS, self._etc / f"{SETTINGS}.previous"
+            file = self._etc / SETTINGS
+            previous = self._etc / f"{SETTINGS}.previous"
             self.steps.append(
                 Step(f"copy {file} to {previous}", partial(self._write_private, previous, file.read_bytes()))
             )
@@ -242,7 +248,8 @@ class Installation:
 
     def _plan_bootstrap_record(self) -> None:
         """Give the node a file in which to record its cluster. The copied folder may know that the cluster exists."""
-        target, cluster_id = self._etc / RECORD, self.config.cluster_id
+        target = self._etc / RECORD
+        cluster_id = self.config.cluster_id
         try:
             is_missing = cluster_id in bootstrap_record.read(self._source / RECORD).keys() - bootstrap_record.read(
                 target
@@ -283,7 +290,9 @@ class Installation:
 
     def _plan_backup(self, start: bool) -> None:
         """Install the nightly backup if the node's folder has a token for it."""
-        machine, source, target = self._machine, self._source / BACKUP_TOKEN, self._etc / BACKUP_TOKEN
+        machine = self._machine
+        source = self._source / BACKUP_TOKEN
+        target = self._etc / BACKUP_TOKEN
         if not source.exists():
             return
         try:
@@ -314,7 +323,8 @@ class Installation:
             self.steps.append(Step("enable the nightly backup", enable))
 
     def _plan_backup_removal(self) -> None:
-        machine, token = self._machine, self._etc / BACKUP_TOKEN
+        machine = self._machine
+        token = self._etc / BACKUP_TOKEN
         if machine.has_systemd() and machine.service_is("enabled", nightly_backup.TIMER):
             disable = partial(machine.must_run, "systemctl", "disable", "--now", nightly_backup.TIMER)
             self.steps.append(Step("disable the nightly backup", disable))
@@ -380,7 +390,8 @@ class Installation:
 
 def _check_private(source: Path) -> None:
     """Raise Fatal if another user can change the copied folder. Whoever writes its unit can run commands as root."""
-    folder, caller = source.resolve(), os.environ.get("SUDO_UID", "")
+    folder = source.resolve()
+    caller = os.environ.get("SUDO_UID", "")
     is_reachable = all(path.stat().st_mode & stat.S_IXOTH for path in (folder, *folder.parents))
     advice = "copy the node's folder to your home folder, and make it private with chmod -R go= FOLDER"
     for path in (source, *filter(Path.exists, source.iterdir())):

@@ -119,7 +119,8 @@ class LiveCluster:
 
     def serves_certificate(self, node: str, certificate: x509.Certificate) -> bool:
         """Return whether the node presents this certificate to clients. Raises OSError if no URL responds."""
-        urls, errors = self.urls(node), []
+        urls = self.urls(node)
+        errors = []
         for url in urls:
             try:
                 if _served_certificate(urlsplit(url)) == certificate:

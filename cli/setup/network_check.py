@@ -20,11 +20,13 @@ _NAME_ADVICE = "use an IP address or a name from DNS, and not an alias that only
 
 class NetworkCheck:
     def __init__(self, folder: ClusterFolder, ssh_command: Sequence[str]) -> None:
-        self._folder, self._ssh = folder, ssh_command
+        self._folder = folder
+        self._ssh = ssh_command
 
     def problems(self, nodes: Collection[str], changed: Collection[str], running: Collection[str]) -> list[str]:
         """Check the connections between the `changed` nodes and all `nodes`. Raises Fatal if a login fails."""
-        found, listening = [], [name for name in nodes if name in running and name not in changed]
+        found = []
+        listening = [name for name in nodes if name in running and name not in changed]
         with ExitStack() as sessions:
             for name in [name for name in nodes if name not in listening]:
                 session = ssh.session(self._ssh, self._folder.host(name), self._request(name, listen=True))

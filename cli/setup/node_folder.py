@@ -137,7 +137,8 @@ def settings_text(
 
     `shared` has the common settings of the `others`. They override the defaults, but nothing that identifies the node.
     """
-    certificate, key = str(ETC / certificate_name(node.name)), str(ETC / key_name(node.name))
+    certificate = str(ETC / certificate_name(node.name))
+    key = str(ETC / key_name(node.name))
     settings: dict[str, Any] = {
         "node_id": node.name,
         "cluster_id": cluster_id,

@@ -28,13 +28,15 @@ def show(folder: ClusterFolder, deployment: Deployment) -> None:
     """Print one row for each node, and the next step of a change of the CA. Raises Fatal(REFUSED) if a node differs,
     or if its certificate has expired.
     """
-    cas, secrets = credentials.read_certificates(folder.path / CA), credentials.read_secrets(folder.path / SECRET)
+    cas = credentials.read_certificates(folder.path / CA)
+    secrets = credentials.read_secrets(folder.path / SECRET)
     signing = folder.signing_ca()
     rows = [
         ("node", "cluster", "expires", "signed by", "trusts", "secret"),
         ("(folder)", folder.cluster_id(), "-", _ids([signing] if signing else []), _ids(cas), secrets.stage),
     ]
-    problems, signers = [], set[x509.Certificate]()
+    problems = []
+    signers = set[x509.Certificate]()
     next_step = f"raftq setup deploy {folder.argument}"
     for name in folder.nodes:
         try:
@@ -47,7 +49,8 @@ def show(folder: ClusterFolder, deployment: Deployment) -> None:
         if node is None:
             rows.append((name, *"-----"))
             continue
-        chain, trusted = parse_certificates(node.certificate), parse_certificates(node.ca)
+        chain = parse_certificates(node.certificate)
+        trusted = parse_certificates(node.ca)
         issuers = credentials.issuers(chain, list(dict.fromkeys([*cas, *trusted])))
         signers.update(issuers)
         expires = f"{min(item.not_valid_after_utc for item in chain):%Y-%m-%d}" if chain else "-"

@@ -166,7 +166,8 @@ def run(
 
 def _unused_folder(name: str) -> Path:
     """Return the folder for a run. A repetition of the run gets a number."""
-    folder, number = Path("chaos-runs", name), 1
+    folder = Path("chaos-runs", name)
+    number = 1
     while folder.exists():
         number += 1
         folder = Path("chaos-runs", f"{name}.{number}")

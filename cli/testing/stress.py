@@ -36,7 +36,8 @@ T = TypeVar("T")
 _LEASE_SECONDS = 5
 #: Stop waiting for missing messages after this long without a delivery. It is longer than two leases.
 _DRAIN_TIMEOUT_SECONDS = 15.0
-_WAIT_SECONDS, _ERROR_PAUSE_SECONDS = 1.0, 0.1
+_WAIT_SECONDS = 1.0
+_ERROR_PAUSE_SECONDS = 0.1
 LATENCY_NAMES = ("enqueue", "ack", "through the queue")
 _BUCKET_BOUNDS_MS = [step * 10.0**power for power in range(-1, 6) for step in (1, 2, 5)]
 _PERCENTILES = {"p50": 0.5, "p90": 0.9, "p99": 0.99, "max": 1.0}
@@ -122,7 +123,8 @@ class Ledger:
 
 class Stress:
     def __init__(self, client: AsyncClient, load: Load) -> None:
-        self._client, self._load = client, load
+        self._client = client
+        self._load = load
         self._queue = f"stress-{secrets.token_hex(4)}"
         self._ledger = Ledger(load.producers)
         self._latencies = {name: array("d") for name in LATENCY_NAMES}
@@ -157,7 +159,8 @@ class Stress:
         return self._results(produced, self._last_ack - self._started_at)
 
     async def _produce(self, producer: int) -> None:
-        count, ledger = self._load.batch, self._ledger
+        count = self._load.batch
+        ledger = self._ledger
         async for due in self._due_times(producer):
             first = ledger.reserve_numbers(producer, count)
             bodies = [f"{producer} {first + index} {due} ".ljust(self._load.size, "x") for index in range(count)]
@@ -220,10 +223,12 @@ class Stress:
             rates = f"{ledger.acknowledged - enqueued:,} enqueued, {ledger.acked - acked:,} acked in the last second"
             errors = f", {ledger.errors.total():,} errors" if ledger.errors else ""
             progress.show_status(f"{_now() - self._started_at:.0f} s: {rates}{errors}")
-            enqueued, acked = ledger.acknowledged, ledger.acked
+            enqueued = ledger.acknowledged
+            acked = ledger.acked
 
     def _results(self, produced_seconds: float, seconds: float) -> dict[str, Any]:
-        ledger, load = self._ledger, self._load
+        ledger = self._ledger
+        load = self._load
         ordered = {name: sorted(latencies) for name, latencies in self._latencies.items() if latencies}
         return {
             "load": load._asdict(),
