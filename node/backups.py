@@ -27,7 +27,8 @@ class FileBackup:
 
     def __init__(self, file: BinaryIO, head: SnapshotHead) -> None:
         self._file = file
-        self.index, self.cluster_id = head.index, head.cluster_id
+        self.index = head.index
+        self.cluster_id = head.cluster_id
         self.size_bytes = file.seek(0, 2)
         file.seek(0)
 
@@ -51,7 +52,9 @@ class Backups:
         spare_bytes: Callable[[], int],
     ) -> None:
         self._path = folder / "snapshots" / "backup.snapshot"
-        self._write, self._stream, self._spare_bytes = write, stream, spare_bytes
+        self._write = write
+        self._stream = stream
+        self._spare_bytes = spare_bytes
         self._busy = False
         for leftover in (self._path, self._path.with_name(self._path.name + PART)):
             leftover.unlink(missing_ok=True)

@@ -51,7 +51,8 @@ def bind(address: str, setting: str) -> socket.socket:
 async def wait_for_addresses(config: Config, stop: asyncio.Future[str]) -> None:
     """Wait until the machine has both listen addresses, or until `stop`. DHCP, a VPN or DNS may be late at boot."""
     for setting in SETTINGS:
-        address, polls = getattr(config, setting), 0
+        address = getattr(config, setting)
+        polls = 0
         while not stop.done() and (reason := why_missing(address)):
             if polls % _POLLS_PER_WARNING == 0:
                 line = "waiting until this machine has the address %s (%s): if the address is wrong, correct %s"

@@ -37,7 +37,8 @@ class Dropped(NamedTuple):
 class BufferedHandler(logging.Handler):
     def __init__(self, file: int, encoding: str) -> None:
         super().__init__()
-        self._file, self._encoding = file, encoding
+        self._file = file
+        self._encoding = encoding
         #: Guards all attributes below.
         self._changed = threading.Condition()
         #: (line, whether it is an audit line). A line stays here until it is written.
@@ -79,7 +80,8 @@ class BufferedHandler(logging.Handler):
             self._gap_until = datetime.now(UTC)
             if not self.gap.lines:
                 self._gap_since = self._gap_until
-            self.total, self.gap = self.total.plus_one(is_audit=is_audit), self.gap.plus_one(is_audit=is_audit)
+            self.total = self.total.plus_one(is_audit=is_audit)
+            self.gap = self.gap.plus_one(is_audit=is_audit)
 
     def _run(self) -> None:
         while True:
@@ -108,7 +110,10 @@ class BufferedHandler(logging.Handler):
 
     def _log_gap(self) -> None:
         with self._changed:
-            gap, since, until, self.gap = self.gap, self._gap_since, self._gap_until, Dropped()
+            gap = self.gap
+            since = self._gap_since
+            until = self._gap_until
+            self.gap = Dropped()
         _log.error("log lines were dropped", **gap._asdict(), since=since.isoformat(), until=until.isoformat())
 
 

@@ -87,7 +87,9 @@ def incomplete_record_warning(environment: Environment) -> str | None:
     write, and the OS has kept everything that was confirmed. Call this before `identity.record_start`, which overwrites
     the stored boot id by which a reboot is detected.
     """
-    last, torn, machine = identity.load(environment), environment.log.torn, identity.machine_boot_id()
+    last = identity.load(environment)
+    torn = environment.log.torn
+    machine = identity.machine_boot_id()
     if torn is None or (last is not None and machine and last.machine_boot_id == machine):
         return None
     path, offset = torn

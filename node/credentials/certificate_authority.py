@@ -44,7 +44,8 @@ class CertificateAuthority:
         own = next((certificate for certificate in certificates if certificate.public_key() == key.public_key()), None)
         if own is None or not isinstance(key, ec.EllipticCurvePrivateKey):
             raise ValueError(f"{self.certificate} and ca.key are not a CA that raftq created")
-        self._key, self.own_certificate = key, own
+        self._key = key
+        self.own_certificate = own
 
     @property
     def certificate(self) -> Path:

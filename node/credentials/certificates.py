@@ -100,7 +100,9 @@ class Certificates:
         self, files: TlsFiles, *, mutual: bool, now: Callable[[], datetime] = lambda: datetime.now(UTC)
     ) -> None:
         """Load the files. Raises UnusableFile."""
-        self._files, self._mutual, self._now = files, mutual, now
+        self._files = files
+        self._mutual = mutual
+        self._now = now
         self._last_stamp = self._stamp()
         self._loaded = _load(files, mutual)
         self._listener_context: ssl.SSLContext | None = None
@@ -142,7 +144,8 @@ class Certificates:
         if current_stamp != self._last_stamp:
             self._last_stamp = current_stamp
             self._reload()
-        logged_at, now = {}, time.monotonic()
+        logged_at = {}
+        now = time.monotonic()
         for warning in self.warnings():
             last = self._logged_at.get(warning.line)
             if last is None or now - last > warning.repeat_seconds:
@@ -293,8 +296,10 @@ def _check_key_usage(files: TlsFiles, server: ssl.SSLContext, client: ssl.SSLCon
 
 def handshake_in_memory(server: ssl.SSLContext, client: ssl.SSLContext, host: str | None = None) -> ssl.SSLObject:
     """Connect the two contexts without a socket, and return the client's end. Raises ssl.SSLError."""
-    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
-    dialed, accepted = client.wrap_bio(down, up, server_hostname=host), server.wrap_bio(up, down, server_side=True)
+    up = ssl.MemoryBIO()
+    down = ssl.MemoryBIO()
+    dialed = client.wrap_bio(down, up, server_hostname=host)
+    accepted = server.wrap_bio(up, down, server_side=True)
     for side in (dialed, accepted) * 3:
         with suppress(ssl.SSLWantReadError):
             side.do_handshake()
@@ -334,7 +339,8 @@ def _for_openssl(path: Path | None) -> Iterator[Path | None]:
 
 
 def _validity_warnings(link: ChainLink, now: datetime) -> list[CertificateWarning]:
-    begin, end = link.certificate.not_valid_before_utc, link.end
+    begin = link.certificate.not_valid_before_utc
+    end = link.end
     path = link.description if link.is_ca else link.path
     if now < begin:
         return [

@@ -95,7 +95,8 @@ def _command(token_id: str, digest: bytes) -> CreateToken:
 class FirstTokens:
     def __init__(self, node: _Node, add_action: Callable[[Action], None]) -> None:
         """`add_action` adds an action to the node's activity log."""
-        self._node, self._add_action = node, add_action
+        self._node = node
+        self._add_action = add_action
         self._logged: set[str] = set()
         #: The token in the file, unless the cluster has refused it.
         self._expected: CreateToken | None = None

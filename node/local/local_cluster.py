@@ -31,7 +31,8 @@ FIRST_PORT = 7701
 #: Default difference between a node's peer port and its API port.
 PEER_PORT_OFFSET = 1000
 #: The files of `storage.damage_record` and `storage.reseed_marker`, which cannot be imported without LMDB.
-_DAMAGE_RECORD, _RESEED_MARKER = "damaged", "reseed.json"
+_DAMAGE_RECORD = "damaged"
+_RESEED_MARKER = "reseed.json"
 
 
 class NodeExit(NamedTuple):
@@ -113,7 +114,8 @@ class LocalCluster:
             self.secure.issue(node_id)
             flags = [*self.secure.flags(node_id), *flags]
         process = spawn(state, node, flags)
-        self._processes[node_id], self._started[node_id] = process, node
+        self._processes[node_id] = process
+        self._started[node_id] = node
         self._record_pid(node_id, process.pid)
 
     def signal(self, node_id: str, number: signal.Signals) -> None:
@@ -265,7 +267,8 @@ class LocalCluster:
             raise Fatal(Exit.CONFIG, f"the cluster in {self.folder} is not secure: make another, with a new --data")
         with self.file.change() as state:
             for node in state.nodes:  # reset the process state, and update the paths in case the folder was moved
-                node.pid, node.kept_down = None, False
+                node.pid = None
+                node.kept_down = False
                 node.data, node.log = (str(self.folder / Path(path).name) for path in (node.data, node.log))
                 if port is not None:
                     node.api_url = _api_url(port_of(node.api_url) + port - first, secure=state.secure)
@@ -344,7 +347,8 @@ def new_joining_node(folder: Path, state: LocalClusterState, node_id: str) -> Lo
 
     If a node with that name exists, the entry reuses its ports. Otherwise it gets free ports.
     """
-    existing, first = state.find(node_id), state.nodes[0]
+    existing = state.find(node_id)
+    first = state.nodes[0]
     peer_offset = port_of(first.peer_address) - port_of(first.api_url)
     port = _free_port(state, peer_offset) if existing is None else port_of(existing.api_url)
     node = _new_node(folder, node_id, port, peer_offset, secure=state.secure)

@@ -62,7 +62,8 @@ def reset(txn: Tables, old_ms: int, new_ms: int, on_step: Callable[[], None] = l
     _limit_ages(txn, new_ms, on_step)
     timers = keys.timer_key(keys.WALL_TIMER, new_ms + 1), keys.timer_key(keys.WALL_TIMER, keys.MS_MAX)
     for timer in txn.keys(*timers):
-        ms, key = int.from_bytes(timer[1:9], "big"), keys.timer_record(timer)
+        ms = int.from_bytes(timer[1:9], "big")
+        key = keys.timer_record(timer)
         # The search for messages past retention runs at once, and sets its next timer itself.
         moved_ms = new_ms if key[:1] == keys.QUEUE else max(ms - (old_ms - new_ms), new_ms)
         if _move_record(txn, key, ms, moved_ms):

@@ -44,7 +44,8 @@ from raftq.storage.errors import EnvironmentDamaged, StorageError, commit_failur
 from raftq.storage.snapshot import SnapshotHead
 
 #: Maximum total size and number of log entries that are read at once.
-_READ_BYTES, _READ_ENTRIES = 1 << 22, 1 << 12
+_READ_BYTES = 1 << 22
+_READ_ENTRIES = 1 << 12
 #: The tables are copied in transactions of about this size.
 _COPY_BYTES: Final = 8 * 1024 * 1024
 
@@ -261,7 +262,9 @@ def _tail(folder: _Folder, applied: int, term: int) -> _Tail:
 
     It adds nothing if it has another entry at that index, or has been compacted beyond it.
     """
-    log, end, voided = folder.reader.log, (term, applied), list[range]()
+    log = folder.reader.log
+    end = (term, applied)
+    voided = list[range]()
     if log.first <= applied + 1:
         with suppress(EnvironmentDamaged):
             for content, index, entry_term in _entries(folder.reader, max(applied, log.first), log.last):
@@ -289,7 +292,8 @@ def _entries(reader: FolderReader, first: int, last: int) -> Iterator[Entry]:
 
 def _copy_tables(source: _Folder, database: Database, applied: int, term: int) -> None:
     """Copy the tables, and verify each checksum. Raises EnvironmentDamaged."""
-    reader, configuration = source.reader, source.summary.configuration
+    reader = source.reader
+    configuration = source.summary.configuration
     with reader.begin_read() as txn:
         for _, chunk in digest.pack_chunks(reader.records, txn, chunk_bytes=_COPY_BYTES):
             with database.begin_write() as writing:

@@ -50,13 +50,17 @@ class _Raised(Exception):
     """The command at `position` of the entry has raised. After the last command, `end_entry` has."""
 
     def __init__(self, entry: Entry, position: int, version: int) -> None:
-        self.entry, self.position, self.version = entry, position, version
+        self.entry = entry
+        self.position = position
+        self.version = version
 
 
 class Replay:
     def __init__(self, database: Database, read_log: Callable[[int], Iterator[Entry]], voided: Sequence[range]) -> None:
         """`read_log` yields the entries from an index on. The commands of the entries in `voided` are skipped."""
-        self._database, self._read_log, self._voided = database, read_log, voided
+        self._database = database
+        self._read_log = read_log
+        self._voided = voided
 
     def run(self) -> FailedEntry | None:
         """Apply all entries after the working copy's last one. Return the entry that ended the replay, if any.
@@ -91,7 +95,9 @@ class Replay:
         def prefix(count: int) -> list[Entry]:
             return [(entries.encode(clocks, [bytes(data) for data in encoded[:count]], REGULAR), index, term)]
 
-        kept, too_many, count = 0, answered + 1, answered
+        kept = 0
+        too_many = answered + 1
+        count = answered
         while count > kept:
             if self._try_entries(prefix(count), saves=False) is None:
                 kept = count
@@ -105,7 +111,8 @@ class Replay:
     def _try_entries(self, log: Iterable[Entry], *, saves: bool = True) -> _Raised | None:
         """Apply the entries with a new state machine. After a failure, some earlier entries may be unsaved too."""
         with closing(Overlay(self._database)) as overlay:
-            machine, values = QueueMachine(overlay), dict[str, bytes]()
+            machine = QueueMachine(overlay)
+            values = dict[str, bytes]()
             for entry in log:
                 content, index, term = entry
                 if content[:1] == REGULAR:
@@ -132,7 +139,9 @@ class Replay:
 def _apply(machine: QueueMachine, entry: Entry) -> None:
     content, index, term = entry
     clocks, encoded = entries.decode(content, 1)
-    meta, position, version = Meta(index, 0, term, *clocks), 0, machine.version
+    meta = Meta(index, 0, term, *clocks)
+    position = 0
+    version = machine.version
     try:
         for data in encoded:
             meta.position = position

@@ -37,7 +37,8 @@ from raftq.storage.format1_migration import Format1Log
 from raftq.storage.log_reader import LogReader
 
 #: Maximum total size and number of log entries that are read at once.
-_READ_BYTES, _READ_ENTRIES = 1 << 22, 1 << 12
+_READ_BYTES = 1 << 22
+_READ_ENTRIES = 1 << 12
 
 
 class FolderSummary(NamedTuple):
@@ -161,7 +162,9 @@ def _peer_address(summary: FolderSummary) -> str:
 
 
 def _summarize(reader: FolderReader) -> FolderSummary:
-    owner, log, damage = identity.load(reader), reader.log, reader.log.damage
+    owner = identity.load(reader)
+    log = reader.log
+    damage = reader.log.damage
     if damage is not None and (owner is None or log.last < log.first):
         raise damage
     if owner is None or not log.last:

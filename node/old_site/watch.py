@@ -49,8 +49,11 @@ class OldSiteWatch:
         """`on_stopped` is called with True when this node must stop serving clients, and with False when it may serve
         again.
         """
-        self._folder, self._cluster_id, self._has_secret = folder, cluster_id, has_secret
-        self._on_stopped, self._monotonic = on_stopped, monotonic
+        self._folder = folder
+        self._cluster_id = cluster_id
+        self._has_secret = has_secret
+        self._on_stopped = on_stopped
+        self._monotonic = monotonic
         self.recoveries = records.read_recoveries(folder, cluster_id)
         #: The recovery because of which this node serves no clients.
         self.stopped_by: Recovery | None = None

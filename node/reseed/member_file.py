@@ -51,7 +51,8 @@ def salvage(folder: Path, cluster_id: str) -> Member | None:
 
 
 def _read_originals(folder: Path) -> Member | None:
-    owner, addresses = None, {}
+    owner = None
+    addresses = {}
     with suppress(StorageError, OSError, msgspec.DecodeError), closing(FolderReader(folder)) as reader:
         owner = identity.load(reader)
         if (stored := reader.value(MEMBERSHIP)) is not None:

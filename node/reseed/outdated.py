@@ -44,13 +44,15 @@ def spare_bytes(config: Config) -> int:
 
 class OutdatedRequests:
     def __init__(self, config: Config, replica: RaftReplica[Any]) -> None:
-        self._config, self._replica = config, replica
+        self._config = config
+        self._replica = replica
         self._recorded_bytes = asked_for_bytes(config.data)
         self._quiet_steps = 0
 
     async def step(self) -> None:
         """Ask the leader while a snapshot does not fit. Call this each second. Raises OSError."""
-        config, replica = self._config, self._replica
+        config = self._config
+        replica = self._replica
         # A node without entries has nothing to delete.
         if (size := replica.refused_snapshot_bytes()) is None or replica.status().last_index == FIRST_INDEX:
             if self._recorded_bytes is not None:

@@ -83,7 +83,8 @@ async def replace_outdated(config: Config, security: Security, stop: asyncio.Fut
 
     Return False if the node has not asked, or was excluded for another reason. Raises Fatal and StorageError.
     """
-    size, member = outdated.asked_for_bytes(config.data), member_file.salvage(config.data, config.cluster_id)
+    size = outdated.asked_for_bytes(config.data)
+    member = member_file.salvage(config.data, config.cluster_id)
     if size is None or member is None or config.reseed_damaged != "auto":
         return False
     # This only confirms an approval: a node that no longer runs as a member must not cause one.

@@ -44,8 +44,12 @@ class ReseedUpkeep:
         add_activity: Callable[[Action], None],
         wall: Callable[[], float] = time.time,
     ) -> None:
-        self._config, self._identity, self._replica = config, identity, replica
-        self._add_activity, self._wall, self._folder = add_activity, wall, config.data
+        self._config = config
+        self._identity = identity
+        self._replica = replica
+        self._add_activity = add_activity
+        self._wall = wall
+        self._folder = config.data
         self._marker = reseed_marker.read(self._folder)
         self._kept = {files: files.disk_bytes() for files in damaged_files.kept(self._folder)}
         self._halted_alone_steps = 0
