@@ -10,7 +10,8 @@ from __future__ import annotations
 
 def drop_tracebacks(error: BaseException | None) -> None:
     """Remove the tracebacks of a handled exception and of its causes. Call this after it was logged."""
-    pending, seen = [error], set[int]()
+    pending = [error]
+    seen = set[int]()
     while pending:
         current = pending.pop()
         if current is not None and id(current) not in seen:

@@ -17,7 +17,8 @@ _NEEDS_UPGRADE: Final = "they need version 0.9.0 on every node"
 
 async def send_page(send: Send, signals: Sequence[SignalCopy], start: int, report: CopyReport) -> int:
     """Send signals from the index `start` on, and return the index of the next signal."""
-    page, size = [], 0
+    page = []
+    size = 0
     for item in signals[start : start + signal_copies.STEP_SIGNALS_MAX]:
         page.append(_fields(item))
         size += len(item.value)

@@ -92,14 +92,16 @@ class PurgedQueue:
         self.signal_progress: dict[tuple[int, int], SignalProgress] = {}
         messages: Iterator[MessageCopy] = self.source.messages if remains else iter(())
         self._messages = dropwhile(lambda copy: position_of(copy) <= after, messages)
-        self._after, self._buffer = after, list(islice(self._messages, queue_copy.PAGE_MESSAGES))
+        self._after = after
+        self._buffer = list(islice(self._messages, queue_copy.PAGE_MESSAGES))
 
     def read(self, after: tuple[int, int]) -> list[MessageCopy] | None:
         """Return the next messages after a position, without content. None if the last call was not near it."""
         if after != self._after and not any(position_of(copy) == after for copy in self._buffer):
             return None
         kept = [copy for copy in self._buffer if position_of(copy) > after]
-        self._after, self._buffer = after, [*kept, *islice(self._messages, queue_copy.PAGE_MESSAGES - len(kept))]
+        self._buffer = [*kept, *islice(self._messages, queue_copy.PAGE_MESSAGES - len(kept))]
+        self._after = after
         return self._buffer
 
     async def update_finished_keys(self, reader: ArchiveReader) -> None:
@@ -200,7 +202,8 @@ async def _load(reader: ArchiveReader, purge: Purge, after: tuple[int, int]) -> 
     if purge.events[0].keeps == "all":
         async for position, record in reader.remains(purge):
             if isinstance(record, Messages):
-                block, first = Block(record.block), (record.queue_number, record.first)
+                block = Block(record.block)
+                first = (record.queue_number, record.first)
                 places.append(_BlockPlace(first, len(places), position, block.bytes // block.count))
                 record.block = _without_content(block)
                 if (unyielded := unyielded + block.count) > _STEP_MESSAGES:

@@ -82,7 +82,8 @@ def safe_lengths(messages: Sequence[Outgoing | None]) -> list[int]:
         last = 0
         for index, _ in sorted(group, key=lambda pair: _place(pair[1])):
             reach[index] = last = max(last, index)
-    lengths, last = [], 0
+    lengths = []
+    last = 0
     for index, needed in enumerate(reach):
         if (last := max(last, needed)) == index:
             lengths.append(index + 1)

@@ -59,12 +59,15 @@ async def list_messages(ctx: RequestContext) -> Response:
     messages: continue with its cursor.
     """
     auth.require(ctx, "read", ctx.parameters[0])
-    view, archive = await requested_view(ctx), ctx.shared.archive
+    view = await requested_view(ctx)
+    archive = ctx.shared.archive
     key, partition = archived_name(view, ctx.queue)
-    query, mode = _query(ctx, key, partition), view.archive_mode(key)
+    query = _query(ctx, key, partition)
+    mode = view.archive_mode(key)
     index = min(view.index, _number(ctx, "until_index", _NUMBER_MAX))
     items: list[Item] = []
-    cursor, gaps = None, [Span(0, 0, view.index, view.wall_ms)]
+    cursor = None
+    gaps = [Span(0, 0, view.index, view.wall_ms)]
     if archive is not None and archive.enabled:
         reader = ArchiveReader(ctx.node, archive, view, key)
         with ctx.shared.scanner.permit(ctx):
@@ -101,10 +104,12 @@ def _query(ctx: RequestContext, key: str, partition: int | None) -> Query:
     message = identifiers.parse_message_id(parameters["id"]) if "id" in parameters else None
     if "id" in parameters and (message is None or max(message) > _NUMBER_MAX):
         raise problems.invalid("query.id", "give the id of a message, such as 1-0-42")
-    since_ms, until_ms = _number(ctx, "since_ms", 0), _number(ctx, "until_ms", _NUMBER_MAX)
+    since_ms = _number(ctx, "since_ms", 0)
+    until_ms = _number(ctx, "until_ms", _NUMBER_MAX)
     if until_ms < since_ms:
         raise problems.invalid("query.until_ms", "is before since_ms: give a later time")
-    low, high = (0, AFTER_ENTRY), (_number(ctx, "until_index", _NUMBER_MAX) + 1, 0)
+    low = (0, AFTER_ENTRY)
+    high = (_number(ctx, "until_index", _NUMBER_MAX) + 1, 0)
     if "cursor" in parameters:
         cursor = parse_position(parameters["cursor"])
         low, high = (low, min(high, cursor)) if order == "newest" else (max(low, cursor), high)
@@ -149,7 +154,8 @@ def position_text(position: Position) -> str:
 
 async def _describe(ctx: RequestContext, bodies: large_json.BodyConverter, item: Item) -> ArchivedMessage:
     record = decode_messages(item.record)
-    block, (worker, leased_at_ms) = Block(record.block), queries.last_lease_of(record, record.first)
+    block = Block(record.block)
+    worker, leased_at_ms = queries.last_lease_of(record, record.first)
     [data] = block.messages(0, 1)
     attempts = queries.attempts_of(record, record.first)
     return ArchivedMessage(
@@ -203,12 +209,15 @@ async def list_purges(ctx: RequestContext) -> Response:
     """
     auth.require(ctx, "read", ctx.parameters[0])
     limit = int_parameter(ctx, "limit", 50, minimum=1, maximum=PAGE_MAX)
-    view, archive = await requested_view(ctx), ctx.shared.archive
+    view = await requested_view(ctx)
+    archive = ctx.shared.archive
     key, partition = archived_name(view, ctx.queue)
     if partition is not None:
         auth.require(ctx, "admin", identifiers.queue_name(key))
         auth.require(ctx, "read", identifiers.queue_name(key))
-    found, mode, gaps = [], view.archive_mode(key), [Span(0, 0, view.index, view.wall_ms)]
+    found = []
+    mode = view.archive_mode(key)
+    gaps = [Span(0, 0, view.index, view.wall_ms)]
     if archive is not None and archive.enabled:
         reader = ArchiveReader(ctx.node, archive, view, key)
         with ctx.shared.scanner.permit(ctx):
@@ -218,20 +227,24 @@ async def list_purges(ctx: RequestContext) -> Response:
 
 
 def describe_purge(purge: Purge) -> ArchivedPurge:
-    first, size = purge.events[0], sum(event.queue.bytes for event in purge.events if event.queue)
+    first = purge.events[0]
+    size = sum(event.queue.bytes for event in purge.events if event.queue)
     return ArchivedPurge(first.purge_id, first.kind, first.at_ms, purge.messages, size, purge.state)
 
 
 async def overview(ctx: RequestContext) -> Response:
     """GET /v1/archive: Show how large the archive is, how far back it is complete, and which queues take most of it."""
-    view, archive = await requested_view(ctx), ctx.shared.archive
+    view = await requested_view(ctx)
+    archive = ctx.shared.archive
     is_erasing = _is_erasing(view)
-    usage, gaps = ArchiveUsage(0, 0, 0, 0, {}), [Span(0, 0, view.index, view.wall_ms)]
+    usage = ArchiveUsage(0, 0, 0, 0, {})
+    gaps = [Span(0, 0, view.index, view.wall_ms)]
     if archive is not None and archive.enabled:
         reader = ArchiveReader(ctx.node, archive, view, "")
         with ctx.shared.scanner.permit(ctx):
             await reader.load_coverage([FINISHED])
-            usage, gaps = await archive.usage(), reader.gaps([FINISHED])
+            usage = await archive.usage()
+            gaps = reader.gaps([FINISHED])
     queues = [
         ArchivedQueue(identifiers.queue_name(key), *counts)
         for key, counts in usage.queues.items()
@@ -252,7 +265,8 @@ async def overview(ctx: RequestContext) -> Response:
 
 
 def _may_read(ctx: RequestContext, key: str) -> bool:
-    (namespace, name), token = identifiers.split_key(key), ctx.token
+    namespace, name = identifiers.split_key(key)
+    token = ctx.token
     return namespace == identifiers.namespace() and (
         token is None
         or (

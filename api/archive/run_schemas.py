@@ -60,7 +60,8 @@ class UndoRequest(RunRequest, kw_only=True):
     to: Name | None = None
 
 
-REPLAY, UNDO = Schema(ReplayRequest), Schema(UndoRequest)
+REPLAY = Schema(ReplayRequest)
+UNDO = Schema(UndoRequest)
 
 
 class LeftOut(ResponseStruct):

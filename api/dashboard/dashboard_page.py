@@ -50,7 +50,8 @@ async def read(ctx: RequestContext) -> Response:
     if "text/html" not in ctx.request.headers.get(hdrs.ACCEPT, ""):
         return await cluster.welcome(ctx)
     # Allow the page to connect to the other nodes, so that it can fail over when this node dies.
-    host, status = ctx.request.headers.get(hdrs.HOST), ctx.node.replica.status()
+    host = ctx.request.headers.get(hdrs.HOST)
+    status = ctx.node.replica.status()
     own_urls = advertised_urls.own_urls(status)
     urls = [advertised_urls.url_for_client(peer.api_url, own_urls, host) for peer in status.peers]
     peer_sources = " ".join(url for url in urls if url.isascii() and ";" not in url and " " not in url)

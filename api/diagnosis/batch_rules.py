@@ -29,7 +29,8 @@ def find(batch: BatchState, dead_letter_queues: Sequence[str], now_ms: int) -> I
 
 def cancelled_cause(batch: BatchState, part_queue: str) -> Finding:
     """Return the cause for a cancelled batch that has a part to cancel in the queue with the key `part_queue`."""
-    name, queue = identifiers.queue_name(batch.key), identifiers.queue_name(part_queue)
+    name = identifiers.queue_name(batch.key)
+    queue = identifiers.queue_name(part_queue)
     return make_finding("cancelled-batch", batch.key, None, batch=name, part_queue=queue)
 
 

@@ -76,7 +76,8 @@ _REASON_COUNT_SECONDS = 0.3
 _IDLE_CACHE_SECONDS = 15.0
 #: How long the diagnosis of an idle queue is cached while its inputs stay the same. The short time applies if no
 #: problem was found yet, or if the queue has delayed messages, because the text may then say how soon one is due.
-_QUEUE_CACHE_MS, _QUEUE_CACHE_LONG_MS = 30_000, 600_000
+_QUEUE_CACHE_MS = 30_000
+_QUEUE_CACHE_LONG_MS = 600_000
 
 
 class CauseFinder:
@@ -91,10 +92,15 @@ class CauseFinder:
         producers: ProducerTracker,
         lease_sampler: LeaseSampler,
     ) -> None:
-        self._node, self._scanner, self._history = node, scanner, history
-        self._consumers, self._activity, self._members = consumers, activity, members
+        self._node = node
+        self._scanner = scanner
+        self._history = history
+        self._consumers = consumers
+        self._activity = activity
+        self._members = members
         self._dead_letter_reasons = DeadLetterReasons(scanner, lambda: node.replica.stale())
-        self._progress, self._lease_sampler = ProgressTracker(), lease_sampler
+        self._progress = ProgressTracker()
+        self._lease_sampler = lease_sampler
         self._sweeps = SweepWatch()
         self._outcomes = OutcomeFinder(node, scanner, consumers)
         self._waits = WaitWatch(history)
@@ -152,7 +158,8 @@ class CauseFinder:
                     *await self._scan_pages(self._schedule_page),
                     *self._batch_findings,
                 ]
-                view, now_ms = self._node.replica.stale(), self._node.replica.wall_ms()
+                view = self._node.replica.stale()
+                now_ms = self._node.replica.wall_ms()
                 self._findings += [*self._find_for_nodes(), *self._find_missed_backups()]
                 self._findings += [
                     *token_rules.find(view, self._members.all(), now_ms),
@@ -185,7 +192,9 @@ class CauseFinder:
         return [*findings, *outcomes, *await self._evaluate(states, outcomes, detailed=True)]
 
     def _find_for_nodes(self) -> list[Finding]:
-        status, now_ms, reports = self._node.replica.status(), self._node.replica.wall_ms(), self._members.all()
+        status = self._node.replica.status()
+        now_ms = self._node.replica.wall_ms()
+        reports = self._members.all()
         return [
             *recovery_rules.find(status, reports, now_ms),
             *node_rules.find(status, now_ms, self._members.handshake_failures(), recovery_rules.replaced_by(reports)),
@@ -207,7 +216,10 @@ class CauseFinder:
         if changed != []:
             self._queue_findings_at = float("-inf")
         if changed is None:
-            self._queues, self._idle_cache, self._dirty, self._cursor = {}, {}, {}, ""
+            self._queues = {}
+            self._idle_cache = {}
+            self._dirty = {}
+            self._cursor = ""
         else:
             self._dirty.update(dict.fromkeys(changed))
         while self._cursor is not None:
@@ -241,7 +253,8 @@ class CauseFinder:
 
     def _share_with_partitions(self, changed: QueueDiagnostics, name: str, count: int) -> None:
         """Copy the facts that all partitions of `name` share: a change of these is recorded for only one partition."""
-        limit, pause = changed.reached_max_leased, changed.pause
+        limit = changed.reached_max_leased
+        pause = changed.pause
         for offset in range(count):
             cached = self._queues.get(f"{name}.{offset}")
             if cached is not None and (cached.reached_max_leased, cached.pause) != (limit, pause):
@@ -313,7 +326,8 @@ class CauseFinder:
 
     async def _find_waits(self, queues: Sequence[QueueDiagnostics], *, detailed: bool) -> list[Finding]:
         def find(chunk: Sequence[QueueDiagnostics]) -> list[Finding]:
-            view, now_ms = self._node.replica.stale(), self._node.replica.wall_ms()
+            view = self._node.replica.stale()
+            now_ms = self._node.replica.wall_ms()
             return [found for queue in chunk if (found := self._waits.find(view, queue, now_ms, detailed=detailed))]
 
         active = [queue for queue in queues if detailed or queue.leased or self._history.changed_recently(queue)]
@@ -326,7 +340,8 @@ class CauseFinder:
 
     def _old_leases(self, queue: QueueDiagnostics, started_before_ms: int) -> list[LeaseFacts]:
         """Return the oldest leases of a queue, or nothing if no lease started by `started_before_ms`."""
-        view, key = self._node.replica.stale(), queue.key
+        view = self._node.replica.stale()
+        key = queue.key
         oldest = view.active_leases(key, 1)
         if not oldest or oldest[0].since_ms > started_before_ms:
             return []
@@ -417,7 +432,8 @@ class CauseFinder:
 
     async def _find_remaining_parts(self, cancelled: list[BatchState]) -> list[Finding]:
         """Return a cause for each of these batches that has a part which its cancellation has not reached."""
-        findings, scans = [], deque[tuple[BatchState, bytes | None]]((batch, None) for batch in cancelled)
+        findings = []
+        scans = deque[tuple[BatchState, bytes | None]]((batch, None) for batch in cancelled)
 
         def read(batch: int, cursor: bytes | None) -> tuple[list[PendingPart], bytes | None]:
             return self._node.replica.stale().parts_to_cancel(batch, _PART_RECORDS_PER_STEP, cursor)
@@ -435,7 +451,8 @@ class CauseFinder:
 
     def _batch_page(self, cancelled: list[BatchState], cursor: str | None) -> tuple[list[Finding], str | None]:
         """Return the findings of a page of batches. Its cancelled batches are appended to `cancelled` instead."""
-        view, now_ms = self._node.replica.stale(), self._node.replica.wall_ms()
+        view = self._node.replica.stale()
+        now_ms = self._node.replica.wall_ms()
         page, cursor = view.batches(None, "", RECORDS_PER_STEP, cursor, unfinished=True)
         findings: list[Finding] = []
         for batch in page:

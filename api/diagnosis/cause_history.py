@@ -196,7 +196,8 @@ class CauseHistory:
 
     def record(self, causes: Iterable[PastCause]) -> bool:
         """Update the history with the current causes. Return whether any cause began or ended."""
-        changed, active = False, set()
+        changed = False
+        active = set()
         for cause in causes:
             active.add(cause.identity)
             previous = self._latest.get(cause.identity)
@@ -208,9 +209,13 @@ class CauseHistory:
                 previous.is_over = False
                 previous.times += cause.until_ms - previous.until_ms > _GAP_MS
                 changed = True
-            previous.text, previous.until_ms, previous.stuck = cause.text, cause.until_ms, previous.stuck or cause.stuck
+            previous.text = cause.text
+            previous.until_ms = cause.until_ms
+            previous.stuck = previous.stuck or cause.stuck
             # The text of a summary may now be about another queue.
-            previous.kind, previous.namespace, previous.name = cause.kind, cause.namespace, cause.name
+            previous.kind = cause.kind
+            previous.namespace = cause.namespace
+            previous.name = cause.name
             previous.others = max(previous.others, cause.others)
         for identity, cause in self._latest.items():
             if not cause.is_over and identity not in active:

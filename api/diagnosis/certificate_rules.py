@@ -15,7 +15,8 @@ def find(reports: Mapping[str, MemberReport], now_ms: int) -> Iterator[Finding]:
     for node, report in sorted(reports.items()):
         if report.certificate is None or (left_ms := report.certificate.expires_ms - now_ms) > WARNING_MS:
             continue
-        expires_ms, what = report.certificate.expires_ms, report.certificate.description
+        expires_ms = report.certificate.expires_ms
+        what = report.certificate.description
         when = format_time(expires_ms, now_ms)
         if left_ms > 0:
             state = f"expires in {format_duration(left_ms)}, at {when}"

@@ -66,7 +66,8 @@ async def query_consumer_activity(
     long_silent = {
         peer.id for peer in node.replica.status().peers if (peer.silent_seconds or 0) >= LONG_SILENCE_SECONDS
     }
-    complete, has_recent_requests = not responses.silent, long_silent.issuperset(responses.silent)
+    complete = not responses.silent
+    has_recent_requests = long_silent.issuperset(responses.silent)
     known = {name for activity in per_node for name in activity.visits}
     unknown = _merge(
         per_node, (), complete, has_recent_requests

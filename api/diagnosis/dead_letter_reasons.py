@@ -28,7 +28,8 @@ class _CacheEntry(NamedTuple):
 
 class DeadLetterReasons:
     def __init__(self, scanner: Scanner, view: Callable[[], View]) -> None:
-        self._scanner, self._view = scanner, view
+        self._scanner = scanner
+        self._view = view
         #: Queue key -> result of the last count.
         self._cache: dict[str, _CacheEntry] = {}
 

@@ -50,7 +50,8 @@ def _has_dead_letter_queue(view: View, key: str) -> bool:
 
 
 def _advice(view: View, key: str, record: QueueDiscards) -> str:
-    name, mode = identifiers.queue_name(key), view.archive_mode(key).mode
+    name = identifiers.queue_name(key)
+    mode = view.archive_mode(key).mode
     advice = "The queue now has a dead-letter queue."
     if record.dead_letters == record.count:
         advice = "These were dead letters. If their end is intended, no action is needed. Otherwise, redrive sooner, "
@@ -77,7 +78,8 @@ def find_late(view: View, now_ms: int, keys: Container[str] | None = None) -> It
             continue
         if (record := IncidentReads(view).discards().get(key)) is not None and record.is_celery_queue:
             continue
-        name, messages = identifiers.queue_name(key), format_count(discard.messages, "message", "messages")
+        name = identifiers.queue_name(key)
+        messages = format_count(discard.messages, "message", "messages")
         if discard.dead_letter_queue is None:
             since = _timestamp(discard.at_ms)
             did = f"discarded {messages}"

@@ -46,7 +46,8 @@ _RELEASES_MIN: Final = 50
 _RELEASES_SPAN_MS_MIN: Final = 60_000
 #: After its last job, a run of failed jobs is still reported for twice the longest gap between its jobs, and at least
 #: for this time. The longer time applies to a queue that still has messages, which may be waiting for their retries.
-_LINGER_MS, _LINGER_LONG_MS = 60_000, 300_000
+_LINGER_MS = 60_000
+_LINGER_LONG_MS = 300_000
 #: A worker is blamed for a run of failed jobs only if the other workers have acked this many jobs meanwhile, and if the
 #: probability of such a run, at the failure rate of the others, is below `_CHANCE_MAX`.
 _OTHERS_ACKED_MIN: Final = 5
@@ -69,7 +70,8 @@ class FailureFacts(NamedTuple):
 
 
 def find(facts: FailureFacts) -> list[Finding]:
-    streaks, streak = facts.streaks, facts.streaks.streak
+    streaks = facts.streaks
+    streak = facts.streaks.streak
     linger_ms = _LINGER_LONG_MS if facts.waiting else _LINGER_MS
     if streak is not None and _is_reportable(streak, facts.now_ms, linger_ms, QUEUE_IDLE_MS):
         return [_failing_queue_cause(facts, streak)]
@@ -109,7 +111,8 @@ def _others_succeed(queue: QueueStreaks, streak: Streak) -> bool:
     """Return whether the other workers did so well during one worker's run of failed jobs (`streak`) that bad messages
     cannot explain that run.
     """
-    acked, failed = streak.acked_meanwhile, queue.failed_between_acks - streak.failed_before
+    acked = streak.acked_meanwhile
+    failed = queue.failed_between_acks - streak.failed_before
     failure_rate = (failed + 1) / (failed + acked + 2)
     return acked >= max(_OTHERS_ACKED_MIN, failed) and failure_rate ** len(streak.new_messages) < _CHANCE_MAX
 
@@ -141,7 +144,8 @@ def _describe_application(facts: FailureFacts, streak: Streak) -> str:
 def _make_finding(
     kind: CauseType, facts: FailureFacts, streak: Streak, level: Level, stored_reason: str = "", **more: object
 ) -> Finding:
-    reason, how = streak.reason or stored_reason, ""
+    reason = streak.reason or stored_reason
+    how = ""
     if streak.released:
         how += f" {format_count(streak.released, 'attempt was', 'attempts were')} released with a delay"
         how += ", which uses no retry."

@@ -88,7 +88,8 @@ def _failing_jobs(facts: IncidentFacts, shares: QueueShares, discards: QueueDisc
             others.append("other handlers")
         details += f" Jobs of {format_list(others)} fail too."
     expired = format_count(tally.expired, "attempt was", "attempts were")
-    late, advice = describe_late_acks(shares) if tally.expired else "", None
+    late = describe_late_acks(shares) if tally.expired else ""
+    advice = None
     if INVALID_BODY in tally.reason:
         advice = INVALID_BODY_HELP["failing-queue"]
     elif EXPIRED_TASK in tally.reason:

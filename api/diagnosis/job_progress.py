@@ -35,7 +35,8 @@ class ProgressTracker:
 
     def observe(self, lease: ActiveLease, value: bytes, now_ms: int) -> Progress:
         """Record the progress `value` of the first message of a lease."""
-        key, value_hash = (lease.lease_id, lease.number), hash(value)
+        key = (lease.lease_id, lease.number)
+        value_hash = hash(value)
         last = self._jobs.pop(key, None)
         if last is None:
             progress = Progress(now_ms, None)

@@ -65,6 +65,7 @@ class CauseSummary:
     async def _refresh(self, find: Callable[[], Awaitable[list[CauseLabels]]]) -> None:
         try:
             with suppress(ReplicaError):  # for example while a snapshot replaces the tables
-                self._labels, self._refreshed_at = await find(), monotonic()
+                self._labels = await find()
+                self._refreshed_at = monotonic()
         finally:
             self._refresh_task = None

@@ -149,8 +149,10 @@ def _no_majority_cause(status: Status, now_ms: int, failures: Mapping[str, str])
     others += "".join(f". {describe_handshake_failure(node, reason)}" for node, reason in sorted(failures.items()))
     duration_ms = round(1000 * status.leaderless_seconds)
     since_ms = now_ms - duration_ms
-    text, node = "The cluster has no leader", status.node_id
-    length, advice = format_duration(duration_ms), _no_majority_advice(status, failures)
+    text = "The cluster has no leader"
+    node = status.node_id
+    length = format_duration(duration_ms)
+    advice = _no_majority_advice(status, failures)
     return make_finding(
         "no-majority", None, since_ms, headline=text, node=node, length=length, others=others, advice=advice
     )
@@ -209,7 +211,8 @@ def _silent_node_cause(peer: PeerStatus, seconds: float, now_ms: int, failure: s
         f"Start it again, or look at its machine. If it is lost, replace it: `raftq cluster replace {peer.id} NEW`."
     )
     if failure is not None:
-        stopped, advice = f". {describe_handshake_failure(peer.id, failure)}", HANDSHAKE_ADVICE
+        stopped = f". {describe_handshake_failure(peer.id, failure)}"
+        advice = HANDSHAKE_ADVICE
         if OTHER_BACKUP in failure:
             advice = f"Restore `{peer.id}` from the backup of the other nodes, or replace its data folder."
     return make_finding(
@@ -241,7 +244,8 @@ def _low_disk_advice(status: Status, node: str | None) -> str:
 
 
 def _slow_disk_cause(status: Status, issue: MemberProblem, since_ms: int) -> Finding:
-    effect, advice = "Requests wait for it whenever the faster voters are no majority", ""
+    effect = "Requests wait for it whenever the faster voters are no majority"
+    advice = ""
     if issue.node == status.leader:
         effect = "It leads, so every request waits for it"
         advice = f" If the other voters are healthy, run `raftq cluster transfer {issue.text}`."
@@ -250,8 +254,11 @@ def _slow_disk_cause(status: Status, issue: MemberProblem, since_ms: int) -> Fin
 
 
 def _health_cause(status: Status, issue: MemberProblem, now_ms: int) -> Finding:
-    node, amount, duration_ms = issue.node, issue.amount, round(1000 * issue.seconds)
-    since_ms, length = now_ms - duration_ms, format_duration(duration_ms)
+    node = issue.node
+    amount = issue.amount
+    duration_ms = round(1000 * issue.seconds)
+    since_ms = now_ms - duration_ms
+    length = format_duration(duration_ms)
     match issue.kind:
         case "disk-low":
             state = f"{issue.text}, so the cluster refuses enqueues"
@@ -266,10 +273,8 @@ def _health_cause(status: Status, issue: MemberProblem, now_ms: int) -> Finding:
             state = f"{amount >> 20:,} MiB of free disk. Below its reserve, the cluster refuses enqueues"
             return make_finding("disk", None, since_ms, node=node, state=state, advice="")
         case "lag" | "behind":
-            entries, did = (
-                format_count(amount, "entry", "entries"),
-                "reduced its lag" if issue.kind == "lag" else "caught up",
-            )
+            entries = format_count(amount, "entry", "entries")
+            did = "reduced its lag" if issue.kind == "lag" else "caught up"
             return make_finding("lagging-node", None, since_ms, node=node, entries=entries, did=did, length=length)
         case "clock":
             off = f"{format_duration(abs(amount))} {'ahead of' if amount > 0 else 'behind'}"

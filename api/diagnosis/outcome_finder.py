@@ -29,7 +29,9 @@ _STREAKS_PER_STEP = 10
 
 class OutcomeFinder:
     def __init__(self, node: Node, scanner: Scanner, consumers: ConsumerTracker) -> None:
-        self._node, self._scanner, self._consumers = node, scanner, consumers
+        self._node = node
+        self._scanner = scanner
+        self._consumers = consumers
 
     async def find_all(self) -> list[Finding]:
         return await self._find_discards(None, detailed=False) + await self._find_failures(self._suspect_queues())
@@ -38,7 +40,8 @@ class OutcomeFinder:
         return await self._find_discards(keys, detailed=True) + await self._find_failures(keys)
 
     async def _find_discards(self, keys: Sequence[str] | None, *, detailed: bool) -> list[Finding]:
-        replica, records = self._node.replica, await query_discards(self._node, keys)
+        replica = self._node.replica
+        records = await query_discards(self._node, keys)
         return await self._scanner.map_in_steps(
             list(records.items()),
             lambda chunk: list(discard_rules.find(replica.stale(), replica.wall_ms(), chunk, detailed=detailed)),
@@ -58,7 +61,8 @@ class OutcomeFinder:
         return await self._scanner.map_in_steps(keys, partial(self._judge_jobs, applications), _STREAKS_PER_STEP)
 
     def _judge_jobs(self, applications: Mapping[str, Application], keys: Sequence[str]) -> list[Finding]:
-        view, now_ms = FailureReads(self._node.replica.stale()), self._node.replica.wall_ms()
+        view = FailureReads(self._node.replica.stale())
+        now_ms = self._node.replica.wall_ms()
         incidents = IncidentReads(view)
         findings: list[Finding] = []
         for key in keys:

@@ -26,14 +26,17 @@ _REFRESH_MS: Final = 10_000
 _PRODUCERS_PER_STEP: Final = 20
 _LIFE_MS_MIN: Final = 110_000
 #: A timer has at least this many equal gaps of at least this length. Shorter gaps indicate a paced bulk job.
-_PERIODS_MIN, _PERIOD_MS_MIN = 4, 1_800
+_PERIODS_MIN = 4
+_PERIOD_MS_MIN = 1_800
 #: The silence that is reported, in periods of a timer, and in average gaps of a relay.
-_MISSED_PERIODS, _MISSED_GAPS = 3, 12
+_MISSED_PERIODS = 3
+_MISSED_GAPS = 12
 _RELAY_SENDS_MIN: Final = 10
 #: A heartbeat this long after a relay's last message shows that the relay had nothing more to send.
 _IDLE_RELAY_MS: Final = 100_000
 #: A stopped producer is reported for as long as it had been sending, within these bounds.
-_SHOWN_MS_MIN, _SHOWN_MS_MAX = 900_000, 86_400_000
+_SHOWN_MS_MIN = 900_000
+_SHOWN_MS_MAX = 86_400_000
 #: A producer that begins at most this long before another one stops may be its replacement.
 _OVERLAP_MS: Final = 60_000
 
@@ -45,7 +48,9 @@ _RELAY_ADVICE: Final = (
 
 class ProducerWatch:
     def __init__(self, node: Node, scanner: Scanner, producers: ProducerTracker) -> None:
-        self._node, self._scanner, self._producers = node, scanner, producers
+        self._node = node
+        self._scanner = scanner
+        self._producers = producers
         self._findings: list[Finding] = []
         self._next_refresh_ms = 0
 
@@ -89,7 +94,8 @@ def _merge(nodes: Iterable[NodeSends]) -> dict[str, dict[str, Sends]]:
             if merged is not item:
                 if item.last_ms > merged.last_ms:
                     merged.token = item.token
-                merged.since_ms, merged.last_ms = min(merged.since_ms, item.since_ms), max(merged.last_ms, item.last_ms)
+                merged.since_ms = min(merged.since_ms, item.since_ms)
+                merged.last_ms = max(merged.last_ms, item.last_ms)
                 merged.longest_gap_ms = max(merged.longest_gap_ms, item.longest_gap_ms)
                 merged.times = sorted(merged.times + item.times)[-SENDS_MAX:]
     return by_queue
@@ -121,14 +127,17 @@ def _is_replaced(stopped: Sends, other: Sends) -> bool:
 
 def _find_stop(sends: Sends, others: Iterable[Sends], now_ms: int, known_ms: int) -> Finding | None:
     """`known_ms` is for how long all nodes have recorded every producer."""
-    life_ms, silence_ms = sends.last_ms - sends.since_ms, now_ms - sends.last_ms
+    life_ms = sends.last_ms - sends.since_ms
+    silence_ms = now_ms - sends.last_ms
     if life_ms < _LIFE_MS_MIN or silence_ms < SILENCE_MS_MIN:
         return None
     gaps = [later - earlier for earlier, later in pairwise(sends.times)]
     if (period_ms := _period_ms(gaps)) is not None:
-        due_ms, rhythm = _MISSED_PERIODS * period_ms, f"every {format_duration(period_ms)}"
+        due_ms = _MISSED_PERIODS * period_ms
+        rhythm = f"every {format_duration(period_ms)}"
     elif sends.is_relay and len(sends.times) >= _RELAY_SENDS_MIN:
-        due_ms, rhythm = _MISSED_GAPS * sum(gaps) // len(gaps), f"at least every {format_duration(max(gaps))}"
+        due_ms = _MISSED_GAPS * sum(gaps) // len(gaps)
+        rhythm = f"at least every {format_duration(max(gaps))}"
     else:
         return None
     # A pause from which the producer has come back before, such as a night, is not reported again.

@@ -24,7 +24,8 @@ def find_for_queue(view: View, key: str) -> list[Finding]:
 
 def find_for_holding_queue(view: View, key: str) -> list[Finding]:
     """Return a finding if the holding queue has messages, and the quarantine that reported them has ended."""
-    count, target = view.message_count(key), view.queue_held_for(key)
+    count = view.message_count(key)
+    target = view.queue_held_for(key)
     if not count or view.queue_quarantine(target) is not None:
         return []
     facts: dict[str, Any] = {"queue": identifiers.queue_name(key), "target": identifiers.queue_name(target)}

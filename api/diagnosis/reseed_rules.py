@@ -26,8 +26,10 @@ def has_failed(status: Status, reseed: Reseed, now_ms: int) -> bool:
 
 def finding(status: Status, reseed: Reseed, now_ms: int) -> Finding:
     is_standby = any(peer.standby for peer in status.peers if peer.id == reseed.node)
-    since_ms, node = now_ms - round(1000 * reseed.seconds), reseed.node
-    is_empty, is_outdated = reseed.cause == "empty", reseed.cause == "outdated"
+    since_ms = now_ms - round(1000 * reseed.seconds)
+    node = reseed.node
+    is_empty = reseed.cause == "empty"
+    is_outdated = reseed.cause == "outdated"
     # The description of the damage may contain a key, so it is left to the node's log.
     what = _CAUSES.get(reseed.cause, "damaged data")
     if reseed.state != "waiting":

@@ -75,7 +75,8 @@ def find_without_leader(status: Status, now_ms: int, handshake_failures: Mapping
 
 
 def _lag_cause(peer: PeerStatus, now_ms: int, handshake_failure: str | None) -> Finding | None:
-    states, since_ms = [], None
+    states = []
+    since_ms = None
     advice = "Check the bandwidth of its link, and the load and the disk of its machine."
     if peer.recovery_point_ms is None:
         states.append("has no copy of the data yet")
@@ -95,5 +96,6 @@ def _lag_cause(peer: PeerStatus, now_ms: int, handshake_failure: str | None) -> 
         return None
     state = ", and ".join(states)
     if handshake_failure is not None:
-        state, advice = f"{state}. {describe_handshake_failure(peer.id, handshake_failure)}", HANDSHAKE_ADVICE
+        state = f"{state}. {describe_handshake_failure(peer.id, handshake_failure)}"
+        advice = HANDSHAKE_ADVICE
     return make_finding("lagging-standby", None, since_ms, node=peer.id, state=state, advice=advice)

@@ -61,7 +61,8 @@ def _repair_advice(cluster: Status, node: str, is_leaderless: bool) -> str:
 
 
 def _corruption_advice(cluster: Status) -> str:
-    status, voters = cluster.verification, [peer.id for peer in cluster.peers if peer.voter]
+    status = cluster.verification
+    voters = [peer.id for peer in cluster.peers if peer.voter]
     corrupt = [node for node in voters if node in status.corrupt]
     advice = "Its log says what is damaged. It makes no backup, and stops if a client needs the damaged record."
     if all(node in corrupt or node in status.damaged for node in voters):

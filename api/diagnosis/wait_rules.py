@@ -19,11 +19,13 @@ from raftq.queues.views.view import View
 _LONG_MS: Final = 600_000
 #: How long a state must last before it is reported for one queue, and in the list of all queues. The longer time lets
 #: an autoscaler react first.
-_DETAILED_MS, _LISTED_MS = 20_000, 120_000
+_DETAILED_MS = 20_000
+_LISTED_MS = 120_000
 #: A backlog without a new message for this long is a bulk job that delays nothing else.
 _ARRIVAL_MS: Final = 300_000
 #: With fewer acks in the last minute, the rates are taken from up to `_HISTORY_MINUTES` minutes.
-_ACKS_MIN, _HISTORY_MINUTES = 10, 30
+_ACKS_MIN = 10
+_HISTORY_MINUTES = 30
 #: Size of the sample beyond its first probes. A fair queue gets no further probes, because they are expensive there.
 _PROBES: Final = 12
 
@@ -113,10 +115,12 @@ class WaitWatch:
         if queue.blocked or lowest.higher is None:  # the first message may wait for its group, or is delivered next
             self._fronts.pop(queue.key, None)
             return None
-        front, delivered = self._fronts.get(queue.key), view.counter_values(queue.key)["delivered"]
+        front = self._fronts.get(queue.key)
+        delivered = view.counter_values(queue.key)["delivered"]
         if front is None or front.message != lowest.first:
             front = self._fronts[queue.key] = _Front(lowest.first, now_ms, queue.ready, delivered)
-        elapsed_ms, drained = now_ms - front.since_ms, front.ready - queue.ready
+        elapsed_ms = now_ms - front.since_ms
+        drained = front.ready - queue.ready
         ends_soon = queue.ready * elapsed_ms < drained * _LONG_MS
         if elapsed_ms < age_ms_min or delivered - front.delivered < _ACKS_MIN or ends_soon:
             return None
@@ -164,7 +168,8 @@ def _describe_wait(waiting: int, wait_ms: int, flow: _Flow | None) -> str:
     length = _format_estimate(wait_ms)
     if flow is None:
         return f"If they take as long as the latest jobs, the last one waits at least another {length}"
-    rate, end = format_rate(flow.acked * 1000 / flow.ms), _describe_end(waiting, flow.acked - flow.enqueued, flow.ms)
+    rate = format_rate(flow.acked * 1000 / flow.ms)
+    end = _describe_end(waiting, flow.acked - flow.enqueued, flow.ms)
     return f"At {rate} acks a second, the last one starts in about {length}. {end}"
 
 

@@ -123,7 +123,8 @@ def _find(
     paces = [_pace(item, workload, now_ms, ms, detailed=detailed) for item, ms in zip(leases, minimums_ms, strict=True)]
     has_average = workload.average_lease_ms is not None
     for item, pace in zip(leases, paces, strict=True):
-        lease, may_progress = item.lease, pace == "may-progress"
+        lease = item.lease
+        may_progress = pace == "may-progress"
         if not is_silent(lease, consumers.workers.get(lease.worker, 0), now_ms):
             if pace != "normal" and item.waiting:
                 level: Level = "stuck" if has_average and not may_progress else "look"
@@ -250,7 +251,8 @@ def _last_seen_ms(lease: ActiveLease, last_requests: Mapping[str, int]) -> int:
 
 
 def _blocked_group_cause(queue: str, item: LeaseFacts, now_ms: int, until: str, level: Level, advice: str) -> Finding:
-    lease, waiting = item.lease, item.waiting
+    lease = item.lease
+    waiting = item.waiting
     return make_finding(
         "blocked-group",
         queue,

@@ -53,7 +53,8 @@ class ActionAggregator:
 
     def take_changed(self) -> Iterable[Action]:
         """Return the aggregated log entries that have changed since the last call."""
-        changed, self._changed = self._changed, {}
+        changed = self._changed
+        self._changed = {}
         return changed.values()
 
     def set(self, row: Action) -> None:
@@ -73,7 +74,8 @@ def merge_actions(actions: Iterable[Action]) -> list[Action]:
 
     Actions that count messages, such as cancels, are added up if they have the same minute, client and queue.
     """
-    rows, others = ActionAggregator(rows_max=10**9), []
+    rows = ActionAggregator(rows_max=10**9)
+    others = []
     for action in actions:
         if action.did in AGGREGATED_ACTIONS:
             rows.add(action)

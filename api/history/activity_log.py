@@ -150,7 +150,8 @@ class ActivityFile:
 
     def __init__(self, path: Path, all_actions: Callable[[], Sequence[Action]]) -> None:
         """`all_actions` is a callback that returns the actions that the file should contain when it is rewritten."""
-        self._path, self._all_actions = path, all_actions
+        self._path = path
+        self._all_actions = all_actions
         self._pending: list[Action] = []
         self._writer: asyncio.Task[None] | None = None
         self._lines = 0
@@ -172,7 +173,8 @@ class ActivityFile:
                 actions.append(msgspec.json.decode(line, type=Action))
             except (msgspec.MsgspecError, UnicodeError, RecursionError):
                 self._is_intact = False
-        self._lines, self._is_intact = len(lines), self._is_intact and not rest
+        self._lines = len(lines)
+        self._is_intact = self._is_intact and not rest
         return actions
 
     def add(self, action: Action) -> None:
@@ -188,7 +190,8 @@ class ActivityFile:
 
     async def _write(self) -> None:
         while self._pending:
-            actions, self._pending = self._pending, []
+            actions = self._pending
+            self._pending = []
             self._lines += len(actions)
             try:
                 if self._is_intact and self._lines <= _LINES_MAX:
@@ -196,7 +199,8 @@ class ActivityFile:
                 else:
                     actions = list(self._all_actions())
                     await asyncio.to_thread(self._rewrite, actions)
-                    self._lines, self._is_intact = len(actions), True
+                    self._lines = len(actions)
+                    self._is_intact = True
             except OSError as error:
                 self._on_error(error)
 

@@ -100,7 +100,8 @@ class QueueCounts(Protocol):
 
 class StatsHistory:
     def __init__(self, node: Node, scanner: Scanner) -> None:
-        self._node, self._scanner = node, scanner
+        self._node = node
+        self._scanner = scanner
         self._file = None if node.folder is None else MonitoringFile(node.folder / "history.msgpack", SavedHistory)
         saved = self._file.read() if self._file is not None else None
         #: Queue key -> time series. The most recently changed queue is last.
@@ -174,7 +175,8 @@ class StatsHistory:
         if self._file is None or self._cluster_series is None:
             return
         runs = [*self._runs, (self._since_ms or 0, self._until_ms)][-_RUNS_MAX:]
-        marks, queues = list(self.marks), dict(self._series)
+        marks = list(self.marks)
+        queues = dict(self._series)
         saved = SavedHistory(
             runs, self._sampled_index, self._leader, self._starts.copy(), marks, self._cluster_series, queues
         )
@@ -185,7 +187,8 @@ class StatsHistory:
         """Add a sample to the time series of each queue that changed since the last call. Raises NotLeader."""
         minute = self._node.replica.wall_ms() // MINUTE_MS
         view = self._node.replica.stale()
-        index, (newest, keys) = view.index, view.changes(self._last_change)
+        index = view.index
+        newest, keys = view.changes(self._last_change)
         if keys is None:
             cursor: str | None = None
             while True:
@@ -197,17 +200,20 @@ class StatsHistory:
             await self._scanner.step(
                 partial(self._sample_keys, minute, oldest_first[offset : offset + RECORDS_PER_STEP])
             )
-        self._last_change, self._sampled_index = newest, index
+        self._last_change = newest
+        self._sampled_index = index
 
     def sample_cluster(self) -> None:
         """Add a sample to the time series of the cluster totals, and record an event for each node that has restarted.
 
         Raises NotLeader.
         """
-        now_ms, sums = self._node.replica.wall_ms(), self._node.replica.stale().sums()
+        now_ms = self._node.replica.wall_ms()
+        sums = self._node.replica.stale().sums()
         values = [sums[name] for name in _COUNTER_INDEX]
         series = self._cluster_series or empty_series(0, _series_totals(values))
-        step, rejected_before = now_ms // CLUSTER_RESOLUTION.small_ms, sums["rejected"] if self._since_ms is None else 0
+        step = now_ms // CLUSTER_RESOLUTION.small_ms
+        rejected_before = sums["rejected"] if self._since_ms is None else 0
         self._cluster_series = _with_sample(series, CLUSTER_RESOLUTION, step, values, rejected_before)
         if self._since_ms is None:
             self._since_ms = now_ms
@@ -243,10 +249,12 @@ class StatsHistory:
                 self._add_row(key, counters.created_index, minute, counters.values)
 
     def _add_row(self, key: str, created_index: int, minute: int, values: Sequence[int]) -> None:
-        series, rejected = self._series.get(key), values[_COUNTER_INDEX["rejected"]]
+        series = self._series.get(key)
+        rejected = values[_COUNTER_INDEX["rejected"]]
         rejected_before = 0 if self._last_change else rejected
         if series is None or series.created_index != created_index:
-            replica, growth = self._node.replica, dict[str, int]()
+            replica = self._node.replica
+            growth = dict[str, int]()
             # For a new series, count the events of the last minute. Skip this in the first sampling after the node's
             # start (`_last_change` is 0), which only sets the baseline.
             if self._last_change:
@@ -286,7 +294,8 @@ class StatsHistory:
 
     def _resample(self, series: Series | None, resolution: Resolution, range_ms: int, step_ms: int) -> Samples:
         until = self._node.replica.wall_ms() // step_ms
-        count, stride = -(-range_ms // step_ms), step_ms // resolution.small_ms
+        count = -(-range_ms // step_ms)
+        stride = step_ms // resolution.small_ms
         rows: list[Values] = [[None] * len(FIELDS)] * count
         periods = stride, until * stride, count, partial(self._steps_down, resolution.small_ms)
         if series is not None:
@@ -325,7 +334,8 @@ def _with_sample(
 
     `rejected_before` is the total from which rejections count if the series has recorded none so far.
     """
-    rejections, rejected = series.rejections, values[_COUNTER_INDEX["rejected"]]
+    rejections = series.rejections
+    rejected = values[_COUNTER_INDEX["rejected"]]
     if rejected:
         rejections = rejections or empty_series(series.created_index, (rejected_before, 0, 0, 0))
         rejections = rejections.with_row(resolution, step, (0, 0, 0), (rejected, 0, 0, 0))

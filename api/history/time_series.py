@@ -71,7 +71,8 @@ class Series(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, g
         `states` has the ready, leased and delayed counts, and `totals` has the running totals of the four event
         counters.
         """
-        previous, step = _totals.unpack(self.totals), max(step, self.last_step)
+        previous = _totals.unpack(self.totals)
+        step = max(step, self.last_step)
         counts = [max(now - then, 0) for now, then in zip(totals, previous, strict=True)]
         # Old samples are merged once in each coarse interval, which is slower than appending. Offsetting the time by
         # `created_index`, which differs between queues, keeps the queues from all merging at the same moment.
@@ -128,7 +129,8 @@ class Series(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, g
         how many intervals up to it the node was down. Events that were counted after a downtime are spread evenly over
         that downtime.
         """
-        begin, rows = until - count * stride, self._decode_recent()
+        begin = until - count * stride
+        rows = self._decode_recent()
         if not rows or rows[0][0] > begin:
             rows = self._decode_old() + rows
         periods = _merge_periods(rows, stride)

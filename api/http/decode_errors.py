@@ -122,7 +122,8 @@ def _explain_invalid_json(text: str, data: bytes) -> str:
 def _explain_syntax_error(error_text: str, data: bytes, offset: int) -> str:
     # For this error, msgspec reports the offset after the first extra byte, so go back by one (True counts as 1).
     offset -= error_text == "trailing characters"
-    start, rest = data[:_CONTEXT_BYTES].lstrip(), data[offset : offset + _CONTEXT_BYTES]
+    start = data[:_CONTEXT_BYTES].lstrip()
+    rest = data[offset : offset + _CONTEXT_BYTES]
     if start.startswith(b"'"):
         return 'it begins with \'. On Windows, write "{\\"body\\": 1}", or put the JSON into a file and send that.'
     if not data[:offset].strip() and _FORM.match(start):
@@ -146,7 +147,8 @@ def _explain_syntax_error(error_text: str, data: bytes, offset: int) -> str:
 
 
 def _location(data: bytes, offset: int) -> str:
-    line, begin = data.count(b"\n", 0, offset) + 1, data.rfind(b"\n", 0, offset)
+    line = data.count(b"\n", 0, offset) + 1
+    begin = data.rfind(b"\n", 0, offset)
     return f"line {line}, byte {offset - begin}" if line > 1 else f"byte {offset}"
 
 

@@ -34,7 +34,8 @@ def check(request: BaseRequest) -> None:
 
 def exceeded_limit(request: BaseRequest, limits: Limits) -> tuple[str, str] | None:
     """If the request head exceeds a limit, return the name of that setting and a message for the client."""
-    target_bytes, fields = len(request.raw_path), request.raw_headers
+    target_bytes = len(request.raw_path)
+    fields = request.raw_headers
     if target_bytes > limits.target_bytes:
         return "target_bytes_max", f"The target of a request may have {limits.target_bytes:,} bytes"
     if len(fields) > limits.fields:

@@ -42,7 +42,8 @@ def _lists() -> Any:
 def check(data: bytes | msgspec.Raw, content_type: str) -> None:
     """Raises Problem 413 for a list that is too long. Other errors are left to the decoder of the request."""
     decoder: Any = msgspec.json.Decoder if content_type is JSON else msgspec.msgpack.Decoder
-    request, operation = decoder(_lists()), decoder(GenericAlias(dict, (str, _lists())))
+    request = decoder(_lists())
+    operation = decoder(GenericAlias(dict, (str, _lists())))
     items = 0
     try:
         for raw_operation in _present(request.decode(data).operations):

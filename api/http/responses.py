@@ -52,7 +52,8 @@ class Response(Struct):
 
     async def write(self, connection: ClientConnection, request: Request) -> None:
         """Send the response, and wait until the write buffer has drained. Raises ConnectionError."""
-        body, self.body = self.body, b""
+        body = self.body
+        self.body = b""
         head = self._head(request, len(body))
         if request.method == "HEAD":
             await connection.write(head)
@@ -100,7 +101,8 @@ class StreamedResponse(Response):
     _left: int = 0
 
     async def begin(self, connection: ClientConnection, request: Request, body_bytes: int) -> None:
-        self._connection, self._left = None if request.method == "HEAD" else connection, body_bytes
+        self._connection = None if request.method == "HEAD" else connection
+        self._left = body_bytes
         await connection.write(self._head(request, body_bytes))
 
     async def send(self, chunk: bytes) -> None:

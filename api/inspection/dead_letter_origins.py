@@ -61,12 +61,14 @@ class _Scan(NamedTuple):
 
 class DeadLetterOrigins:
     def __init__(self, node: Node, scanner: Scanner) -> None:
-        self._node, self._scanner = node, scanner
+        self._node = node
+        self._scanner = scanner
         self._cache: dict[str, _Scan] = {}
 
     async def count(self, ctx: RequestContext, queue: str) -> OriginCounts:
         """Return the counts of the queue with this key. Raises Problem."""
-        revision, scan = self._revision(queue), self._cache.get(queue)
+        revision = self._revision(queue)
+        scan = self._cache.get(queue)
         if scan is None or _is_outdated(scan, revision):
             with self._scanner.permit(ctx):
                 scan = await self._scanner.share(ctx, ("origins", queue), partial(self._scan, queue))

@@ -28,7 +28,8 @@ from raftq.queues.views.view import View
 _LEASED_MAX: Final = 10_000
 #: The listing has two phases: first the blocked groups, in which no message can be leased, then the others. A cursor is
 #: the letter of its phase, followed by the last group key listed.
-_BLOCKED, _OTHERS = "b", "o"
+_BLOCKED = "b"
+_OTHERS = "o"
 
 #: Group key, the group's counts, when its next ready message was enqueued, and its pause.
 _GroupRow = tuple[str, GroupRecord, int | None, Pause | None]
@@ -82,8 +83,10 @@ async def of_queue(ctx: RequestContext) -> Response:
     `max_leased_per_group`. Groups in which no message can be leased come first. A page ends after a few thousand keys,
     and may be empty although there are more: continue with its cursor.
     """
-    queue, replica = ctx.queue, ctx.node.replica
-    limit, cursor = int_parameter(ctx, "limit", 100, minimum=1, maximum=PAGE_MAX), _parse_cursor(ctx)
+    queue = ctx.queue
+    replica = ctx.node.replica
+    limit = int_parameter(ctx, "limit", 100, minimum=1, maximum=PAGE_MAX)
+    cursor = _parse_cursor(ctx)
     view = _require_groups(await requested_view(ctx), queue)
     info = require_unpartitioned_queue(view, queue)
     if cursor == _BLOCKED and view.ready(queue) == info.ready and not view.paused_groups(queue, 1):
@@ -132,7 +135,8 @@ def _read_page(
     view: View, queue: str, count: int, cursor: str, leased_groups: Sequence[str]
 ) -> tuple[list[_GroupRow], str | None]:
     """Return the next rows and their cursor. `leased_groups` is sorted, and is listed even without ready messages."""
-    phase, after = cursor[0], cursor[1:] or None
+    phase = cursor[0]
+    after = cursor[1:] or None
     rows: list[_GroupRow] = []
     start = 0 if after is None else bisect_right(leased_groups, sort_key(after), key=sort_key)
     records = {group: GroupRecord() for group in leased_groups[start : start + RECORDS_PER_STEP]}
@@ -162,7 +166,8 @@ async def _scan_leases(ctx: RequestContext, groups: set[str] | None) -> _Leases:
     """Scan the leased messages whose worker is known, until each of `groups` is found. None scans for all groups."""
     oldest: dict[str, LeasedMessageInfo] = {}
     counts = Counter[str]()
-    after, scanned = (0, -1), 0
+    after = (0, -1)
+    scanned = 0
     with ctx.shared.scanner.permit(ctx):
         while (groups is None or len(oldest) < len(groups)) and scanned < _LEASED_MAX:
             page = await ctx.shared.scanner.step(partial(_leased_page, ctx, after))
@@ -172,7 +177,8 @@ async def _scan_leases(ctx: RequestContext, groups: set[str] | None) -> _Leases:
                 if groups is None or message.group in groups:
                     oldest.setdefault(message.group, message)
                     counts[message.group] += 1
-            after, scanned = (page[-1].lease_id, page[-1].slot), scanned + len(page)
+            after = (page[-1].lease_id, page[-1].slot)
+            scanned = scanned + len(page)
     return _Leases(oldest, counts)
 
 

@@ -38,7 +38,8 @@ class MessageHold(ResponseStruct):
 
 def describe_holds(ctx: RequestContext, key: str, message: PeekedMessage) -> list[MessageHold]:
     """Return what holds back a message of the queue or partition `key`."""
-    replica, described = ctx.node.replica, []
+    replica = ctx.node.replica
+    described = []
     may_read = ctx.token is None or grants.allows(ctx.node, ctx.token, "read", *identifiers.split_key(key))
     group = f"its group {message_format.group_of(message.data).decode()}" if may_read else "its group"
     signal = f"the signal {message_format.extension_of(message.data).wait_for}" if may_read else "a signal"

@@ -58,7 +58,8 @@ async def pending(ctx: RequestContext) -> Response:
     """GET /v1/batches/{batch}/pending?consistency=: List up to 10 parts that a batch waits for, with their queues and
     workers. Only queues that the token has a scope on are searched, and only 20,000 records. If parts may be missing,
     `complete` is false."""
-    key, view = identifiers.queue_key(ctx.parameters[0], "batch"), await requested_view(ctx)
+    key = identifiers.queue_key(ctx.parameters[0], "batch")
+    view = await requested_view(ctx)
     batch = view.batch(key)
     if batch is None:
         raise problems.unknown("batch", key)
@@ -66,11 +67,13 @@ async def pending(ctx: RequestContext) -> Response:
         return ctx.respond(PendingParts([], complete=True))
     queues = list(islice(view.queues_to_search(batch.number), _QUEUES_MAX + 1))
     visible = [queue for queue in queues[:_QUEUES_MAX] if _is_visible(ctx, queue)]
-    complete, candidates = len(visible) == len(queues), list[tuple[tuple[bool, bool], part_reads.PendingPart]]()
+    complete = len(visible) == len(queues)
+    candidates = list[tuple[tuple[bool, bool], part_reads.PendingPart]]()
     with ctx.shared.scanner.permit(ctx):
         for queue in visible:
             parts, is_complete = await _scan_queue(ctx, batch.number, queue, RECORDS_MAX // len(visible))
-            view, complete = ctx.node.replica.stale(), complete and is_complete
+            view = ctx.node.replica.stale()
+            complete = complete and is_complete
             candidates += [
                 ((view.state_of(item.position) != "leased", not item.is_dead_letter), item) for item in parts
             ]

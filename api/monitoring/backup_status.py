@@ -38,7 +38,8 @@ class BackupStatus(ResponseStruct):
 async def read_backups(ctx: RequestContext) -> Response:
     """GET /v1/cluster/backups: Read the age of the last complete backups, as this node knows it."""
     replica = ctx.node.replica
-    view, now_ms = replica.stale(), replica.wall_ms()
+    view = replica.stale()
+    now_ms = replica.wall_ms()
     record = view.backups()
 
     def age_seconds(completed_ms: int | None) -> float | None:

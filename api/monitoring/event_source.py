@@ -108,11 +108,13 @@ class EventSource:
         self._watchers.discard(watcher)
         if not self._watchers and self._poll_task is not None:
             self._poll_task.cancel()
-            self._poll_task, self._has_baseline = None, False
+            self._poll_task = None
+            self._has_baseline = False
             self._clear_timer = asyncio.get_running_loop().call_later(_CACHE_SECONDS, self._clear_cache)
 
     def _clear_cache(self) -> None:
-        self._queues, self._last_change = None, 0
+        self._queues = None
+        self._last_change = 0
 
     def on_leader_change(self, role: str, leader: str | None, term: int) -> None:
         if self._has_baseline:
@@ -163,7 +165,8 @@ class EventSource:
     def _compare_keys(self, queues: dict[str, _QueueState], keys: list[str]) -> None:
         view = self._node.replica.stale()
         for key in keys:
-            info, previous = view.queue(key), queues.pop(key, None)
+            info = view.queue(key)
+            previous = queues.pop(key, None)
             if info is not None:
                 queues[key] = _queue_state(info)
                 self._compare_queue(key, previous, queues[key])
@@ -173,7 +176,8 @@ class EventSource:
     async def _compare_all(self) -> None:
         # Work on a copy of the old queue states, because the comparison removes them one by one. If this task is
         # cancelled because the last client leaves, the next client needs the old states intact.
-        previous, states = None if self._queues is None else dict(self._queues), dict[str, _QueueState]()
+        previous = None if self._queues is None else dict(self._queues)
+        states = dict[str, _QueueState]()
         cursor: str | None = None
         while True:
             try:

@@ -38,7 +38,8 @@ async def watch(ctx: RequestContext) -> Response:
     # because `_may_see` checks for each event that the token may see the queue.
     if "namespace" in ctx.query:
         identifiers.set_namespace(ctx.query["namespace"])
-    prefix, with_queues = ctx.query.get("prefix", ""), bool_parameter(ctx, "queues")
+    prefix = ctx.query.get("prefix", "")
+    with_queues = bool_parameter(ctx, "queues")
     if prefix:
         identifiers.queue_key(prefix, "query.prefix")
     protocol = websocket.negotiate_protocol(ctx)
@@ -58,12 +59,11 @@ class EventSocket(WebSocket):
         with_queues: bool = False,
     ) -> None:
         super().__init__(ctx, socket)
-        self._node, self._source = ctx.node, monitoring_state(ctx).events
+        self._node = ctx.node
+        self._source = monitoring_state(ctx).events
         self._format = frame_format
-        self._host, self._own_urls = (
-            ctx.request.headers.get(hdrs.HOST),
-            advertised_urls.own_urls(ctx.node.replica.status()),
-        )
+        self._host = ctx.request.headers.get(hdrs.HOST)
+        self._own_urls = advertised_urls.own_urls(ctx.node.replica.status())
         self._key_prefix = f"{identifiers.namespace()}/{prefix}"
         self._pending: list[dict[str, Any]] = []
         self._dropped = 0
@@ -137,7 +137,8 @@ class EventSocket(WebSocket):
     async def serve(self) -> None:
         """Stream events until the WebSocket closes."""
         self.open_sockets.add(self)
-        reader, writer = self.run(self._read()), self.run(self._write())
+        reader = self.run(self._read())
+        writer = self.run(self._write())
         try:
             if self._node.stopping:
                 self.stop()
@@ -164,7 +165,8 @@ class EventSocket(WebSocket):
             self._has_pending.clear()
             if self.open_sockets.end_if_invalid(self):
                 return
-            events, self._pending = self._pending, []
+            events = self._pending
+            self._pending = []
             if self._dropped:
                 events.append({"event": "lagged", "dropped": self._dropped})
                 self._dropped = 0

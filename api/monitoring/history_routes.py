@@ -72,7 +72,8 @@ class ActivityResponse(ResponseStruct):
 async def history_of_queue(ctx: RequestContext) -> Response:
     """GET /v1/queues/{queue}/history: Read a queue's stats for each minute of the last hour. `range` selects another
     period."""
-    info, range_ms = require_unpartitioned_queue(await local_view(ctx), ctx.queue), _range_ms(ctx)
+    info = require_unpartitioned_queue(await local_view(ctx), ctx.queue)
+    range_ms = _range_ms(ctx)
     shared = monitoring_state(ctx)
     if range_ms is None:
         return _respond(ctx, shared.history.queue_samples(info, HOUR_MS, MINUTE_MS))
@@ -86,7 +87,8 @@ async def history_of_queue(ctx: RequestContext) -> Response:
 async def history_of_all(ctx: RequestContext) -> Response:
     """GET /v1/history: Read the sums over all queues for each minute of the last hour. `range` selects another
     period."""
-    history, range_ms = monitoring_state(ctx).history, _range_ms(ctx)
+    history = monitoring_state(ctx).history
+    range_ms = _range_ms(ctx)
     if range_ms is None:
         return _respond(ctx, history.cluster_samples(HOUR_MS, MINUTE_MS))
     marks = await version_marks.of_namespace(ctx)
@@ -121,10 +123,13 @@ async def activity(ctx: RequestContext) -> Response:
     the newest first. Each node remembers its last 1,000 actions. With `queue`, list only what was done to that queue.
     `nodes=true` adds the leader changes and restarts that this node saw, and `causes=true` adds the causes of stuck
     work that it saw."""
-    limit, queue = int_parameter(ctx, "limit", 100, minimum=1, maximum=PAGE_MAX), ctx.query.get("queue")
+    limit = int_parameter(ctx, "limit", 100, minimum=1, maximum=PAGE_MAX)
+    queue = ctx.query.get("queue")
     key = None if queue is None else identifiers.queue_key(queue, "query.queue")
-    since_ms, until_ms = _time_parameter_ms(ctx, "since_ms", 0), _time_parameter_ms(ctx, "until_ms", _MS_MAX)
-    shared, has_time_range = monitoring_state(ctx), "since_ms" in ctx.query or "until_ms" in ctx.query
+    since_ms = _time_parameter_ms(ctx, "since_ms", 0)
+    until_ms = _time_parameter_ms(ctx, "until_ms", _MS_MAX)
+    shared = monitoring_state(ctx)
+    has_time_range = "since_ms" in ctx.query or "until_ms" in ctx.query
     result = await _query_actions(shared, ACTIONS_MAX if has_time_range else limit, key)
     if bool_parameter(ctx, "nodes"):
         result.actions += filter(None, map(_node_action, shared.history.marks))

@@ -145,7 +145,8 @@ def _reachable(scrape: Scrape) -> Iterator[Sample]:
 
 
 def _halted(scrape: Scrape) -> Iterator[Sample]:
-    status, halt = scrape.status, scrape.status.halt
+    status = scrape.status
+    halt = scrape.status.halt
     own = next((other for other in status.halts if other.node == status.node_id), None)
     if halt is None or own is None:
         yield ("", "", "", ""), 0
@@ -375,7 +376,8 @@ def _recently_discarded(scrape: Scrape) -> int | None:
 
 
 def _is_ready(scrape: Scrape) -> bool:
-    shared, status = scrape.shared, scrape.status
+    shared = scrape.shared
+    status = scrape.status
     # A follower that cannot load its copy gets no entries, and so cannot see whether the leader commits any.
     is_stalled = shared.commit_watch.is_stalled(status) or status.node_id in status.copy_problems
     return status.ready and not (shared.node.replica.is_standby or shared.is_replaced or is_stalled)

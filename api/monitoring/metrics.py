@@ -121,12 +121,14 @@ async def scrape_detailed(ctx: RequestContext) -> Response:
 
 async def _render_detailed(shared: MonitoringState, prefix: str, queue: str | None) -> list[bytes]:
     """Return the body of `/metrics/detailed` in chunks, ordered by metric."""
-    replica, scanner = shared.node.replica, shared.scanner
+    replica = shared.node.replica
+    scanner = shared.scanner
     async with scanner.exclusive():
         if queue is None:
             rows, truncated = await _read_queues(replica, scanner, prefix)
         else:
-            rows, truncated = _read_one_queue(replica, queue, prefix), False
+            rows = _read_one_queue(replica, queue, prefix)
+            truncated = False
         chunks = []
         for column, (name, kind, text) in enumerate(DETAILED):
             chunks.append(f"# HELP {name} {text}\n# TYPE {name} {kind}\n".encode())
@@ -136,7 +138,8 @@ async def _render_detailed(shared: MonitoringState, prefix: str, queue: str | No
     causes = await cause_labels(shared, _CAUSES_TIMEOUT_SECONDS) or ()
     name, kind, text = CAUSES
     chunks.append(f"# HELP {name} {text}\n# TYPE {name} {kind}\n".encode())
-    key_prefix, listed = f"{identifiers.namespace()}/", {row.queue for row in rows}
+    key_prefix = f"{identifiers.namespace()}/"
+    listed = {row.queue for row in rows}
     labels = await scanner.map_in_steps(causes, partial(_filter_causes, key_prefix, listed))
     chunks.append(await scanner.step(partial(_cause_lines, labels)))
     name, kind, text = TRUNCATED
@@ -191,7 +194,8 @@ async def _read_queues(replica: Replica[View], scanner: Scanner, prefix: str) ->
 
 
 def _read_page(replica: Replica[View], prefix: str, count: int, cursor: str | None) -> tuple[list[_Row], str | None]:
-    view, now_ms = replica.stale(), replica.wall_ms()
+    view = replica.stale()
+    now_ms = replica.wall_ms()
     page, cursor = view.counters_page(identifiers.namespace(), prefix, count, cursor)
     return [_to_row(view, counters, now_ms) for counters in page], cursor
 

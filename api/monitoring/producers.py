@@ -47,7 +47,8 @@ def local_producers(shared: SharedState, namespace: str) -> list[tuple[Producer,
 async def of_all(ctx: RequestContext) -> Response:
     """GET /v1/producers?queue=: List the programs that have enqueued messages. The list covers `queue`, or else all
     queues on which the token has a scope. Messages that were published to a topic do not count."""
-    namespace, queue = identifiers.namespace(), ctx.query.get("queue")
+    namespace = identifiers.namespace()
+    queue = ctx.query.get("queue")
     key = None if queue is None else identifiers.queue_key(queue, "query.queue")
     responses = await query_peers(ctx.node, "producers", msgspec.msgpack.encode(namespace))
     counts = Counter(dict(local_producers(ctx.shared, namespace)))

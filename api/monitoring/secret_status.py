@@ -58,10 +58,12 @@ async def read_secrets(ctx: RequestContext) -> Response:
 
 def describe(shared: SharedState) -> NodeSecrets:
     node = shared.node
-    node_id, secrets = node.replica.status().node_id, node.secrets
+    node_id = node.replica.status().node_id
+    secrets = node.secrets
     if secrets is None:
         return NodeSecrets(node_id, "none", [], "", [])
-    view, now = node.replica.stale(), time.monotonic()
+    view = node.replica.stale()
+    now = time.monotonic()
     old_keys = [
         OldAwsKey(token.id, token.name, round(now - used_at, 1))
         for token_id, used_at in shared.old_aws_key_uses.get(secrets.old_fingerprint or "", {}).items()

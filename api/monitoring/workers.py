@@ -84,13 +84,15 @@ class AllConsumers(ResponseStruct):
 async def of_all(ctx: RequestContext) -> Response:
     """GET /v1/consumers: List the workers of all queues in the namespace on which the token has a scope. Silent workers
     come first."""
-    namespace, workers = identifiers.namespace(), _WorkerTable(ctx)
+    namespace = identifiers.namespace()
+    workers = _WorkerTable(ctx)
     with ctx.shared.scanner.permit(ctx):
         responses = await query_peers(ctx.node, "all-consumers", msgspec.msgpack.encode(namespace))
         await workers.add_consumers(await ctx.shared.consumers.for_namespace(namespace))
         for data in responses.payloads:
             await workers.add_consumers(msgspec.msgpack.decode(data, type=dict[str, list[consumer_records.Consumer]]))
-        after, leases = (0, 0), 0
+        after = (0, 0)
+        leases = 0
         while leases < _LEASES_MAX and (page := await ctx.shared.scanner.step(partial(_lease_page, ctx, after))):
             leases += len(page)
             workers.add_leases(page, may_be_silent=not responses.silent)
@@ -107,7 +109,8 @@ def _lease_page(ctx: RequestContext, after: tuple[int, int]) -> list[tuple[str, 
 
 async def consumers(ctx: RequestContext) -> Response:
     """GET /v1/queues/{queue}/consumers: List the workers that lease messages of a queue."""
-    queue, scanner = ctx.queue, ctx.shared.scanner
+    queue = ctx.queue
+    scanner = ctx.shared.scanner
     require_queue(await local_view(ctx), queue)
     workers = _WorkerTable(ctx, {queue: identifiers.queue_name(queue)})
     responses = await query_peers(ctx.node, "consumers", msgspec.msgpack.encode(queue))
@@ -148,7 +151,8 @@ class _WorkerTable:
 
     def _visible_name(self, key: str) -> str | None:
         if key not in self._names:
-            view, token = self._ctx.node.replica.stale(), self._ctx.token
+            view = self._ctx.node.replica.stale()
+            token = self._ctx.token
             parent_key = view.names(key)[-1]
             namespace, name = identifiers.split_key(parent_key)
             may_see = token is None or grants.allows(self._ctx.node, token, None, namespace, name)
@@ -175,9 +179,11 @@ class _WorkerTable:
                 row.leased += consumer.leased
                 if (asked_at_ms := round(consumer.asked_at * 1000)) >= row.asked_at_ms:
                     product, _, version = consumer.user_agent.partition("/")
-                    row.asked_at_ms, row.version = asked_at_ms, version if product == "raftq" else None
+                    row.asked_at_ms = asked_at_ms
+                    row.version = version if product == "raftq" else None
                 if consumer.started_at_ms and consumer.started_at_ms > (row.started_at_ms or 0):
-                    row.started_at_ms, row.app_version = consumer.started_at_ms, consumer.app_version or None
+                    row.started_at_ms = consumer.started_at_ms
+                    row.app_version = consumer.app_version or None
                 elif row.started_at_ms is None and row.asked_at_ms == asked_at_ms:
                     row.app_version = consumer.app_version or row.app_version
 
@@ -191,7 +197,8 @@ class _WorkerTable:
             row.holds_since_ms = min(row.holds_since_ms or lease.since_ms, lease.since_ms)
             # A lease proves that the worker requested messages when the lease began, even if no node has a record of
             # that request any more.
-            row.leased, row.asked_at_ms = max(row.leased, row.holds), max(row.asked_at_ms, lease.since_ms)
+            row.leased = max(row.leased, row.holds)
+            row.asked_at_ms = max(row.asked_at_ms, lease.since_ms)
             if may_be_silent and not row.waiting:
                 row.silent = row.silent or is_silent(lease, row.asked_at_ms, now_ms)
 

@@ -49,7 +49,8 @@ def matches_host(url: str, host: str) -> bool:
     a header matches the default port of either scheme.
     """
     try:
-        target, used = urlsplit(url), urlsplit(f"//{host}")
+        target = urlsplit(url)
+        used = urlsplit(f"//{host}")
         usual = _PORTS.get(target.scheme)
         return (
             bool(host) and _hostname(url) == _hostname(f"//{host}") and (target.port or usual) == (used.port or usual)
@@ -60,7 +61,8 @@ def matches_host(url: str, host: str) -> bool:
 
 @lru_cache(1024)
 def _choose_url(urls: str, local_urls: str, host: str) -> str:
-    choices, name = urls.split(","), _hostname(f"//{host}")
+    choices = urls.split(",")
+    name = _hostname(f"//{host}")
     positions = [position for position, url in enumerate(local_urls.split(",")) if name and _hostname(url) == name]
     return choices[positions[0]] if positions and positions[0] < len(choices) else choices[0]
 

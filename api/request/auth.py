@@ -115,7 +115,8 @@ async def authorize(ctx: RequestContext, route: Route, *, needs_leader: bool) ->
     enter_namespace(ctx, record)
     needs = route.needs
     if needs in _SCOPES:
-        scope, name = _SCOPES[needs], ctx.parameters[0]
+        scope = _SCOPES[needs]
+        name = ctx.parameters[0]
         try:
             _require(ctx, record, scope, name)
         except Problem:

@@ -28,7 +28,8 @@ async def wait(
     such entry.
     """
     now = asyncio.get_running_loop().time
-    waits, deadline = ctx.shared.admission.long_polls, now() + wait_seconds
+    waits = ctx.shared.admission.long_polls
+    deadline = now() + wait_seconds
     if not waits.try_acquire(ctx.client):
         detail = f"Your share of the {ctx.node.limits.waits:,} requests that may wait is used: ask without `wait`."
         raise ctx.limit_problem(WAITS_LIMIT, detail, retry_after=1)

@@ -119,7 +119,8 @@ class Connection(asyncio.Protocol):
         self._closed = True
         self.release_frame_bytes()
         self._registry.remove(self)
-        callback, self._disconnect_callback = self._disconnect_callback, None
+        callback = self._disconnect_callback
+        self._disconnect_callback = None
         if callback is not None:
             callback()
         if self._http is None:
@@ -191,7 +192,8 @@ class Connection(asyncio.Protocol):
             return
         if (self._request_in_flight or self.writing_paused) and not self._is_receiving_body():
             return
-        pipelined, self._pipelined = self._pipelined, b""
+        pipelined = self._pipelined
+        self._pipelined = b""
         if self._reading_paused:
             self._reading_paused = False
             transport.resume_reading()
@@ -201,7 +203,8 @@ class Connection(asyncio.Protocol):
 
     def _set_timeout(self, seconds: float, on_timeout: Callable[[Connection], None]) -> None:
         """Call `on_timeout`, a method of this class, unless the client sends more data within `seconds`."""
-        self.deadline, self._on_timeout = self._registry.loop.time() + seconds, on_timeout
+        self.deadline = self._registry.loop.time() + seconds
+        self._on_timeout = on_timeout
 
     def time_out(self) -> None:
         """Run the timeout callback. Called when `deadline` has passed without the expected data from the client."""
@@ -211,7 +214,8 @@ class Connection(asyncio.Protocol):
 
     def _on_partial_body_timeout(self) -> None:
         """The rest of a small body did not follow promptly: let aiohttp wait for it, under the body timeout."""
-        part, self._partial_request = self._partial_request, b""
+        part = self._partial_request
+        self._partial_request = b""
         self._fall_back_to_aiohttp(part)
 
     def _on_head_timeout(self) -> None:
@@ -233,7 +237,8 @@ class Connection(asyncio.Protocol):
 
         If that is not possible, hand the connection over to aiohttp.
         """
-        part, self._partial_request = self._partial_request, b""
+        part = self._partial_request
+        self._partial_request = b""
         data = part + data
         registry = self._registry
         request = fast_parser.parse(
@@ -243,7 +248,8 @@ class Connection(asyncio.Protocol):
             if data.strip(b"\r\n"):  # some clients send a line break after a body
                 self._fall_back_to_aiohttp(data)
         elif len(request.body) == request.content_length:
-            self._request_in_flight, self.deadline = True, inf
+            self._request_in_flight = True
+            self.deadline = inf
             self.task = self._registry.loop.create_task(self._serve(request, is_first=self.task is None))
         elif part:
             self._fall_back_to_aiohttp(data)
@@ -289,13 +295,17 @@ class Connection(asyncio.Protocol):
         If many clients connect at once, `LoopThrottle` may defer this to a later iteration of the event loop. Until
         then, incoming bytes are buffered as if a request were in flight.
         """
-        self.deadline, self._request_in_flight, self._pipelined = inf, True, data
+        self.deadline = inf
+        self._request_in_flight = True
+        self._pipelined = data
         self._registry.shared.throttle.call(self._attach_aiohttp)
 
     def _attach_aiohttp(self) -> None:
         if self._closed:
             return
-        self._request_in_flight, data, self._pipelined = False, self._pipelined, b""
+        self._request_in_flight = False
+        data = self._pipelined
+        self._pipelined = b""
         if self._reading_paused:
             self._reading_paused = False
             cast("asyncio.Transport", self.transport).resume_reading()
@@ -323,7 +333,8 @@ class Connection(asyncio.Protocol):
 
     def _refuse(self, problem: Problem | None) -> None:
         """Close the connection without a parsed request, after sending `problem` if there is one."""
-        self._closed, self.deadline = True, inf
+        self._closed = True
+        self.deadline = inf
         if problem is not None:
             self._registry.shared.counters.responses["", "", problem.status] += 1
             cast("asyncio.Transport", self.transport).write(framing_checks.encode_problem(problem))
@@ -344,7 +355,8 @@ class Connection(asyncio.Protocol):
 
     def begin_request(self, request: BaseRequest) -> None:
         """Called when aiohttp has parsed a request head, to validate it. Raises Problem 400, 414 or 431."""
-        self._request_in_flight, self.deadline = True, inf
+        self._request_in_flight = True
+        self.deadline = inf
         small = 0 < len(self._head) <= self._registry.small_head_bytes
         self._head = b""
         if not request.content.is_eof():
@@ -389,7 +401,8 @@ class Connection(asyncio.Protocol):
     @contextmanager
     def holding_bytes(self, size: int) -> Iterator[None]:
         """Charge a response of `size` bytes to the client's memory budget for the duration of the `with` block."""
-        budget, client = self._registry.shared.admission.held_bytes, self.client
+        budget = self._registry.shared.admission.held_bytes
+        client = self.client
         budget.force_acquire(client, size)
         try:
             yield
@@ -401,23 +414,27 @@ class Connection(asyncio.Protocol):
     def upgrade(self) -> None:
         """Switch the connection to WebSocket mode, and process the bytes that arrived during the handshake."""
         self._websocket = True
-        pipelined, self._pipelined = self._pipelined, b""
+        pipelined = self._pipelined
+        self._pipelined = b""
         if pipelined:
             self.data_received(pipelined)
 
     def _count_frame_bytes(self, size: int) -> None:
         """Charge incoming frame bytes to the client's memory budget, once the unconsumed bytes exceed SMALL_BYTES."""
-        before, self._frame_bytes = self._frame_bytes, self._frame_bytes + size
+        before = self._frame_bytes
+        self._frame_bytes = self._frame_bytes + size
         if self._frame_bytes > SMALL_BYTES:
             budget = self._registry.shared.admission.held_bytes
             budget.force_acquire(self.client, size if before > SMALL_BYTES else self._frame_bytes)
             if self.on_memory_limit is not None and not budget.has_room(self.client):
-                on_full, self.on_memory_limit = self.on_memory_limit, None
+                on_full = self.on_memory_limit
+                self.on_memory_limit = None
                 on_full()
 
     def release_frame_bytes(self) -> None:
         """Release the bytes of the frame that was just consumed from the client's memory budget."""
-        size, self._frame_bytes = self._frame_bytes, 0
+        size = self._frame_bytes
+        self._frame_bytes = 0
         if size > SMALL_BYTES:
             self._registry.shared.admission.held_bytes.release(self.client, size)
 

@@ -59,7 +59,9 @@ async def retry(ctx: RequestContext, operation: Callable[[], Awaitable[T]], erro
 
 async def _wait_for_leader(ctx: RequestContext, deadline: float) -> bool:
     """Wait until event loop time `deadline` for a leader that accepts commands, and return whether there is one."""
-    loop, waits, replica = asyncio.get_running_loop(), ctx.shared.admission.long_polls, ctx.node.replica
+    loop = asyncio.get_running_loop()
+    waits = ctx.shared.admission.long_polls
+    replica = ctx.node.replica
     if loop.time() >= deadline or not waits.try_acquire(ctx.client):
         return False
     # While waiting, stop counting against the limit on requests in flight. A request that has already changed something

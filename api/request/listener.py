@@ -50,7 +50,8 @@ class Listener:
         if hasattr(socket, "TCP_USER_TIMEOUT"):
             bound.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, round(self.limits.write_seconds * 1000))
         bound.listen(_BACKLOG)
-        self._bound, self._ssl = bound, ssl
+        self._bound = bound
+        self._ssl = ssl
         self._listen()
 
     def close(self) -> None:
@@ -99,7 +100,9 @@ class Listener:
             self._pause(_HANDSHAKE_SECONDS)
 
     def _admit(self, accepted: socket.socket, host: str) -> None:
-        limits, counts, address = self.limits, self.shared.counters, client_address(host)
+        limits = self.limits
+        counts = self.shared.counters
+        address = client_address(host)
         if counts.connections >= limits.connections + HEALTH_CHECK_CONNECTIONS:
             self._refuse(accepted, self.connection_limit_problem())
         elif limits.connections_per_client and self.open.count_by_address[address] >= limits.connections_per_client:

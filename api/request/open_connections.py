@@ -36,7 +36,8 @@ class OpenConnection(Protocol):
 
 class OpenConnections:
     def __init__(self, shared: SharedState, handle: RequestCallback) -> None:
-        self.shared, self.handle = shared, handle
+        self.shared = shared
+        self.handle = handle
         self.limits = limits = shared.node.limits
         self.loop = asyncio.get_running_loop()
         #: aiohttp's server object, which tracks and closes the connections that have fallen back to aiohttp.

@@ -36,7 +36,8 @@ class OpenWebSocket(Protocol):
 
 class OpenWebSockets:
     def __init__(self, node: Node, throttle: LoopThrottle) -> None:
-        self._node, self._throttle = node, throttle
+        self._node = node
+        self._throttle = throttle
         self._open: set[OpenWebSocket] = set()
         self._timer: asyncio.TimerHandle | None = None
 

@@ -222,12 +222,14 @@ class Router:
         for candidate in (segments, ["v1", *segments]):
             if (suggestion := self._nearest(candidate)) is not None:
                 return Problem("not-found", f"There is nothing at {path}: did you mean {suggestion}?")
-        node, known = self._root, ""
+        node = self._root
+        known = ""
         for segment in segments:
             child = node.segments.get(segment) or node.parameter
             if child is None:
                 break
-            node, known = child, f"{known}/{segment}"
+            node = child
+            known = f"{known}/{segment}"
         continuations = sorted(filter(None, node.segments)) or ["a name"]
         detail = f"There is nothing at {path}. {known or '/'} continues with: "
         detail += f"{', '.join(continuations)}. A name has no slash."
@@ -235,14 +237,16 @@ class Router:
 
     def _nearest(self, segments: list[str]) -> str | None:
         """Return the path with misspelt segments corrected; None when no route is similar."""
-        node, path = self._root, ""
+        node = self._root
+        path = ""
         for segment in segments:
             close = [segment] if segment in node.segments else []
             close = close or get_close_matches(segment.lower(), node.segments, 1, _TYPO_SIMILARITY)
             child = node.segments[close[0]] if close else node.parameter
             if child is None:
                 return None
-            node, path = child, f"{path}/{close[0] if close else segment}"
+            node = child
+            path = f"{path}/{close[0] if close else segment}"
         return path if node.methods else None
 
 

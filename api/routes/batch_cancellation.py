@@ -81,13 +81,15 @@ async def cancel(ctx: RequestContext) -> Response:
 
     Repeat the request with the cursor of its response until the cursor is null. A batch that is done stays as it is.
     """
-    key, by = identifiers.queue_key(ctx.parameters[0], "batch"), "" if ctx.token is None else ctx.token.name
+    key = identifiers.queue_key(ctx.parameters[0], "batch")
+    by = "" if ctx.token is None else ctx.token.name
     await ctx.decode(request_schemas.EMPTY)
     cursor: _Cursor | None = _Cursor.parse(ctx.query.get("cursor", "0"))
     was_cancelled = read_before_change(ctx, lambda view: view.batch_cancelled_by(key)) is not None
     with ctx.shared.scanner.permit(ctx):
         batch, _ = await propose(ctx, commands.CancelBatch(key, by), replies.BatchState, key)
-        deadline, view = monotonic() + _SECONDS_MAX, await up_to_date_view(ctx)
+        deadline = monotonic() + _SECONDS_MAX
+        view = await up_to_date_view(ctx)
         if was_cancelled or view.batch_cancelled_by(key) is None:
             ctx.activity = RequestActivity("")
         for _ in range(PAGES_MAX):

@@ -97,9 +97,11 @@ def _description(ctx: RequestContext, host: str | None) -> response_schemas.Clus
         node.handshake_failure = None if node.reachable else failures.get(node.id)
     halt = msgspec.convert(status.halt, response_schemas.Halt | None, from_attributes=True)
     cluster = response_schemas.Cluster(status.cluster_id, status.leader, status.term, nodes, halt=halt)
-    cluster.ready, cluster.clock_jump_seconds = status.ready, ctx.node.replica.jump_ms() / 1000
+    cluster.ready = status.ready
+    cluster.clock_jump_seconds = ctx.node.replica.jump_ms() / 1000
     cluster.recoveries = msgspec.convert(members.recoveries, list[response_schemas.Recovery], from_attributes=True)
-    cluster.verifying, cluster.damaged = status.verification.running, list(status.verification.damaged)
+    cluster.verifying = status.verification.running
+    cluster.damaged = list(status.verification.damaged)
     if (last := status.verification.last) is not None:
         age_seconds = max(ctx.node.replica.wall_ms() - last.at_ms, 0) / 1000
         cluster.verification = response_schemas.Verification(
@@ -125,7 +127,8 @@ async def add(ctx: RequestContext) -> Response:
     With `standby`, the node stores the whole log, and does not vote unless you promote it.
     """
     payload = await ctx.decode(request_schemas.NODE)
-    node, address = identifiers.checked_name("id", payload.id), _checked_address(payload.peer_address)
+    node = identifiers.checked_name("id", payload.id)
+    address = _checked_address(payload.peer_address)
     replaces = None if payload.replaces is None else identifiers.checked_name("replaces", payload.replaces)
     replica = ctx.node.replica
     is_standby = payload.standby or any(peer.standby for peer in replica.status().peers if peer.id == replaces)
@@ -142,7 +145,8 @@ async def promote(ctx: RequestContext) -> Response:
 
     This needs a leader. If the voters are lost for good, `raftq recover` turns a standby into a new cluster.
     """
-    nodes, replica = await _nodes_to_change(ctx), ctx.node.replica
+    nodes = await _nodes_to_change(ctx)
+    replica = ctx.node.replica
     deadline = asyncio.get_running_loop().time() + leader_retries.LEADER_WAIT_SECONDS
     while not (status := replica.status()).ready and not status.halts and not ctx.node.stopping:
         if (
@@ -175,7 +179,8 @@ async def _nodes_to_change(ctx: RequestContext) -> list[str]:
 async def remove(ctx: RequestContext) -> Response:
     """DELETE /v1/cluster/nodes/{node}: Remove a node. If the node is the leader, it first transfers leadership, and
     redirects the request."""
-    replica, node = ctx.node.replica, identifiers.checked_name("node", ctx.parameters[0])
+    replica = ctx.node.replica
+    node = identifiers.checked_name("node", ctx.parameters[0])
     node_ids = [peer.id for peer in replica.status().peers]
     if node not in node_ids:
         raise problems.unknown_node(node, node_ids)
@@ -266,7 +271,8 @@ def _prefers_stream(ctx: RequestContext) -> bool:
 
 async def _send_with_end_marker(ctx: RequestContext, backup: Backup, headers: list[tuple[str, str]]) -> Response:
     """The last chunk of HTTP does not prove that a backup is complete, because a proxy may add it to a cut-off body."""
-    marker, connection = secrets.token_hex(16), ctx.connection
+    marker = secrets.token_hex(16)
+    connection = ctx.connection
     response = ChunkedResponse(content_type=response_schemas.BINARY, headers=[*headers, (END_MARKER, marker)])
     await response.begin(connection, ctx.request)
     with _logging_incomplete_backup():

@@ -16,7 +16,8 @@ def move_advice(wanted: Mapping[str, Any], defaults: Mapping[str, Any], archive_
 
     `wanted` and `defaults` are descriptions of a queue, as in a response.
     """
-    name, suffix = wanted["name"], "-limited" if wanted["max_leased_per_group"] else "-unlimited"
+    name = wanted["name"]
+    suffix = "-limited" if wanted["max_leased_per_group"] else "-unlimited"
     new = name[: NAME_CHARACTERS_MAX - len(suffix)] + suffix
     options = " ".join(_options({**wanted, "archive": archive_mode}, {**defaults, "archive": "on"}))
 

@@ -43,7 +43,8 @@ async def define(ctx: RequestContext) -> Response:
     Omitted settings get their defaults. A request without a body creates the queue if necessary, and changes no
     settings. A pause made with the pause route stays, unless `paused` is given.
     """
-    queue, if_missing = ctx.queue, bool_parameter(ctx, "if_missing")
+    queue = ctx.queue
+    if_missing = bool_parameter(ctx, "if_missing")
     payload = await ctx.decode(request_schemas.QUEUE)
     if_missing = if_missing or not ctx.body
     settings, _ = _settings(ctx, payload)
@@ -129,7 +130,8 @@ async def _add_move_advice(ctx: RequestContext, command: commands.DefineQueue, r
         view = await up_to_date_view(ctx)
         if (info := view.queue(command.queue)) is None:
             return
-        settings, options = command.settings, {}
+        settings = command.settings
+        options = {}
         if command.only is not None:
             settings = replace(info.settings, **{name: getattr(command.settings, name) for name in command.only})
             options = dict(info.options)
@@ -152,11 +154,14 @@ def settings_activity(
     """
     old_options: Mapping[str, int]
     if created:
-        old, old_options = QueueSettings(), {}
+        old = QueueSettings()
+        old_options = {}
     elif previous is None:
-        old, old_options = replace(after, paused=False), options
+        old = replace(after, paused=False)
+        old_options = options
     else:
-        old, old_options = previous.settings, previous.options
+        old = previous.settings
+        old_options = previous.options
     fields_before, fields_after = (
         msgspec.to_builtins(queue_response("", *state)) for state in ((old, old_options), (after, options))
     )
@@ -314,7 +319,8 @@ def queue_response(
     counts: response_schemas.Counts | UnsetType = UNSET,
     pause: response_schemas.Pause | UnsetType = UNSET,
 ) -> response_schemas.QueueListItem:
-    target, backoff = settings.dead_letter_queue, settings.backoff
+    target = settings.dead_letter_queue
+    backoff = settings.backoff
     return response_schemas.QueueListItem(
         name=identifiers.queue_name(queue),
         lease_seconds=settings.lease_ms / 1000,
@@ -371,13 +377,15 @@ async def remove(ctx: RequestContext) -> Response:
 
 async def list_all(ctx: RequestContext) -> Response:
     """GET /v1/queues?prefix=&limit=&cursor=&stats=: List the queues by name."""
-    prefix, cursor = name_parameter(ctx, "prefix"), name_parameter(ctx, "cursor")
+    prefix = name_parameter(ctx, "prefix")
+    cursor = name_parameter(ctx, "cursor")
     limit = int_parameter(ctx, "limit", 100, minimum=1, maximum=PAGE_MAX)
     with_stats = bool_parameter(ctx, "stats")
     replica = ctx.node.replica
 
     def read_page(count: int, cursor: str | None) -> tuple[list[response_schemas.QueueListItem], str | None]:
-        view, now_ms = replica.stale(), replica.wall_ms()
+        view = replica.stale()
+        now_ms = replica.wall_ms()
         infos, cursor = view.queues(identifiers.namespace(), prefix or "", count, cursor, oldest=with_stats)
         page = [
             queue_response(

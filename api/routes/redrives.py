@@ -52,7 +52,8 @@ async def begin(ctx: RequestContext) -> Response:
 async def read(ctx: RequestContext) -> Response:
     """GET /v1/queues/{queue}/redrive?if_any=&consistency=: Read the progress of the last redrive. Without one, the
     status is 204 if `if_any` is true, else 404."""
-    queue, if_any = ctx.queue, bool_parameter(ctx, "if_any")
+    queue = ctx.queue
+    if_any = bool_parameter(ctx, "if_any")
     view = await requested_view(ctx)
     info = (require_queue if if_any else require_unpartitioned_queue)(view, queue)
     redrive = view.redrive(queue) if info.partitions is None else None

@@ -92,7 +92,8 @@ def _definition_response(
         return _to_response(ctx, command.schedule, reply.definition, reply.state, reply.repeat_limit)
     response = _to_response(ctx, command.schedule, command.definition, reply.state)
     if isinstance(command, DefineScheduleWithRepeat) and isinstance(reply, replies.ScheduleWithRepeatDefined):
-        response.repeat, response.left = command.repeat, reply.left
+        response.repeat = command.repeat
+        response.left = reply.left
     return response
 
 
@@ -114,10 +115,12 @@ async def _set_paused(ctx: RequestContext, *, paused: bool) -> Response:
     key = _key(ctx)
     await ctx.decode(request_schemas.EMPTY)
     view = await linearizable_view(ctx)
-    record, runs = view.schedule(key), view.schedule_repeat_limit(key)
+    record = view.schedule(key)
+    runs = view.schedule_repeat_limit(key)
     if record is None:
         raise problems.unknown("schedule", key)
-    schedule, next_ms = record.definition, None
+    schedule = record.definition
+    next_ms = None
     if not paused:
         auth.require(ctx, "produce", identifiers.queue_name(schedule.queue or schedule.topic or ""))
         with _as_invalid_field("cron"):
@@ -294,10 +297,12 @@ async def run(ctx: RequestContext) -> Response:
     reply, committed = await propose(ctx, command, replies.Reply, target)
     if isinstance(reply, replies.Enqueued):  # a retry gets the reply of the target that the schedule had at first
         [(number, priority, position, duplicate)] = reply.messages()
-        message_id, queues = identifiers.message_id(number, priority, position), 0 if duplicate else 1
+        message_id = identifiers.message_id(number, priority, position)
+        queues = 0 if duplicate else 1
     else:
         assert isinstance(reply, replies.Published), reply
-        message_id, queues = None, reply.queues[0]
+        message_id = None
+        queues = reply.queues[0]
         duplicate = not queues and any(reply.duplicates or ())
     if reply.repeated or duplicate:
         ctx.activity = RequestActivity("")
@@ -306,7 +311,8 @@ async def run(ctx: RequestContext) -> Response:
 
 async def list_all(ctx: RequestContext) -> Response:
     """GET /v1/schedules?prefix=&limit=&cursor=: List the schedules by name."""
-    prefix, cursor = name_parameter(ctx, "prefix"), name_parameter(ctx, "cursor")
+    prefix = name_parameter(ctx, "prefix")
+    cursor = name_parameter(ctx, "cursor")
     limit = int_parameter(ctx, "limit", 100, minimum=1, maximum=PAGE_MAX)
     replica = ctx.node.replica
 

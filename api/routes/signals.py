@@ -126,7 +126,8 @@ async def send(ctx: RequestContext) -> Response:
     """POST /v1/queues/{queue}/signals: Wake the messages that wait for a name. A missing queue is created."""
     payload = await ctx.decode(SIGNAL)
     _require_whole_queue(ctx, "produce")
-    name, value = identifiers.checked_id("name", payload.name), b"true"
+    name = identifiers.checked_id("name", payload.name)
+    value = b"true"
     if len(payload.value):
         value = value_conversion.convert_value(payload.value, ctx.content_type, "value", SIGNAL_BYTES_MAX)
     _check_value(value, "value")
@@ -184,7 +185,9 @@ def explain_refusal(problem: problems.Problem, signals: list[SignalCopy]) -> Non
 
 async def list_stored(ctx: RequestContext) -> Response:
     """GET /v1/queues/{queue}/signals?prefix=&limit=&cursor=&consistency=: List the stored signals."""
-    queue, replica, prefix = ctx.queue, ctx.node.replica, _name_parameter(ctx, "prefix")
+    queue = ctx.queue
+    replica = ctx.node.replica
+    prefix = _name_parameter(ctx, "prefix")
     limit = int_parameter(ctx, "limit", 100, minimum=1, maximum=PAGE_MAX)
 
     def read_page(count: int, cursor: str | None) -> tuple[list[StoredSignal], str | None]:

@@ -53,7 +53,8 @@ def _total_stats(ctx: RequestContext) -> response_schemas.AllStats:
 
 async def queue_counts_page(ctx: RequestContext) -> Response:
     """GET /healthz?queues=true: a page of queues with the number of their messages, as this node has applied them."""
-    prefix, cursor = name_parameter(ctx, "prefix"), name_parameter(ctx, "cursor")
+    prefix = name_parameter(ctx, "prefix")
+    cursor = name_parameter(ctx, "cursor")
     limit = int_parameter(ctx, "limit", 100, minimum=1, maximum=PAGE_MAX)
     replica = ctx.node.replica
 

@@ -26,7 +26,8 @@ _ID = re.compile(r"[0-9a-f]{12}", re.ASCII)
 async def create(ctx: RequestContext) -> Response:
     """POST /v1/tokens: Create a token. Only this response contains its secret: the cluster stores just a digest."""
     payload = await ctx.decode(request_schemas.TOKEN)
-    name, grants = identifiers.checked_name("name", payload.name), _grants(payload.grants)
+    name = identifiers.checked_name("name", payload.name)
+    grants = _grants(payload.grants)
     newest = max(grants, key=lambda grant: required_version([grant]))
     if (version := required_version([newest])) > commands.CreateToken.since:
         await confirm_version(ctx, version)

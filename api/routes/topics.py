@@ -79,7 +79,8 @@ async def remove(ctx: RequestContext) -> Response:
 
 async def list_all(ctx: RequestContext) -> Response:
     """GET /v1/topics?prefix=&limit=&cursor=: List the topics by name."""
-    prefix, cursor = name_parameter(ctx, "prefix"), name_parameter(ctx, "cursor")
+    prefix = name_parameter(ctx, "prefix")
+    cursor = name_parameter(ctx, "cursor")
     limit = int_parameter(ctx, "limit", 100, minimum=1, maximum=PAGE_MAX)
     replica = ctx.node.replica
 
@@ -95,7 +96,8 @@ async def list_all(ctx: RequestContext) -> Response:
 async def subscribe(ctx: RequestContext) -> Response:
     """PUT /v1/topics/{topic}/subscriptions/{queue}: Subscribe a queue, or change the filter of its subscription.
     A queue that does not exist is created."""
-    topic, queue = _topic(ctx), _queue(ctx)
+    topic = _topic(ctx)
+    queue = _queue(ctx)
     # Require `produce` on the queue. Publishing checks no permission on the subscribed queues, so a token could
     # otherwise write to any queue by subscribing it.
     auth.require(ctx, "produce", ctx.parameters[1])
@@ -133,7 +135,8 @@ def _subscription(queue: QueueKey, text: bytes, *, is_sns: bool = False) -> Subs
 
 async def read_subscription(ctx: RequestContext) -> Response:
     """GET /v1/topics/{topic}/subscriptions/{queue}: Read the filter of a subscription."""
-    topic, queue = _topic(ctx), _queue(ctx)
+    topic = _topic(ctx)
+    queue = _queue(ctx)
     stored = _with_topic(await requested_view(ctx), topic).subscription(topic, queue)
     if stored is None:
         raise problems.unknown_subscription(queue)
@@ -149,7 +152,8 @@ def _with_topic(view: View, topic: TopicKey) -> View:
 
 async def unsubscribe(ctx: RequestContext) -> Response:
     """DELETE /v1/topics/{topic}/subscriptions/{queue}: Remove a subscription. The queue stays, with its messages."""
-    topic, queue = _topic(ctx), _queue(ctx)
+    topic = _topic(ctx)
+    queue = _queue(ctx)
     await propose(ctx, once(ctx, commands.Unsubscribe(topic, queue)), replies.TopicDeleted, topic)
     ctx.activity = subscription_activity(queue, "unsubscribed")
     return Response(status=204, content_type="")
@@ -158,7 +162,8 @@ async def unsubscribe(ctx: RequestContext) -> Response:
 async def subscriptions(ctx: RequestContext) -> Response:
     """GET /v1/topics/{topic}/subscriptions?attributes=: List the subscriptions of a topic, ordered by queue. With
     `attributes`, a JSON object, list those that would get a message with these attributes."""
-    topic, attributes = _topic(ctx), _attributes(ctx)
+    topic = _topic(ctx)
+    attributes = _attributes(ctx)
     view = _with_topic(await requested_view(ctx), topic)
     stored = view.subscriptions(topic)
     if attributes is not None:

@@ -28,11 +28,14 @@ _ID = re.compile("[!-~]{1,128}")
 #: Format of a receipt handle, joined by dots: the receipt (which starts with the queue number), the message's priority
 #: and sequence number, and optionally its delivery count.
 _HANDLE = re.compile(r"((0|[1-9][0-9]{0,18})\.[^.]*\.[^.]*)\.([0-9])\.(0|[1-9][0-9]{0,18})(?:\.([0-9]{1,18}))?")
-_MS_BITS, _QUEUE_BITS, _NUMBER_BITS = 48, 32, 42
+_MS_BITS = 48
+_QUEUE_BITS = 32
+_NUMBER_BITS = 42
 #: Maximum length of a queue URL. Limited because `parse_url` and `urlsplit` cache recent URLs.
 _URL_CHARACTERS_MAX = 2048
 #: A request id is a UUID whose first four groups are random for each process, and whose last group is a counter.
-_REQUEST_ID_PREFIX, _request_numbers = str(uuid4())[:24], count()
+_REQUEST_ID_PREFIX = str(uuid4())[:24]
+_request_numbers = count()
 
 
 def account_of(namespace: str) -> str:
@@ -112,7 +115,8 @@ def message_id(enqueued_at_ms: int, queue_number: int, number: int) -> str:
     """
     value = enqueued_at_ms & ((1 << _MS_BITS) - 1)
     rest = (queue_number & ((1 << _QUEUE_BITS) - 1)) << _NUMBER_BITS | (number & ((1 << _NUMBER_BITS) - 1))
-    high, low = rest >> 62, rest & ((1 << 62) - 1)
+    high = rest >> 62
+    low = rest & ((1 << 62) - 1)
     # This is several times as fast as `uuid.UUID`. The first and the last group have twice and three times four digits.
     groups = (value << 80 | 7 << 76 | high << 64 | 2 << 62 | low).to_bytes(16).hex("-", 2)
     return f"{groups[:4]}{groups[5:29]}{groups[30:34]}{groups[35:]}"

@@ -41,7 +41,8 @@ def prepare_entries(
 
     Return (id, result) for the entries that succeeded, and (id, error) for the entries that raised SqsError.
     """
-    prepared, failed = [], []
+    prepared = []
+    failed = []
     for entry in entries:
         try:
             prepared.append((entry.Id, prepare(entry)))

@@ -170,7 +170,8 @@ class _QueryProtocol(_Protocol):
 
         `path` is the request's path: some clients name the queue only there.
         """
-        tree, self._form.tree = self._form.tree, {}  # the protocol lives until the response, the tree need not
+        tree = self._form.tree
+        self._form.tree = {}  # the protocol lives until the response, the tree need not
         if path != "/" and not self._is_sns and not isinstance(tree.get("QueueUrl"), str):
             tree["QueueUrl"] = path
         return query_protocol.decode(tree, self.operations[self.operation].input_type, nested=self._is_sns)
@@ -213,7 +214,8 @@ class _QueryProtocol(_Protocol):
 async def handle(ctx: RequestContext) -> Response:
     """Handle a request from an AWS client, as recognised by `route.is_aws_request`."""
     headers = ctx.request.headers
-    is_get, has_target = ctx.request.method == "GET", TARGET_HEADER in headers
+    is_get = ctx.request.method == "GET"
+    has_target = TARGET_HEADER in headers
     target = headers.get(TARGET_HEADER, "").removeprefix(_TARGET_PREFIX)
     is_query = is_get or not has_target or headers.get(hdrs.CONTENT_TYPE, "").startswith(FORM)
     protocol: _JsonProtocol | _QueryProtocol

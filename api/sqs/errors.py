@@ -82,7 +82,8 @@ class SqsError(Exception):
 
     def __init__(self, name: str, message: str) -> None:
         super().__init__(message)
-        self.name, self.message = name, message
+        self.name = name
+        self.message = message
         self.code, self.status = ERRORS[name]
 
     @property

@@ -24,7 +24,8 @@ _UNKNOWN: Final = "?"
 class Form:
     def __init__(self, layout: Layout, versions: Collection[str]) -> None:
         """`versions` are the values of the field `Version` that are of interest."""
-        self._layout, self._known_versions = layout, versions
+        self._layout = layout
+        self._known_versions = versions
         #: The first field `Action`.
         self.action: str | None = None
         self.versions: set[str] = set()
@@ -56,7 +57,8 @@ class Form:
         elif name == "Version" and value in self._known_versions:
             self.versions.add(value)
         *path, last = name.split(".", _DEPTH_MAX)
-        branch, layout = self.tree, self._layout
+        branch = self.tree
+        layout = self._layout
         for step in path:
             inner = layout.get(NUMBER if step.isdecimal() else step)
             if inner is None:
@@ -65,7 +67,8 @@ class Form:
             child = branch.setdefault(step, {})
             if not isinstance(child, dict):  # the form has both `a` and `a.1`
                 return
-            branch, layout = child, inner
+            branch = child
+            layout = inner
         if (NUMBER if last.isdecimal() else last) in layout:
             branch[last] = value
         else:

@@ -56,7 +56,8 @@ def decode(body: bytes, kind: type[msgspec.Struct]) -> Steps[msgspec.Struct]:
 
 def _fill(target: Any, text: bytes, kind: Any) -> Steps[None]:
     """Add the elements of a valid JSON array or object to a list or dict."""
-    add, start = target.extend if isinstance(target, list) else target.update, 1
+    add = target.extend if isinstance(target, list) else target.update
+    start = 1
     while start < len(text):
         yield
         end = (yield from next_split(text, start)) + 1

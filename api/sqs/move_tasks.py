@@ -120,10 +120,12 @@ def _describe_task(
     request: SqsRequest, source_arn: str, key: str, redrive: replies.RedriveProgress, ready: int
 ) -> shapes.ListMessageMoveTasksResultEntry:
     """Describe a redrive as a move task. `ready` is the number of messages to move when the redrive began."""
-    state, reason = redrive.state, "AWS.SimpleQueueService.NonExistentQueue" if redrive.state == "failed" else None
+    state = redrive.state
+    reason = "AWS.SimpleQueueService.NonExistentQueue" if redrive.state == "failed" else None
     is_selective = redrive.redrives_max is not None or redrive.filter != b"{}"
     if state == "done" and redrive.skipped and not is_selective:
-        state, reason = "failed", "CouldNotDetermineMessageSource"
+        state = "failed"
+        reason = "CouldNotDetermineMessageSource"
     return shapes.ListMessageMoveTasksResultEntry(
         TaskHandle=_encode_handle(source_arn, key, redrive) if state == "running" else None,
         Status=_STATES[state],

@@ -64,7 +64,8 @@ def extend_layout(layout: Layout, kind: type[Any], *, nested: bool) -> None:
 
 def _extend_layout(layout: Layout, kind: inspect.Type, nested: bool) -> None:
     for field in kind.fields if isinstance(kind, inspect.StructType) else ():
-        inner, name = _without_none(field.type), field.encode_name
+        inner = _without_none(field.type)
+        name = field.encode_name
         if not isinstance(inner, inspect.ListType | inspect.DictType):
             _extend_layout(layout.setdefault(name, {}), inner, nested)
             continue
@@ -107,7 +108,8 @@ def _decode_value(node: Tree | str, kind: inspect.Type, nested: bool) -> Steps[A
                     yield
         elif isinstance(inner, inspect.DictType):
             element_name = _element_name(name, inner.value_type)
-            values, names = {}, _entry_names(element_name, nested)
+            values = {}
+            names = _entry_names(element_name, nested)
             for count, item in enumerate(_elements(node, name, "entry" if nested else element_name, nested), 1):
                 key, value = [item.get(part, "") if isinstance(item, dict) else "" for part in names]
                 if not isinstance(key, str):
@@ -174,10 +176,8 @@ def _encode_element(name: str, value: Any, nested: bool) -> str:
             text = "".join(_encode_element(element_name, item, nested) for item in value)
             return f"<{name}>{text}</{name}>" if nested else text
         case dict():
-            element_name, (key, content) = (
-                "entry" if nested else _ELEMENT_NAMES[name],
-                _entry_names(_ELEMENT_NAMES[name], nested),
-            )
+            element_name = "entry" if nested else _ELEMENT_NAMES[name]
+            key, content = _entry_names(_ELEMENT_NAMES[name], nested)
             pairs = [
                 _encode_element(key, item, nested) + _encode_element(content, value[item], nested) for item in value
             ]

@@ -170,7 +170,8 @@ def parse_redrive_policy(text: str) -> RedrivePolicy | None:
     fields = msgspec.json.decode(text) if text else {}
     if not fields:
         return None
-    target, receives = fields.get("deadLetterTargetArn"), str(fields.get("maxReceiveCount", _DEFAULT_MAX_RECEIVES))
+    target = fields.get("deadLetterTargetArn")
+    receives = str(fields.get("maxReceiveCount", _DEFAULT_MAX_RECEIVES))
     if not isinstance(target, str) or not re.fullmatch("[1-9][0-9]{0,3}", receives) or int(receives) > 1000:
         reason = "It has a deadLetterTargetArn, and a maxReceiveCount from 1 to 1000."
         raise invalid_value("RedrivePolicy", reason)

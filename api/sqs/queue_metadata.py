@@ -40,7 +40,8 @@ async def initialize(ctx: RequestContext) -> Response:
 
     If the queue already has notes, nothing changes. The response contains the queue's current notes.
     """
-    queue, notes = ctx.queue, (await ctx.decode(NOTES)).notes
+    queue = ctx.queue
+    notes = (await ctx.decode(NOTES)).notes
     if len(notes) > _ENTRIES_MAX:
         raise problems.too_large("notes", f"A queue has at most {_ENTRIES_MAX} notes.")
     for name, text in notes.items():

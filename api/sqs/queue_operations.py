@@ -97,7 +97,8 @@ async def _check_dead_letter_queue(request: SqsRequest, name: str, settings: Que
 
 async def _define_queue(request: SqsRequest, command: DefineQueueWithMetadata) -> replies.QueueDefinedWithMetadata:
     """Propose the command that creates or changes the queue, and record the changes for the audit log."""
-    ctx, queue = request.ctx, command.queue
+    ctx = request.ctx
+    queue = command.queue
     previous = read_before_change(ctx, lambda view: (view.queue(queue), dict(view.metadata(queue))))
     info, metadata = previous or (None, {})
     reply, _ = await propose(ctx, command, replies.QueueDefinedWithMetadata, queue)
@@ -176,7 +177,9 @@ async def _list_page(
     """Return the URLs of one page of queues that satisfy `matches` and that the client may see, and the NextToken."""
     if limit is not None and not 1 <= limit <= _PAGE_MAX:
         raise invalid("MaxResults", limit, f"Must be between 1 and {_PAGE_MAX:,}, if provided.")
-    ctx, replica, base_url = request.ctx, request.ctx.node.replica, request.base_url
+    ctx = request.ctx
+    replica = request.ctx.node.replica
+    base_url = request.base_url
 
     def read(count: int, cursor: str | None) -> tuple[list[str], str | None]:
         infos, cursor = replica.stale().queues(identifiers.namespace(), prefix, count, cursor, oldest=False)

@@ -165,7 +165,8 @@ def _to_message(
     system = _system_attributes(request, leased, delivery, message) if wanted.system else {}
     if system and "all" not in wanted.system:
         system = {name: text for name, text in system.items() if name.lower() in wanted.system}
-    body, attributes = message.body, wanted.select(message.attributes) if message.attributes else {}
+    body = message.body
+    attributes = wanted.select(message.attributes) if message.attributes else {}
     # Replace the characters that XML cannot represent before computing checksums, because the checksums must match the
     # text that the client parses.
     if request.reads_xml:
@@ -257,7 +258,8 @@ async def _parse_handle(request: SqsRequest, name: str, text: str) -> ReceiptHan
 
 async def delete_message(request: SqsRequest, params: shapes.DeleteMessageRequest) -> None:
     name = request.resolve_queue(params.QueueUrl, "consume")
-    ctx, key = request.ctx, identifiers.queue_key(name)
+    ctx = request.ctx
+    key = identifiers.queue_key(name)
     handle = await _parse_handle(request, name, params.ReceiptHandle)
 
     def make(queue_number: int, leases: list[commands.LeaseSlots]) -> commands.Ack:

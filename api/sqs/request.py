@@ -43,7 +43,8 @@ class SqsRequest(Struct):
 
         Queue URLs in responses use it, because clients send later requests to them.
         """
-        headers, transport = self.ctx.request.headers, self.ctx.connection.transport
+        headers = self.ctx.request.headers
+        transport = self.ctx.connection.transport
         # Each proxy on the way may append the scheme that it was called with. The first one is the client's.
         scheme = headers.get("X-Forwarded-Proto", "").partition(",")[0].strip().lower()
         if scheme not in ("http", "https"):

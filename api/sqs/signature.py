@@ -75,9 +75,11 @@ def parse(ctx: RequestContext) -> Signature | None:
     headers = ctx.request.headers
     query = parse_qsl(ctx.target.partition("?")[2], keep_blank_values=True) if "?" in ctx.target else []
     if query and "X-Amz-Signature" in (parameters := dict(query)):
-        credential, signed = parameters.get("X-Amz-Credential", ""), parameters.get("X-Amz-SignedHeaders", "")
+        credential = parameters.get("X-Amz-Credential", "")
+        signed = parameters.get("X-Amz-SignedHeaders", "")
         signature = parameters["X-Amz-Signature"]
-        time, expires = parameters.get("X-Amz-Date", ""), parameters.get("X-Amz-Expires", "")
+        time = parameters.get("X-Amz-Date", "")
+        expires = parameters.get("X-Amz-Expires", "")
         if not (expires.isascii() and expires.isdecimal() and 0 < int(expires[:9]) <= _EXPIRES_MAX):
             raise _incomplete("X-Amz-Expires")
         expires_seconds = int(expires)
@@ -89,7 +91,8 @@ def parse(ctx: RequestContext) -> Signature | None:
         if parsed is None or not _SIGNATURE.fullmatch(signature):
             raise _incomplete("Authorization")
         credential, signed = parsed
-        time, expires_seconds = headers.get("X-Amz-Date", ""), _SKEW_SECONDS
+        time = headers.get("X-Amz-Date", "")
+        expires_seconds = _SKEW_SECONDS
     else:
         return None
     scope = _parse_scope(credential)
@@ -123,7 +126,8 @@ async def identify(ctx: RequestContext, signature: Signature | None) -> TokenRec
         detail = "This cluster has no secret, and cannot check signatures: give all nodes a peer_secret_file."
         raise SqsError("InvalidClientTokenId", detail)
     _check_time(ctx, signature)
-    replica, key_id = ctx.node.replica, signature.scope.key_id
+    replica = ctx.node.replica
+    key_id = signature.scope.key_id
     token = replica.stale().token(key_id)
     if token is None and ID.fullmatch(key_id):
         await ctx.shared.token_lookups.catch_up()

@@ -96,7 +96,8 @@ class FairRequestBudget(Budget):
 
     def __init__(self, total: int) -> None:
         super().__init__(total)
-        self._max_weight, self._concurrency = max(total // MAX_WEIGHT_DIVISOR, 1), max(total // CONCURRENCY_DIVISOR, 1)
+        self._max_weight = max(total // MAX_WEIGHT_DIVISOR, 1)
+        self._concurrency = max(total // CONCURRENCY_DIVISOR, 1)
         #: Total weight of the requests that count against the budget but are not running, because they wait for their
         #: turn or are suspended: for all clients, and for each client.
         self._idle = 0
@@ -104,7 +105,8 @@ class FairRequestBudget(Budget):
         #: Client -> its waiting requests, each as (future that starts it, its weight). The first client in the dict is
         #: served next.
         self._wait_queues: dict[str, deque[tuple[asyncio.Future[None], int]]] = {}
-        self._last_client, self._consecutive = "", 0
+        self._last_client = ""
+        self._consecutive = 0
 
     async def begin(self, client: str, body_bytes: int) -> int:
         """Admit a request, waiting for the client's turn if necessary.
@@ -219,7 +221,8 @@ class LargeCommandGate:
             yield False
             return
         self._busy = True
-        loop, small = asyncio.get_running_loop(), self.small_commands
+        loop = asyncio.get_running_loop()
+        small = self.small_commands
         began = loop.time()
         try:
             yield True
@@ -240,7 +243,8 @@ class LargeCommandGate:
     def _dispatch(self) -> None:
         """Give the turn to the next command, and dismiss the waiting commands that no longer need one."""
         self._busy = False
-        wait_queue, self._wait_queue = self._wait_queue, deque()
+        wait_queue = self._wait_queue
+        self._wait_queue = deque()
         for turn, needed in wait_queue:
             if turn.done():
                 continue

@@ -62,7 +62,8 @@ class Round:
     timer: asyncio.Handle
 
     def __init__(self, key: Hashable, loop: asyncio.AbstractEventLoop) -> None:
-        self.key, self.loop = key, loop
+        self.key = key
+        self.loop = loop
         #: Event loop time after which the round waits for nothing.
         self.deadline = loop.time() + _WAIT_SECONDS_MAX
         self.commands: list[Any] = []
@@ -86,7 +87,8 @@ class Round:
 
         The method schedules itself: `seen` is the size of the round so far, which has lasted for `idle` iterations.
         """
-        loop, count = self.loop, len(self.commands)
+        loop = self.loop
+        count = len(self.commands)
         idle = idle + 1 if count == seen else 0
         if idle < idle_max and loop.time() < self.deadline:
             self.timer = loop.call_soon(self.gather, propose, idle_max, count, idle)
@@ -108,7 +110,9 @@ class Coalescer:
 
     def __init__(self, node: Node, kind: Kind, knows_revocations: Callable[[], bool]) -> None:
         """`knows_revocations` returns whether this node leads, and has applied the entries of earlier terms."""
-        self._node, self._kind, self._loop = node, kind, asyncio.get_running_loop()
+        self._node = node
+        self._kind = kind
+        self._loop = asyncio.get_running_loop()
         self._knows_revocations = knows_revocations
         #: By the key of similar commands: the round that is gathering, and the number of requests in proposed rounds.
         self._rounds: dict[Hashable, Round] = {}
@@ -268,7 +272,8 @@ class Coalescer:
                 future.set_exception(outcome.error)
 
     def _propose_own(self, requests: Round, at: int) -> asyncio.Future[Committed]:
-        command, attempt = requests.commands[at], requests.attempts[at]
+        command = requests.commands[at]
+        attempt = requests.attempts[at]
         proposal = command if attempt is None else Guarded([attempt], command)
         return self._submit(proposal, requests.clients[at], requests.tokens[at])
 

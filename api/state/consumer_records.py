@@ -248,7 +248,9 @@ def _record_application(tracked: _QueueConsumers, consumer: Consumer, header: st
     if header == consumer.application:
         return
     tracked.handler, started_at_ms, version = worker_starts.parse_header(header, wall_ms)
-    consumer.application, consumer.started_at_ms, consumer.app_version = header, started_at_ms, version
+    consumer.application = header
+    consumer.started_at_ms = started_at_ms
+    consumer.app_version = version
     if version is not None:
         tracked.starts = worker_starts.compact([*tracked.starts, WorkerStart(started_at_ms or wall_ms, version)])
 
@@ -259,7 +261,8 @@ def usual_wait(periods: Iterable[ActivePeriod], since: float) -> float:
     For a worker that runs once an hour, this is an hour. `periods` are the active periods from all nodes, which are
     complete from `since` on.
     """
-    longest, present = 0.0, since
+    longest = 0.0
+    present = since
     for period in sorted(periods, key=lambda item: item.began):
         if period.began - present > GAP_SECONDS and period.waited is not None:
             longest = max(longest, min(period.began - present, period.waited))

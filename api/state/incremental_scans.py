@@ -86,7 +86,8 @@ class Scanner:
 
     def __init__(self, applied_index: Callable[[], int], fail: Callable[[Exception], None]) -> None:
         """`applied_index` returns the index of the last applied log entry. `fail` reports damaged tables."""
-        self._applied_index, self._fail = applied_index, fail
+        self._applied_index = applied_index
+        self._fail = fail
         self._index = -1
         self._busy_until = 0.0
         self._step_lock = asyncio.Lock()
@@ -109,7 +110,8 @@ class Scanner:
             owed = self._pause_until - monotonic()
             pauses = owed >= _PAUSE_SECONDS and (self._was_long or self._is_busy())
             await asyncio.sleep(owed if pauses else 0)
-            began, cpu_seconds = monotonic(), thread_time()
+            began = monotonic()
+            cpu_seconds = thread_time()
             try:
                 return read()
             except EnvironmentDamaged as error:
@@ -148,9 +150,11 @@ class Scanner:
         return results
 
     def _is_busy(self) -> bool:
-        now, index = monotonic(), self._applied_index()
+        now = monotonic()
+        index = self._applied_index()
         if index != self._index:
-            self._index, self._busy_until = index, now + _BUSY_SECONDS
+            self._index = index
+            self._busy_until = now + _BUSY_SECONDS
         return now < self._busy_until
 
     async def page(

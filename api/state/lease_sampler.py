@@ -67,7 +67,8 @@ class _QueueUsage(msgspec.Struct, gc=False):
 
 class LeaseSampler:
     def __init__(self, node: Node, scanner: Scanner) -> None:
-        self._node, self._scanner = node, scanner
+        self._node = node
+        self._scanner = scanner
         #: By queue number, so that a queue which is purged, or created again, starts without samples.
         self._queues: OrderedDict[int, _QueueUsage] = OrderedDict()
         self._random = Random()  # noqa: S311 - a sample needs no secrecy
@@ -100,7 +101,8 @@ class LeaseSampler:
             number = await self._scanner.step(partial(self._sample_next_queue, number))
 
     def _sample_next_queue(self, after: int) -> int | None:
-        started, view = thread_time(), self._node.replica.stale()
+        started = thread_time()
+        view = self._node.replica.stale()
         reads = HandlerReads(view)
         number = reads.next_leased_queue(after)
         if number is not None and (key := view.key_of(number)) is not None and not view.queue_quarantine(key):
@@ -153,7 +155,8 @@ def _record_completions(queue: _QueueUsage, reads: HandlerReads, unacked_deliver
 
 
 def _record_samples(queue: _QueueUsage, samples: Sequence[LeasedSample], now_ms: int) -> None:
-    minute, queue.seen_ms = now_ms // _MINUTE_MS, now_ms
+    minute = now_ms // _MINUTE_MS
+    queue.seen_ms = now_ms
     count, weight = queue.totals.get(minute, (0, 0.0))
     queue.totals[minute] = count + len(samples), weight + sum(sample.weight for sample in samples)
     _trim(queue.totals, WINDOW_MINUTES + 1)

@@ -130,7 +130,8 @@ class _RemoteWaiters:
     __slots__ = ("awake", "waiting")
 
     def __init__(self, waiting: int, awake: int) -> None:
-        self.waiting, self.awake = waiting, awake
+        self.waiting = waiting
+        self.awake = awake
 
     def wake_next(self) -> None:
         self.waiting -= 1
@@ -199,7 +200,8 @@ class _SharedLimit(NamedTuple):
 
 class Waiters:
     def __init__(self, node: Node, throttle: LoopThrottle) -> None:
-        self._node, self._throttle = node, throttle
+        self._node = node
+        self._throttle = throttle
         self.wait_queues: dict[str, _WaitQueue] = {}
         #: On a follower: names of the wait queues whose current counts have not been reported to the leader yet.
         self._unreported: set[str] = set()
@@ -214,7 +216,8 @@ class Waiters:
         This is the case if it could take the last free leases from the other partitions. Otherwise the consumer that
         has just acked would usually be faster than the waiter that its ack has woken. Raises NotLeader.
         """
-        view, whole = self._node.replica.stale(), lease.queue.rpartition(".")[0]
+        view = self._node.replica.stale()
+        whole = lease.queue.rpartition(".")[0]
         if lease.groups is not None or view.partitions(whole) is None or (free := view.free_leases(whole)) is None:
             return False
         return free <= lease.max and self._shared_limit(lease.queue) is not None
@@ -305,11 +308,9 @@ class Waiters:
             view = self._node.replica.stale()
         except NotLeader:  # a snapshot is replacing the tables
             return False
-        settings, lookahead, delay_ms = (
-            view.settings(command.queue),
-            view.lookahead(command.queue),
-            command.parts[0].delay_ms,
-        )
+        settings = view.settings(command.queue)
+        lookahead = view.lookahead(command.queue)
+        delay_ms = command.parts[0].delay_ms
         if settings is None or settings.paused or (settings.delay_ms if delay_ms is None else delay_ms):
             return False
         is_limited = lookahead.has_rate or lookahead.max_leased is not None or self._shared_limit(command.queue)
@@ -368,7 +369,8 @@ class Waiters:
             wait_queue = self.wait_queues[name := turns.popleft()]
             if wait_queue.waiting and self._ready(name) > wait_queue.awake:
                 self._wake_on_all_nodes(name, wait_queue.awake + 1)
-                wait_queue.turn, free = next(_tickets), free - 1
+                wait_queue.turn = next(_tickets)
+                free = free - 1
                 turns.append(name)
 
     def on_peer_message(self, node: str, message: dict[str, Any]) -> None:

@@ -111,7 +111,8 @@ class MemberReports:
             await self.poll()
 
     async def poll(self) -> None:
-        status, leads = self._node.replica.status(), self._node.leads()
+        status = self._node.replica.status()
+        leads = self._node.leads()
         peers = {peer.id: peer for peer in status.peers if peer.id != status.node_id}
         polled = [node for node in peers if leads or node == status.leader]
         self._reports = {node: self._reports[node] for node in polled if node in self._reports}

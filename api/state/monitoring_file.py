@@ -31,7 +31,8 @@ class MonitoringFile(Generic[T]):
     """A file that stores one struct of type `kind`."""
 
     def __init__(self, path: Path, kind: type[T]) -> None:
-        self._path, self._kind = path, kind
+        self._path = path
+        self._kind = kind
         self._has_failed = False
         #: Serializes writes: the thread of a cancelled task may still be writing when the next write begins.
         self._writing = Lock()

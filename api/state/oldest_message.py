@@ -67,7 +67,8 @@ class OldestMessageFinder:
                     oldest = _minimum([oldest, *(counters.oldest_ready_ms for counters in page)])
                     if cursor is None:
                         break
-                self._cached_ms, self._cached_at = oldest, monotonic()
+                self._cached_ms = oldest
+                self._cached_at = monotonic()
         finally:
             self._search = None
             self._next_search_at = monotonic() + max(_PAUSE_SECONDS, _PAUSE_FACTOR * (monotonic() - began))

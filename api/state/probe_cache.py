@@ -17,7 +17,8 @@ class ProbeCache:
     def bodies(self) -> dict[tuple[str | None, str], bytes]:
         """Return the fresh bodies by `Host` header and content type. The caller adds those that are missing."""
         if (now := monotonic()) >= self._expires_at:
-            self._bodies, self._expires_at = {}, now + KEEP_SECONDS
+            self._bodies = {}
+            self._expires_at = now + KEEP_SECONDS
         return self._bodies
 
     def clear(self) -> None:

@@ -75,7 +75,8 @@ class ProducerTracker:
 
         Delayed messages show no timer: a Celery task that retries at a fixed interval sends them until it succeeds.
         """
-        record, minute = self._sent.get(producer), wall_ms // _MINUTE_MS
+        record = self._sent.get(producer)
+        minute = wall_ms // _MINUTE_MS
         if record is None:
             times = [wall_ms] if _is_timed(producer, messages, is_delayed) else []
             first = Sends(producer.queue, producer.worker, wall_ms, wall_ms, _BURST_MS, times, producer.token)

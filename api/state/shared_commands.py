@@ -59,7 +59,9 @@ def _join_enqueues(commands: list[Enqueue], ids: list[str], keep_ms: int) -> Enq
 
 def _split_enqueues(shared: Committed, _count: int) -> list[Committed]:
     replies = shared.reply.replies if type(shared.reply) is SinglesEnqueued else []
-    index, position, wall_ms = shared.index, shared.position, shared.wall_ms
+    index = shared.index
+    position = shared.position
+    wall_ms = shared.wall_ms
     return [Committed(index, position, reply, None, wall_ms) for reply in replies]
 
 
@@ -70,7 +72,8 @@ def _describe_lease(command: LeaseBy) -> tuple[Hashable, int] | None:
 
 
 def _join_leases(commands: list[LeaseBy], ids: list[str], keep_ms: int) -> LeaseSingles:
-    first, workers = commands[0], [command.worker for command in commands]
+    first = commands[0]
+    workers = [command.worker for command in commands]
     return LeaseSingles(
         first.queue,
         len(ids),
@@ -86,7 +89,9 @@ def _join_leases(commands: list[LeaseBy], ids: list[str], keep_ms: int) -> Lease
 def _split_leases(shared: Committed, count: int) -> list[Committed]:
     if type(whole := shared.reply) is not SinglesLeased:
         return []
-    index, position, wall_ms = shared.index, shared.position, shared.wall_ms
+    index = shared.index
+    position = shared.position
+    wall_ms = shared.wall_ms
     outcomes = [
         Committed(index, position, reply, [message], wall_ms, len(message.data))
         for reply, message in zip(whole.replies, shared.details or (), strict=True)
@@ -111,7 +116,9 @@ def _join_acks(commands: list[Ack], ids: list[str], keep_ms: int) -> AckSingles:
 
 def _split_acks(shared: Committed, _count: int) -> list[Committed]:
     results = shared.reply.results if type(shared.reply) is Settled else []
-    index, position, wall_ms = shared.index, shared.position, shared.wall_ms
+    index = shared.index
+    position = shared.position
+    wall_ms = shared.wall_ms
     return [Committed(index, position, Settled([result]), None, wall_ms) for result in results]
 
 

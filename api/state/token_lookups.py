@@ -43,7 +43,8 @@ class TokenLookups:
         raise Problem("no-leader", detail, retry_after=1)
 
     def _read(self) -> None:
-        waiting, self._waiting = self._waiting, set()
+        waiting = self._waiting
+        self._waiting = set()
         self._is_reading = bool(waiting)
         if not waiting:
             return

@@ -33,7 +33,9 @@ class OperationContext(RequestContext):
         super().__init__(handshake_ctx.shared, handshake_ctx.connection, handshake_ctx.request)
         self.parameters = [operation.queue]
         self.content_type = self.response_type = stream.format.content_type
-        self.token, self.pattern, self.proxied = handshake_ctx.token, handshake_ctx.pattern, True
+        self.token = handshake_ctx.token
+        self.pattern = handshake_ctx.pattern
+        self.proxied = True
         # Never retry after a leader change, since a retried operation could overtake later ones. The stream closes
         # instead.
         self.leader_wait_seconds = None

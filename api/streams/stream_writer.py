@@ -31,7 +31,9 @@ class StreamWriter(WebSocket):
     def __init__(self, ctx: RequestContext, socket: WebSocketResponse, frame_format: FrameFormat) -> None:
         """`ctx` is the HTTP request that opened the stream."""
         super().__init__(ctx, socket)
-        self.handshake_ctx, self.node, self.format = ctx, ctx.node, frame_format
+        self.handshake_ctx = ctx
+        self.node = ctx.node
+        self.format = frame_format
         #: The stream's waiting long polls: the callback that aborts the wait -> the operation's context.
         self.waiting: dict[Callable[[], object], RequestContext] = {}
         #: Number of operations that were read and whose responses have not been written to the socket yet.
@@ -121,9 +123,12 @@ class StreamWriter(WebSocket):
             await self._write_buffer()
 
     async def _write_buffer(self) -> None:
-        out, self._buffer = self._buffer, []
-        sent, self._flush_waiters = self._flush_waiters, []
-        responses, self._buffered_responses = self._buffered_responses, 0
+        out = self._buffer
+        self._buffer = []
+        sent = self._flush_waiters
+        self._flush_waiters = []
+        responses = self._buffered_responses
+        self._buffered_responses = 0
         try:
             for items in _split(out):
                 await self.socket.send_frame(self.format.frame(items), self.format.frame_type)

@@ -40,7 +40,9 @@ class Subscription:
     __slots__ = ("backoff_over", "credit", "credit_added", "ctx", "id", "task")
 
     def __init__(self, ctx: OperationContext, subscription_id: int | str, credit: int) -> None:
-        self.ctx, self.id, self.credit = ctx, subscription_id, credit
+        self.ctx = ctx
+        self.id = subscription_id
+        self.credit = credit
         #: Future that is completed when the subscription gets credit, that is, may push more messages.
         self.credit_added: asyncio.Future[None] | None = None
         #: Future that is completed when the pause after a failed lease is over.
@@ -144,7 +146,8 @@ class Subscriptions:
 
     async def _push_repeatedly(self, subscription: Subscription) -> None:
         """Lease and push while there is credit, until the subscription ends."""
-        stream, ctx = self._stream, subscription.ctx
+        stream = self._stream
+        ctx = subscription.ctx
         try:
             while not ctx.disconnected:
                 if not subscription.credit:
@@ -192,7 +195,9 @@ class Subscriptions:
         """Push the leased messages. If they cannot be written to the socket, release them and raise
         ConnectionResetError.
         """
-        ctx, reply, stream = subscription.ctx, committed.reply, self._stream
+        ctx = subscription.ctx
+        reply = committed.reply
+        stream = self._stream
         prefix = identifiers.receipt_prefix(reply, ctx.shared.version)
         receipts = [f"{prefix}.{slot}" for slot, item in enumerate(committed.details or ()) if item is not None]
         subscription.credit -= len(receipts)

@@ -110,7 +110,8 @@ class WebSocket:
 
     def __init__(self, ctx: RequestContext, socket: WebSocketResponse) -> None:
         self.socket = socket
-        self.open_sockets, self._counters = ctx.shared.websockets, ctx.shared.counters
+        self.open_sockets = ctx.shared.websockets
+        self._counters = ctx.shared.counters
         #: The token that the WebSocket was opened with. The WebSocket closes when it is revoked or expires. None if no
         #: token is required.
         self.token = ctx.token

@@ -13,5 +13,6 @@ _CPU_SECONDS_MAX = 0.03
 
 def sample_backlog(view: View, key: str, *, probes: int = PROBES) -> BacklogSample:
     """Sample the ready messages of a queue or of one partition."""
-    is_fair, deadline = bool(view.options(view.names(key)[-1]).get("fair")), thread_time() + _CPU_SECONDS_MAX
+    is_fair = bool(view.options(view.names(key)[-1]).get("fair"))
+    deadline = thread_time() + _CPU_SECONDS_MAX
     return HandlerReads(view).backlog(key, probes=probes, is_overdue=lambda: is_fair and thread_time() >= deadline)

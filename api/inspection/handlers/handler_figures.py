@@ -44,9 +44,11 @@ class HandlerList(ResponseStruct):
 async def by_handler(ctx: RequestContext) -> Response:
     """GET /v1/queues/{queue}/handlers?consistency=: Estimate from samples which handlers make up the backlog, and which
     have taken the workers' time in the last 5 minutes. A rare handler may be missing."""
-    view, scanner = await requested_view(ctx), ctx.shared.scanner
+    view = await requested_view(ctx)
+    scanner = ctx.shared.scanner
     require_queue(view, ctx.queue)
-    keys, whole = partition_keys(view, ctx.queue), view.names(ctx.queue)[-1]
+    keys = partition_keys(view, ctx.queue)
+    whole = view.names(ctx.queue)[-1]
     shares, time_samples = ctx.shared.lease_sampler.shares([view.number_of(key) for key in keys])
     probes = max(PROBES // len(keys), _PARTITION_PROBES_MIN)
 
@@ -66,5 +68,6 @@ async def by_handler(ctx: RequestContext) -> Response:
         row.time_share = min(round(row.time_share + share, 4), 1.0)
     ready = sum(row.ready for row in rows.values())
     handlers = sorted(rows.values(), key=lambda row: -max(row.ready / (ready or 1), row.time_share))[:_HANDLERS_MAX]
-    sampled, is_exact = sum(sample.sampled for sample in samples), all(sample.is_exact for sample in samples)
+    sampled = sum(sample.sampled for sample in samples)
+    is_exact = all(sample.is_exact for sample in samples)
     return ctx.respond(HandlerList(handlers, ready, sampled, not is_exact, time_samples))

@@ -40,9 +40,11 @@ from raftq.queues.views.view import QueueCounters
 #: A page ends after reading this many records, even if it has no jobs.
 _PAGE_RECORDS_MAX: Final = 100 * RECORDS_PER_STEP
 #: Across queues, a page moves on to the next queue after finding this many jobs, or reading this many records.
-_QUEUE_JOBS_MAX, _QUEUE_RECORDS_MAX = RECORDS_PER_STEP, 4 * RECORDS_PER_STEP
+_QUEUE_JOBS_MAX = RECORDS_PER_STEP
+_QUEUE_RECORDS_MAX = 4 * RECORDS_PER_STEP
 #: As how many records a query of the archive counts. With a handler, it may search many megabytes.
-_ARCHIVE_RECORDS, _ARCHIVE_SEARCH_RECORDS = 2 * RECORDS_PER_STEP, 10 * RECORDS_PER_STEP
+_ARCHIVE_RECORDS = 2 * RECORDS_PER_STEP
+_ARCHIVE_SEARCH_RECORDS = 10 * RECORDS_PER_STEP
 #: `NAME` continues after a queue, and `NAME:POSITION` within a queue.
 _CURSOR: Final = re.compile(r"([A-Za-z0-9._-]{1,140})(?::(n?[0-9]{1,18}-[0-9]{1,18}))?")
 
@@ -101,7 +103,9 @@ class _Page:
         cursor = _CURSOR.fullmatch(query.get("cursor", ""))
         if cursor is None and "cursor" in query:
             raise _invalid_cursor()
-        self._ctx, self._view, self._namespace = ctx, ctx.node.replica.stale, identifiers.namespace()
+        self._ctx = ctx
+        self._view = ctx.node.replica.stale
+        self._namespace = identifiers.namespace()
         self._name = cast("StateName", name)
         self._state = STATES[self._name]
         self._after: str | None = None if cursor is None else cursor[1]
@@ -212,7 +216,9 @@ class _Page:
 
     def _scan_queue(self, key: str) -> Iterator[int]:
         assert self._state.read is not None
-        cursor, jobs_before, records_before = self._position, len(self.jobs), self._records_left
+        cursor = self._position
+        jobs_before = len(self.jobs)
+        records_before = self._records_left
         try:
             if self._name == "dead" and not self._is_focused and not (yield from self._may_have_dead_letters(key)):
                 return

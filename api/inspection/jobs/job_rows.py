@@ -85,7 +85,8 @@ def live_job(key: str, queue_number: int, peeked: PeekedMessage, state: StateNam
 
 def finished_job(key: str, record: Messages) -> ListedJob:
     """Describe an archive record with exactly one message. `key` is the queue under which it is archived."""
-    block, name = Block(record.block), identifiers.queue_name(key)
+    block = Block(record.block)
+    name = identifiers.queue_name(key)
     [data] = block.messages(0, 1)
     worker, started_at_ms = queries.last_lease_of(record, record.first)
     errors = [attempt.error for attempt in queries.attempts_of(record, record.first) if attempt.error]
@@ -117,9 +118,11 @@ def _content_fields(message: UnpackedMessage, *, has_body: bool = True) -> dict[
         fields["preview"] = message.body[:_PREVIEW_BYTES].decode(errors="ignore")
     fields["handler"] = handler_of(message)
     attributes = _decode_attributes(message.attributes)
-    schedule, tick_at_ms = attributes.get("schedule"), attributes.get("tick_at_ms")
+    schedule = attributes.get("schedule")
+    tick_at_ms = attributes.get("tick_at_ms")
     if isinstance(schedule, str) and type(tick_at_ms) is int and 0 <= tick_at_ms < 10**13:
-        fields["schedule"], fields["tick_at_ms"] = schedule[:HANDLER_CHARACTERS_MAX], tick_at_ms
+        fields["schedule"] = schedule[:HANDLER_CHARACTERS_MAX]
+        fields["tick_at_ms"] = tick_at_ms
     return fields
 
 

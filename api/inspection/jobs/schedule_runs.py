@@ -55,7 +55,8 @@ async def list_runs(ctx: RequestContext) -> Response:
     view = await requested_view(ctx)
     if (schedule := view.schedule(key)) is None:
         raise problems.unknown("schedule", key)
-    queue, topic = schedule.definition.queue, schedule.definition.topic
+    queue = schedule.definition.queue
+    topic = schedule.definition.topic
     search = _RunSearch(ctx, [queue] if queue else [target for target, _ in view.subscriptions(topic or "")])
     await run_scan(ctx, search.scan_queues())
     with ctx.shared.scanner.permit(ctx):
@@ -65,7 +66,8 @@ async def list_runs(ctx: RequestContext) -> Response:
 
 class _RunSearch:
     def __init__(self, ctx: RequestContext, targets: list[str]) -> None:
-        self._view, self._name = ctx.node.replica.stale, ctx.parameters[0]
+        self._view = ctx.node.replica.stale
+        self._name = ctx.parameters[0]
         self._attribute = f'"schedule":"{self._name}"'
         self.reader = JobReader(ctx)
         self._keys = self._readable(targets)
@@ -107,7 +109,8 @@ class _RunSearch:
         while count > 0:
             view = self._view()
             messages, cursor = view.peek(key, "any", min(count, RECORDS_PER_STEP), cursor)
-            number, runs = view.number_of(key), list(filter(self._is_run, messages))
+            number = view.number_of(key)
+            runs = list(filter(self._is_run, messages))
             for message in runs:
                 self._add(live_job(key, number, message, state_of(message)))
             count -= records_of(messages) if messages else count

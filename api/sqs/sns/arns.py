@@ -81,11 +81,13 @@ def subscription_arn(region: str, view: View, topic: TopicKey, queue: QueueKey) 
 
     If the queue is not subscribed, return the ARN of a subscription that has the queue as its dead-letter queue.
     """
-    subscription, name = view.subscription(topic, queue), identifiers.queue_name(queue)
+    subscription = view.subscription(topic, queue)
+    name = identifiers.queue_name(queue)
     if subscription is None:
         for other, candidate in view.subscriptions(topic):
             if view.subscription_metadata(topic, other).get(DEAD_LETTERS) == queue:
-                queue, subscription = other, candidate
+                queue = other
+                subscription = candidate
                 break
     if subscription is not None and view.version >= SubscribeDurable.since:
         name = _subscription_id(topic, queue, subscription.created_index)
@@ -108,8 +110,10 @@ async def resolve_subscription(
     parts = _split_arn("SubscriptionArn", arn)
     if len(parts) != 7 or not identifiers.is_name(parts[6]):
         raise invalid_parameter("SubscriptionId")
-    topic, name = _authorize_topic(request, parts, scope), parts[6]
-    view, queue = await request.linearizable_view(), identifiers.queue_key(name)
+    topic = _authorize_topic(request, parts, scope)
+    name = parts[6]
+    view = await request.linearizable_view()
+    queue = identifiers.queue_key(name)
     if view.subscription(topic, queue) is not None:
         return view, topic, queue
     for queue, subscription in view.subscriptions(topic):

@@ -27,7 +27,8 @@ def build_envelope(
 
     `numbers` is the queue number and the message's sequence number.
     """
-    view, topic = request.ctx.node.replica.stale(), topic_key(notification.topic)
+    view = request.ctx.node.replica.stale()
+    topic = topic_key(notification.topic)
     queue = request.ctx.queue if message.dead is None else message.dead.queue
     published = datetime.fromtimestamp(notification.published_ms / 1000, UTC)
     is_fifo = notification.topic.endswith(FIFO_SUFFIX)

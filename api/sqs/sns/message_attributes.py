@@ -76,7 +76,8 @@ def _value_error(name: str, value: MessageAttributeValue) -> str | None:
         rule = "the set of supported type prefixes is Binary, Number, and String."
         return f"The message attribute '{name}' has an invalid message attribute type, {rule}"
     field = "Binary" if match[1] == "Binary" else "String"
-    expected, other = value.StringValue, value.BinaryValue
+    expected = value.StringValue
+    other = value.BinaryValue
     if field == "Binary":
         expected, other = other, expected  # type: ignore[assignment]
     if other:

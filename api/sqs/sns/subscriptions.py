@@ -107,8 +107,10 @@ class ConfirmSubscriptionInput(Input):
 
 
 async def subscribe(request: SqsRequest, params: SubscribeInput) -> SubscribeResponse:
-    topic, wanted = resolve_topic(request, params.TopicArn, "admin"), params.Attributes or {}
-    view, error_prefix = await request.linearizable_view(), "Attributes Reason: "
+    topic = resolve_topic(request, params.TopicArn, "admin")
+    wanted = params.Attributes or {}
+    view = await request.linearizable_view()
+    error_prefix = "Attributes Reason: "
     if view.topic(topic) is None:
         raise not_found("topic")
     _validate_and_build_filter(request, wanted, {}, error_prefix)
@@ -126,7 +128,8 @@ async def subscribe(request: SqsRequest, params: SubscribeInput) -> SubscribeRes
         await _put_subscription(request, view, SubscriptionKey(topic, queue), wanted, error_prefix)
         request.ctx.activity = subscription_activity(queue, "subscribed")
     else:
-        current, is_durable = _read_attributes(view, topic, queue), bool(view.subscription_metadata(topic, queue))
+        current = _read_attributes(view, topic, queue)
+        is_durable = bool(view.subscription_metadata(topic, queue))
         # A subscription made before the cluster's state machine had version 10 could not store RedrivePolicy and
         # DeliveryPolicy. So the requested values are stored now, instead of being compared with the existing ones.
         not_stored = {
@@ -188,7 +191,8 @@ def raw_delivery_key(topic: str) -> str:
 
 def _read_attributes(view: View, topic: TopicKey, queue: QueueKey) -> dict[str, str]:
     """Return the current values of the subscription attributes that a client can set."""
-    metadata, subscription = view.subscription_metadata(topic, queue), view.subscription(topic, queue)
+    metadata = view.subscription_metadata(topic, queue)
+    subscription = view.subscription(topic, queue)
     attributes = {attribute: metadata[attribute] for attribute in _ATTRIBUTE_NAMES if attribute in metadata}
     attributes[_RAW] = str(
         raw_delivery_key(topic) in metadata or raw_delivery_key(topic) in view.metadata(queue)
@@ -315,10 +319,8 @@ async def unsubscribe(request: SqsRequest, params: SubscriptionInput) -> None:
 
 
 def _describe_subscriptions(request: SqsRequest, view: View, topic: TopicKey) -> list[Subscription]:
-    owner, topic_arn = (
-        aws_identifiers.account_of(identifiers.namespace()),
-        aws_identifiers.topic_arn(request.region, identifiers.queue_name(topic)),
-    )
+    owner = aws_identifiers.account_of(identifiers.namespace())
+    topic_arn = aws_identifiers.topic_arn(request.region, identifiers.queue_name(topic))
     return [
         Subscription(
             subscription_arn(request.region, view, topic, queue),

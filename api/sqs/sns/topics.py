@@ -96,7 +96,8 @@ class AttributesResponse(Output):
 
 
 async def create_topic(request: SqsRequest, params: CreateTopicInput) -> CreateTopicResponse:
-    name, wanted = params.Name, dict(params.Attributes or {})
+    name = params.Name
+    wanted = dict(params.Attributes or {})
     is_fifo = str(name.endswith(FIFO_SUFFIX)).lower()
     if not is_topic_name(name) or wanted.pop(_FIFO_TOPIC, is_fifo).lower() != is_fifo:
         raise invalid_parameter("Topic Name")
@@ -159,7 +160,8 @@ def _normalize(text: str) -> Any:
 
 
 async def set_topic_attributes(request: SqsRequest, params: SetTopicAttributesInput) -> None:
-    key, attribute = resolve_topic(request, params.TopicArn, "admin"), params.AttributeName
+    key = resolve_topic(request, params.TopicArn, "admin")
+    attribute = params.AttributeName
     text = _validate_attribute(identifiers.queue_name(key), attribute, params.AttributeValue)
     previous = {attribute: (await topic_metadata.read(request, key)).get(attribute)}
     await topic_metadata.change(request, key, {attribute: text or None})
@@ -177,7 +179,8 @@ async def delete_topic(request: SqsRequest, params: TopicInput) -> None:
 
 
 async def list_topics(request: SqsRequest, params: ListTopicsInput) -> ListTopicsResponse:
-    replica, region = request.ctx.node.replica, request.region
+    replica = request.ctx.node.replica
+    region = request.region
 
     def read(count: int, cursor: str | None) -> tuple[list[Topic], str | None]:
         page, cursor = replica.stale().topics(identifiers.namespace(), "", count, cursor)
