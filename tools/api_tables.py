@@ -82,7 +82,8 @@ def _field_outline(field: msgspec.structs.FieldInfo) -> str:
 
 def _field_rows(struct: type[msgspec.Struct], omitted: Iterable[str]) -> list[tuple[str, str]]:
     """Return the name and the description of each field. Raises KeyError if a field has no `#:` comment."""
-    descriptions, skipped = field_descriptions(struct), {*_COMMON_FIELDS, *omitted}
+    descriptions = field_descriptions(struct)
+    skipped = {*_COMMON_FIELDS, *omitted}
     return [(f"`{name}`", descriptions[name]) for name in struct.__struct_fields__ if name not in skipped]
 
 

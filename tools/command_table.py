@@ -11,7 +11,8 @@ import click
 from raftq.cli.commands import raftq, sections
 from tools.docs_tables import replace_table
 
-PAGE, MARK = "reference/cli.md", "commands"
+PAGE = "reference/cli.md"
+MARK = "commands"
 
 
 def commands_table() -> str:

@@ -307,7 +307,8 @@ def causes(names: Iterable[CauseType]) -> str:
         row = TEMPLATES[name]
         facts = _Facts(_DEFAULT_FACTS | _FACTS_BY_TYPE.get(name, {}))
         facts["whole_queue"] = facts["queue"]
-        text, advice = row.text.format_map(facts), row.help.format_map(facts)
+        text = row.text.format_map(facts)
+        advice = row.help.format_map(facts)
         details = f"- **Level:** `{row.level}`\n- **Condition:** {row.condition}\n- **Advice:** {advice}"
         sections.append(f"### `{name}`\n\n> {text}\n\n{details}\n")
     return "\n".join(sections)
@@ -338,7 +339,8 @@ def replace_table(text: str, mark: str, table: str) -> str:
 
     Raises ValueError if the markers are missing.
     """
-    begin, end = f"<!-- {mark}: made by `make docs` -->\n", f"\n<!-- end of {mark} -->"
+    begin = f"<!-- {mark}: made by `make docs` -->\n"
+    end = f"\n<!-- end of {mark} -->"
     before, rest = text.split(begin, 1)
     _, after = rest.split(end, 1)
     return before + begin + table + end + after

@@ -94,10 +94,8 @@ def _summary() -> _Panels:
 
 
 def _queues() -> _Panels:
-    failed, attempts = (
-        _queue_rate("nacked", "expired", "rejected"),
-        _queue_rate("nacked", "expired", "rejected", "acked"),
-    )
+    failed = _queue_rate("nacked", "expired", "rejected")
+    attempts = _queue_rate("nacked", "expired", "rejected", "acked")
     return [
         _chart("Ready messages", _queue_gauge("messages_ready"), "queue"),
         _chart("Leased messages", _queue_gauge("messages_leased"), "queue"),
@@ -115,7 +113,8 @@ def _queues() -> _Panels:
 
 
 def _workers() -> _Panels:
-    in_hand, finished = _series("raftq_worker_in_hand", _WORKERS), _rate("raftq_worker_deliveries_total", _WORKERS)
+    in_hand = _series("raftq_worker_in_hand", _WORKERS)
+    finished = _rate("raftq_worker_deliveries_total", _WORKERS)
     seconds = _rate("raftq_worker_handler_seconds_total", _WORKERS)
     breakers = _series("raftq_worker_circuit_breaker_state", f'{_WORKERS},state!="closed"')
     replaced = _rate("raftq_worker_process_replacements_total", _CLIENTS)

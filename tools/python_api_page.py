@@ -53,7 +53,8 @@ def _item(name: str, value: Any) -> str:
 
 def _class_stub(owner: Any) -> str:
     """Return the fields, the constructor and the methods of a class, laid out as in a stub file."""
-    fields, methods = [], []
+    fields = []
+    methods = []
     if "Args:" in (owner.__doc__ or "") and not is_data(owner):  # programs create the other classes only indirectly
         methods.append(_definition("__init__", owner.__init__))
     found = members(owner)
@@ -94,7 +95,8 @@ def _definition(name: str, function: Any) -> str:
     returned = _type(signature.return_annotation)
     if inspect.unwrap(function) is not function and returned.startswith(("Iterator[", "AsyncIterator[")):
         returned = returned.replace("Iterator", "ContextManager", 1)  # the annotation describes the generator
-    start, end = f"{'async ' if inspect.iscoroutinefunction(function) else ''}def {name}(", f") -> {returned}"
+    start = f"{'async ' if inspect.iscoroutinefunction(function) else ''}def {name}("
+    end = f") -> {returned}"
     line = start + ", ".join(parameters) + end
     return line if len(line) <= LINE_CHARACTERS else "\n".join([start, *(f"    {text}," for text in parameters), end])
 
