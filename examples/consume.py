@@ -45,7 +45,9 @@ class Consumer:
     workers, call `run` concurrently."""
 
     def __init__(self, client: AsyncClient, queue: str, work: Work) -> None:
-        self._client, self._queue, self._work = client, queue, work
+        self._client = client
+        self._queue = queue
+        self._work = work
         self._stopping = False
         #: Message id -> time of its last failure.
         self._seen: dict[str, float] = {}
@@ -53,7 +55,8 @@ class Consumer:
     async def run(self, *, until_empty: bool) -> None:
         finished: list[LeasedMessage] = []
         while finished or not self._stopping:
-            to_ack, finished = finished, []
+            to_ack = finished
+            finished = []
             try:
                 messages = await self._ack_and_lease(to_ack)
                 finished = [message for message in messages if await self._handle(message)]
@@ -98,7 +101,8 @@ class Consumer:
 
     def _gap(self, message: LeasedMessage) -> str:
         now = time.monotonic()
-        last, self._seen[message.id] = self._seen.get(message.id), now
+        last = self._seen.get(message.id)
+        self._seen[message.id] = now
         return "" if last is None else f" after {now - last:.2f} s"
 
     async def _is_empty(self) -> bool:

@@ -82,7 +82,8 @@ async def page() -> FileResponse:
 async def start_import(
     customer: Annotated[str, Query(pattern="^[a-z0-9-]{1,40}$")], request: Request
 ) -> dict[str, str]:
-    chunks, import_id = await read_chunks(request), uuid.uuid4()
+    chunks = await read_chunks(request)
+    import_id = uuid.uuid4()
     client: AsyncClient = request.app.state.raftq
     name = f"import-{import_id}"
     # A batch's follow-up message is sent after any outcome, unless `when` says otherwise.

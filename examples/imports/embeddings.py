@@ -8,7 +8,8 @@ import time
 
 LATENCY_SECONDS = 0.2
 #: Each customer may embed this many texts in each period.
-QUOTA, PERIOD_SECONDS = 500, 10.0
+QUOTA = 500
+PERIOD_SECONDS = 10.0
 
 #: Customer -> the end of the current period, and the number of texts in it.
 _usage: dict[str, tuple[float, int]] = {}
@@ -27,7 +28,8 @@ async def create(customer: str, texts: list[str]) -> list[list[float]]:
     now = time.monotonic()
     ends_at, used = _usage.get(customer, (now, 0))
     if ends_at <= now:
-        ends_at, used = now + PERIOD_SECONDS, 0
+        ends_at = now + PERIOD_SECONDS
+        used = 0
     if used + len(texts) > QUOTA:
         raise TooManyRequests(ends_at - now)
     _usage[customer] = ends_at, used + len(texts)

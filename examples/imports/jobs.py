@@ -11,7 +11,9 @@ from pathlib import Path
 from examples.imports import embeddings
 from raftq import BulkResult, Delivery, PauseQueue, Worker
 
-CHUNKS, DOCUMENTS, DEAD = "import.chunks", "import.documents", "import.dead"
+CHUNKS = "import.chunks"
+DOCUMENTS = "import.documents"
+DEAD = "import.dead"
 #: The most chunks in one call of the API.
 CALL_SIZE = 25
 

@@ -20,7 +20,8 @@ def define_queues(client: Client) -> None:
 def main() -> None:
     with Client() as client:
         define_queues(client)
-        worker, web = client.create_token("import-worker", WORKER_GRANTS), client.create_token("import-web", WEB_GRANTS)
+        worker = client.create_token("import-worker", WORKER_GRANTS)
+        web = client.create_token("import-web", WEB_GRANTS)
     print(f"RAFTQ_TOKEN={worker.token} raftq worker examples.imports.jobs:worker")
     print(f"RAFTQ_TOKEN={web.token} uvicorn examples.imports.app:app --port 8080 --timeout-graceful-shutdown 5")
 

@@ -69,7 +69,8 @@ def test_a_document_is_embedded_and_stored(web: TestClient, raftq_recorder: Reco
 def test_only_the_throttled_customer_waits(
     web: TestClient, raftq_recorder: Recorder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    create, refusals = embeddings.create, list[str]()
+    create = embeddings.create
+    refusals = list[str]()
 
     async def throttle_acme_once(customer: str, texts: list[str]) -> list[list[float]]:
         if customer == "acme" and not refusals:
@@ -78,7 +79,8 @@ def test_only_the_throttled_customer_waits(
         return await create(customer, texts)
 
     monkeypatch.setattr(embeddings, "create", throttle_acme_once)
-    acme, bob = upload(web, "acme", 60), upload(web, "bob", 60)
+    acme = upload(web, "acme", 60)
+    bob = upload(web, "bob", 60)
     raftq_recorder.work(worker, seconds=59)
     assert last_event(web, bob)["state"] == "done"
     with Client() as client:
@@ -128,7 +130,8 @@ def test_the_tokens_suffice_on_a_real_node(vectors: Path, monkeypatch: pytest.Mo
         monkeypatch.setenv("RAFTQ_URL", server.url)
         monkeypatch.setenv("RAFTQ_TOKEN", web_token)
         with TestClient(app) as web:
-            kept, cancelled = upload(web, "acme", 30), upload(web, "bob", 30)
+            kept = upload(web, "acme", 30)
+            cancelled = upload(web, "bob", 30)
             assert web.post(f"/imports/{cancelled}/cancel").json()["state"] == "cancelled"
             monkeypatch.setenv("RAFTQ_TOKEN", worker_token)
             asyncio.run(worker.run(until_empty=True))

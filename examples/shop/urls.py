@@ -7,7 +7,8 @@ from django.urls import path
 from examples.shop import views
 from examples.shop.worker import import_products, shrink
 
-imports, thumbnails = {"queue": "imports"}, {"queue": "thumbnails"}
+imports = {"queue": "imports"}
+thumbnails = {"queue": "thumbnails"}
 urlpatterns = [
     path("orders", views.order),
     path("orders/<int:pk>", views.show_order, name="order"),
