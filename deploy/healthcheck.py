@@ -73,7 +73,8 @@ def status_line(host: str, port: int, uses_tls: bool) -> bytes:
 
         # The request stays in the container and has no token, and the certificate need not name a local address.
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
         connection = context.wrap_socket(connection)
     with connection, connection.makefile("rb") as response:
         connection.sendall(b"GET /healthz HTTP/1.0\r\n\r\n")
