@@ -25,7 +25,9 @@ SECONDS_MAX: Final = 6 * 3600.0
 
 class AbsentMembers:
     def __init__(self, raft: ExtendedRaft, disks: DiskSpace, tables_bytes: Callable[[], int]) -> None:
-        self._raft, self._disks, self._tables_bytes = raft, disks, tables_bytes
+        self._raft = raft
+        self._disks = disks
+        self._tables_bytes = tables_bytes
         self._term = 0
         #: Member that lags -> the time until which this leader keeps its entries. It is in the past once the leader has
         #: given up, so that a member that never returns makes the log grow only once.
@@ -33,13 +35,17 @@ class AbsentMembers:
 
     def pinned_indexes(self) -> list[int]:
         """Return the log indexes after which entries are kept for lagging members."""
-        raft, journal = self._raft, self._raft.journal
+        raft = self._raft
+        journal = self._raft.journal
         if raft.term != self._term:
-            self._term, self._kept_until = raft.term, {}
+            self._term = raft.term
+            self._kept_until = {}
         if not raft.is_leader or journal.log_bytes <= raft.flow.lag_bytes // 2:
             self._kept_until = {node: until for node, until in self._kept_until.items() if not self._match_index(node)}
             return []
-        pinned, kept_until, now = [], {}, raft.clock()
+        pinned = []
+        kept_until = {}
+        now = raft.clock()
         for node in raft.others:
             # A new leader does not know what an absent member has. It has at least what the old leader compacted.
             index = self._match_index(node) or journal.first_index

@@ -38,7 +38,8 @@ class CatchUp:
         self.is_done = False
 
     def reset(self) -> None:
-        self.is_done, self._noted = False, None
+        self.is_done = False
+        self._noted = None
 
     def update(self) -> None:
         raft = self._raft
@@ -48,4 +49,5 @@ class CatchUp:
             return
         self._noted = self._noted or (raft.leader_commit, raft.commit_index, raft.applied_index)
         if min(raft.commit_index, raft.journal.durable_index) >= self._noted[0]:
-            self.is_done, self._noted = measure_lag(raft.journal, *self._noted).is_small, None
+            self.is_done = measure_lag(raft.journal, *self._noted).is_small
+            self._noted = None

@@ -24,7 +24,8 @@ from raftq.storage.write_overlay import Overlay
 _CLOSED = "the node stops, or installs a snapshot: try again"
 #: A checkpoint writes dozens of pages, however little has changed. So a node waits longer while a restart would replay
 #: fewer entries and bytes than this, which takes a fraction of a second.
-QUIET_ENTRIES, QUIET_BYTES = 1000, 2 * 1024 * 1024
+QUIET_ENTRIES = 1000
+QUIET_BYTES = 2 * 1024 * 1024
 
 
 class Checkpoints:
@@ -39,10 +40,13 @@ class Checkpoints:
         on_failure: Callable[[BaseException], None],
     ) -> None:
         """`on_written` is called after each checkpoint, with its duration in seconds."""
-        self._config, self._environment, self._overlay = config, environment, overlay
+        self._config = config
+        self._environment = environment
+        self._overlay = overlay
         self._monotonic = dependencies.monotonic
         self._writer = dependencies.table_writer(environment)
-        self._on_written, self._on_failure = on_written, on_failure
+        self._on_written = on_written
+        self._on_failure = on_failure
         #: `index` is the last log entry whose changes are in LMDB. `_running_index` is the last entry in the checkpoint
         #: that is being written, or None if there is none.
         self.index = environment.applied()
@@ -68,7 +72,8 @@ class Checkpoints:
             return idle and self._environment.bytes_to_reclaim(self._config.disk_reserve_bytes) > 0
         if immediately or self._waiters or self._overlay.pending_bytes > self._config.checkpoint_bytes:
             return True
-        elapsed, pause = self._monotonic() - self._started_at, self._config.checkpoint_pause
+        elapsed = self._monotonic() - self._started_at
+        pause = self._config.checkpoint_pause
         if elapsed < pause:
             return False
         is_overdue = elapsed >= self._config.checkpoint_quiet_factor * pause
@@ -112,8 +117,10 @@ class Checkpoints:
             if not loop.is_closed():
                 loop.call_soon_threadsafe(self._on_write_done, error)
 
-        self._running_index, self._started_at = applied, self._monotonic()
-        segments, self._segments = self._segments, []
+        self._running_index = applied
+        self._started_at = self._monotonic()
+        segments = self._segments
+        self._segments = []
         values = {"applied": u64(applied), **values}
         checkpoint = Checkpoint(values, self._overlay.begin_flush(), segments, self._config.disk_reserve_bytes)
         self._writer.submit(checkpoint, written)
@@ -126,7 +133,8 @@ class Checkpoints:
             return
         assert self._running_index is not None
         self._overlay.end_flush()
-        self.index, self._running_index = self._running_index, None
+        self.index = self._running_index
+        self._running_index = None
         for index, future in self._waiters:
             if index <= self.index and not future.done():
                 future.set_result(None)

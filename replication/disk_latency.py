@@ -31,7 +31,8 @@ _SLOW_FACTOR: Final = 5
 #: Pause after a transfer that has failed, because each attempt holds up the commands.
 _RETRY_SECONDS: Final = 15.0
 #: Pause after a transfer that has succeeded. It doubles each time.
-_PAUSE_SECONDS_MIN, _PAUSE_SECONDS_MAX = 300.0, 86_400.0
+_PAUSE_SECONDS_MIN = 300.0
+_PAUSE_SECONDS_MAX = 86_400.0
 
 _log = structlog.get_logger("raftq.replica")
 
@@ -56,7 +57,8 @@ class DiskLatency:
 
     def update(self, now: float, writes: Histogram) -> None:
         """Take a sample from the histogram of this node's log writes. Call this every second."""
-        samples, (count, seconds) = self._samples, self._sampled
+        samples = self._samples
+        count, seconds = self._sampled
         self._sampled = sum(writes.counts), writes.sum
         if added := self._sampled[0] - count:
             samples.append((now, round(1e6 * (writes.sum - seconds) / added)))
@@ -67,7 +69,8 @@ class DiskLatency:
         self._reports.clear()
         if now - self._tried_at < _RETRY_SECONDS:
             self.transfers += 1
-            self._tried_at, self._paused_until = float("-inf"), now + self._pause_seconds
+            self._tried_at = float("-inf")
+            self._paused_until = now + self._pause_seconds
             self._pause_seconds = min(2 * self._pause_seconds, _PAUSE_SECONDS_MAX)
 
     def slow_voters(self) -> dict[str, tuple[int, list[str]]]:

@@ -78,8 +78,10 @@ class Disk(NamedTuple):
 
 class DiskSpace:
     def __init__(self, node: str, environment: Environment, reserve_bytes: int, monotonic: Callable[[], float]) -> None:
-        self._node, self._environment = node, environment
-        self._reserve_bytes, self._monotonic = int(reserve_bytes), monotonic
+        self._node = node
+        self._environment = environment
+        self._reserve_bytes = int(reserve_bytes)
+        self._monotonic = monotonic
         self._polled_at = float("-inf")
         #: Node id -> its disk, if that is almost full. None if the node runs an older version, which reports no
         #: numbers.

@@ -26,7 +26,10 @@ class LeaderTasks:
     def __init__(
         self, config: ReplicaConfig, monotonic: Callable[[], float], disks: DiskSpace, proposals: Proposals
     ) -> None:
-        self._config, self._monotonic, self._disks, self._proposals = config, monotonic, disks, proposals
+        self._config = config
+        self._monotonic = monotonic
+        self._disks = disks
+        self._proposals = proposals
         #: Number of commands proposed here that are not applied yet.
         self._in_flight = 0
         #: Monotonic time at which to poll the state machine for due commands again.

@@ -15,7 +15,8 @@ class LongRead:
     """Create it together with the read transaction."""
 
     def __init__(self, environment: Environment, reserve_bytes: int) -> None:
-        self._environment, self._reserve_bytes = environment, reserve_bytes
+        self._environment = environment
+        self._reserve_bytes = reserve_bytes
         self._first_freed_bytes = environment.freed_bytes
 
     @property
@@ -27,7 +28,8 @@ class LongRead:
 
         A disk that is below its reserve already takes only leases and acks, and the read still gets a chance.
         """
-        environment, reserve = self._environment, self._reserve_bytes
+        environment = self._environment
+        reserve = self._reserve_bytes
         return max(Disk(environment.free_bytes(), environment.reusable_bytes, reserve).spare, reserve // 8)
 
     def should_yield(self) -> bool:

@@ -44,7 +44,8 @@ class RaftReplica(Cycle[View]):
         return replace(status, role="follower", leader=None, ready=False, peers=peers, lags={}, has_lost_files=True)
 
     def _raft_status(self) -> Status:
-        raft, applier = self._raft, self._applier
+        raft = self._raft
+        applier = self._applier
         hangs = (
             self._write_started_at is not None and self._monotonic() - self._write_started_at > self.config.slow_commit
         )
@@ -104,7 +105,8 @@ class RaftReplica(Cycle[View]):
         return self._catch_up.is_done
 
     def _peer_status(self, node: str) -> PeerStatus:
-        raft, members = self._raft, self._members
+        raft = self._raft
+        members = self._members
         is_self = node == raft.id
         hello = members.hello_of(node)
         member = raft.configuration.members[node]
@@ -259,9 +261,12 @@ class RaftReplica(Cycle[View]):
     async def start(self) -> None:
         """Start listening for peers and running the replication loop. Raises OSError if the peer address is in use."""
         self._loop = asyncio.get_running_loop()
-        members, empty_folder = self._members, self._empty_folder
-        members.reseed_request, members.on_refusal = empty_folder.request, empty_folder.on_refused
-        members.decide_reseed, self._verifier.is_outdated = self._decide_reseed, self.reseeds.is_outdated
+        members = self._members
+        empty_folder = self._empty_folder
+        members.reseed_request = empty_folder.request
+        members.on_refusal = empty_folder.on_refused
+        members.decide_reseed = self._decide_reseed
+        self._verifier.is_outdated = self.reseeds.is_outdated
         self.outdated.register(self._registry)
         await self._peers.start()
         self._ticked_at = self._monotonic()
@@ -292,7 +297,9 @@ class RaftReplica(Cycle[View]):
 
     async def _store_time(self, within: float) -> None:
         """Commit a last entry if timers depend on the time that has passed since the previous one."""
-        applier, raft, deadline = self._applier, self._raft, self._monotonic() + within
+        applier = self._applier
+        raft = self._raft
+        deadline = self._monotonic() + within
         if not applier.has_tables or applier.halts.active or (command := applier.machine.before_stop()) is None:
             return
         if not applier.can_append():

@@ -23,7 +23,10 @@ _NEVER: Final = float("inf")
 
 class ReadKeepalive:
     def __init__(self, raft: Raft, peers: Peers, slow_disk: SlowDiskDetector) -> None:
-        self._raft, self._peers, self._slow_disk, self._clock = raft, peers, slow_disk, raft.clock
+        self._raft = raft
+        self._peers = peers
+        self._slow_disk = slow_disk
+        self._clock = raft.clock
         #: When the next keepalive is due, when keepalives end, and up to when the timeouts have been extended.
         self._due_at = self._ends_at = self._extended_to = _NEVER
 
@@ -32,17 +35,20 @@ class ReadKeepalive:
         # The beginning of each stall counts towards the timeouts. So a node that stalls again and again still notices
         # that its peers are gone.
         self._extended_to = now + 2 * self._raft.timing.heartbeat
-        self._due_at, self._ends_at = self._extended_to if may_send else _NEVER, now + BLOCKED_SECONDS_MAX
+        self._due_at = self._extended_to if may_send else _NEVER
+        self._ends_at = now + BLOCKED_SECONDS_MAX
 
     def on_read(self) -> None:
         now = self._clock()
         if now < self._due_at:
             return
-        raft, elapsed = self._raft, now - self._extended_to
+        raft = self._raft
+        elapsed = now - self._extended_to
         if now > self._ends_at or elapsed > raft.timing.election_max:  # after such a gap, the peers have moved on
             self._due_at = _NEVER
             return
-        self._due_at, self._extended_to = now + raft.timing.heartbeat, now
+        self._due_at = now + raft.timing.heartbeat
+        self._extended_to = now
         # The peers' messages and the result of a log write cannot be received now, so their timeouts are extended.
         if raft.is_leader:
             raft.discount_blocked_time(elapsed)

@@ -25,7 +25,8 @@ class StoredState:
         """Store the state with the next log record. With `now`, the next cycle writes a record in any case."""
         if not self.changed and self.unsaved is not None:
             self.unsaved.append(self)
-        self.changed, self.dirty = True, self.dirty or now
+        self.changed = True
+        self.dirty = self.dirty or now
 
     def add_to(self, record: Record) -> None:
         """Put the state into the log record that is written next."""
@@ -63,7 +64,8 @@ class Registry:
 
     def add_unsaved_to(self, record: Record) -> list[StoredState]:
         """Put the changed states into `record`, and return them."""
-        states, self.unsaved[:] = self.unsaved[:], []
+        states = self.unsaved[:]
+        self.unsaved[:] = []
         for state in states:
             state.changed = state.dirty = False
             state.add_to(record)

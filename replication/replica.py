@@ -78,7 +78,8 @@ class Halted(NotLeader):
 
     def __init__(self, index: int) -> None:
         ReplicaError.__init__(self, f"this node has halted, because log entry {index} raised an exception")
-        self.leader, self.index = None, index
+        self.leader = None
+        self.index = index
 
 
 class Quarantined(ReplicaError):

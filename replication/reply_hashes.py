@@ -52,7 +52,9 @@ class ReplyHashes:
             encoded = b""
         after = (before + xxh3_64_intdigest(encoded, index)) & _MASK
         if index >= self._rotate_at:
-            self._older_sums, self._sums, self._rotate_at = self._sums, {}, index + _ENTRIES
+            self._older_sums = self._sums
+            self._sums = {}
+            self._rotate_at = index + _ENTRIES
         self._sums[index] = before, after
         self.total = first, index, after
 

@@ -63,7 +63,8 @@ class Verification(msgspec.Struct, frozen=True):
         """Return the later verification. For the same index, combine what both know."""
         if other.index != self.index:
             return other if other.index > self.index else self
-        nodes, starts = dict(self.nodes), other.starts | self.starts
+        nodes = dict(self.nodes)
+        starts = other.starts | self.starts
         for node, outcome in other.nodes.items():
             if node not in nodes or other._rank(node) > self._rank(node):
                 nodes[node] = outcome

@@ -67,7 +67,10 @@ class Forwarder:
         """`clock` returns monotonic seconds, and `rand` random numbers in [0, 1)."""
         self._decode_reply = msgspec.msgpack.Decoder(machine.reply_type).decode
         self._decode_details = msgspec.msgpack.Decoder(machine.details_type).decode
-        self._config, self._raft, self._members, self._clock = config, raft, members, clock
+        self._config = config
+        self._raft = raft
+        self._members = members
+        self._clock = clock
         #: Number for the next forwarded command. It starts at a random value, because the leader may still hold
         #: commands from before this node's restart.
         self._next_number = 1 + int(rand() * (1 << 52))
@@ -91,7 +94,8 @@ class Forwarder:
         #: The reads that the ReadIndex request in flight serves, that request's number, and when it was sent.
         self._requested_reads: list[asyncio.Future[Any]] = []
         # The request number starts at a random value, so that a response from before a restart does not match it.
-        self._read_request_number, self._read_requested_at = self._next_number, 0.0
+        self._read_request_number = self._next_number
+        self._read_requested_at = 0.0
         #: (read index from the leader, reads to serve once that index is applied)
         self.confirmed_reads: list[tuple[int, list[asyncio.Future[Any]]]] = []
         #: The applied index while reads wait for a later one, and since when it is unchanged.
@@ -158,7 +162,8 @@ class Forwarder:
             self.refuse_reads()
             return
         first = self._next_number - len(self._unsent)
-        unsent, self._unsent = self._unsent, []
+        unsent = self._unsent
+        self._unsent = []
         for part in wire.parts(unsent, lambda item: len(item[0])):
             message = {"type": "commands", "first": first, "seen": self._raft.applied_index, "commands": part}
             after = first + len(part)
@@ -171,7 +176,8 @@ class Forwarder:
 
     def on_placed(self, node: str, message: PeerMessage) -> None:
         """Record at which log index and positions the leader has placed this node's forwarded commands."""
-        term, index = message["term"], message["index"]
+        term = message["term"]
+        index = message["index"]
         if self._raft.leader not in (node, None) or term != self._raft.term:
             return
         if index <= self._raft.applied_index:
@@ -296,7 +302,8 @@ class Forwarder:
         self.refuse_reads()
 
     def _refuse_unsent(self) -> None:
-        first, self._unsent = self._next_number - len(self._unsent), []
+        first = self._next_number - len(self._unsent)
+        self._unsent = []
         for number in range(first, self._next_number):
             self._fail(number, NotLeader(self._raft.leader))
 
@@ -306,7 +313,9 @@ class Forwarder:
             *self._requested_reads,
             *(future for _, futures in self.confirmed_reads for future in futures),
         ]
-        self._unsent_reads, self._requested_reads, self.confirmed_reads = [], [], []
+        self._unsent_reads = []
+        self._requested_reads = []
+        self.confirmed_reads = []
         for future in reads:
             if not future.done():
                 future.set_exception(NotLeader(self._raft.leader))

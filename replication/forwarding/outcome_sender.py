@@ -43,7 +43,9 @@ class _OmittedReply(NamedTuple):
 class OutcomeSender:
     def __init__(self, raft: Raft, peers: Peers, clock: Callable[[], float]) -> None:
         """`clock` returns monotonic seconds."""
-        self._raft, self._peers, self._clock = raft, peers, clock
+        self._raft = raft
+        self._peers = peers
+        self._clock = clock
         self._refused: defaultdict[str, list[tuple[int, str, str]]] = defaultdict(list)
         self._replies: defaultdict[str, list[tuple[Any, ...]]] = defaultdict(list)
         self._omitted: defaultdict[str, deque[_OmittedReply]] = defaultdict(deque)
@@ -61,7 +63,8 @@ class OutcomeSender:
 
     def send(self) -> None:
         if self._replies:
-            replies, self._replies = self._replies, defaultdict(list)
+            replies = self._replies
+            self._replies = defaultdict(list)
             for node, node_replies in replies.items():
                 for part in wire.parts(node_replies, lambda item: len(item[4]) + len(item[5]), FRAME_BYTES):
                     if not self._peers.send([node], {"type": "outcomes", "refused": [], "replies": part}, lane="work"):
@@ -69,7 +72,8 @@ class OutcomeSender:
                             if not self._omit_reply(node, number, index):
                                 self.refuse(node, number, OutcomeUnknown(_TOO_SLOW))
         if self._refused:
-            refused, self._refused = self._refused, defaultdict(list)
+            refused = self._refused
+            self._refused = defaultdict(list)
             for node, node_refusals in refused.items():
                 for part in wire.parts(node_refusals, lambda item: 32 + len(item[1]) + len(item[2]), SMALL_BYTES // 4):
                     self._peers.send([node], {"type": "outcomes", "refused": part, "replies": []}, lane="work")

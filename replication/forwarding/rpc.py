@@ -20,7 +20,8 @@ from raftq.replication.replica import NotLeader, OutcomeUnknown, ReplicaError, T
 class Rpc:
     def __init__(self, peers: Peers, handler: Callable[[PeerMessage], Awaitable[bytes]]) -> None:
         """`handler` serves an incoming call and returns the encoded result. It may raise ReplicaError."""
-        self._peers, self._handler = peers, handler
+        self._peers = peers
+        self._handler = handler
         self._numbers = count(1)
         self._pending: dict[int, tuple[str, asyncio.Future[bytes]]] = {}
         self._tasks: dict[asyncio.Task[None], None] = {}
@@ -35,7 +36,8 @@ class Rpc:
 
         Raises ReplicaError.
         """
-        number, future = next(self._numbers), asyncio.get_running_loop().create_future()
+        number = next(self._numbers)
+        future = asyncio.get_running_loop().create_future()
         self._pending[number] = node, future
         try:
             message = {"type": "call", "number": number, "name": name, "data": data}
@@ -66,7 +68,8 @@ class Rpc:
             future.set_result(message["data"])
 
     async def _serve(self, node: str, message: PeerMessage) -> None:
-        data, error = b"", None
+        data = b""
+        error = None
         try:
             data = await self._handler(message)
         except ReplicaError as refusal:

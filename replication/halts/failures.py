@@ -30,7 +30,10 @@ class EntryFailed(Exception):
     def __init__(self, machine: StateMachine[Any], meta: Meta, command: Any, error: Exception) -> None:
         """Create this while `error` is being handled. `command` is None if the end of the entry has failed."""
         super().__init__(f"entry {meta.index} raised {type(error).__name__} at {place_of(error)}")
-        self.index, self.position, self.command, self.error = meta.index, meta.position, command, error
+        self.index = meta.index
+        self.position = meta.position
+        self.command = command
+        self.error = error
         try:
             self.owner = machine.owner_of_failure(command)
         except NODE_FAULTS:

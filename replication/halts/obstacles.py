@@ -71,10 +71,12 @@ class Obstacles(NamedTuple):
 
     def summary(self, running: Collection[str], damaged: Collection[str]) -> HaltSummary:
         """`running` are the members that respond. `damaged` are those that wait for a re-seed, or have stopped."""
-        halt, waiting = self.halt, self._why_wait(running)
+        halt = self.halt
+        waiting = self._why_wait(running)
         command = risk = ""
         if not waiting and halt.voidable and self.leader not in self.passed:
-            command, risk = "raftq cluster void" + "".join(f" --without {node}" for node in self.missing), self.risk()
+            command = "raftq cluster void" + "".join(f" --without {node}" for node in self.missing)
+            risk = self.risk()
         return HaltSummary(
             index=halt.index,
             error=halt.error,

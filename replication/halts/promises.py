@@ -88,7 +88,8 @@ class DecisionSearch:
         for entry, index, _ in read_entries(journal, self._searched + 1, last):
             if self.void:
                 return
-            self._searched, found = index, decision_in(entry)
+            found = decision_in(entry)
+            self._searched = index
             if found is not None and found.index == self.index:
                 if isinstance(found, Void):
                     self.void = index

@@ -36,7 +36,11 @@ class EntryApplier(Protocol):
 
 class SecondRuns:
     def __init__(self, applier: EntryApplier, raft: ExtendedRaft, peers: Peers, clock: ClusterClock) -> None:
-        self._applier, self._halts, self._raft, self._peers, self._clock = applier, applier.halts, raft, peers, clock
+        self._applier = applier
+        self._halts = applier.halts
+        self._raft = raft
+        self._peers = peers
+        self._clock = clock
         self._next_digest_at = float("-inf")
 
     def register(self, registry: Registry) -> None:
@@ -80,7 +84,8 @@ class SecondRuns:
     # On the leader
 
     def _on_quarantine_asked(self, request: Mapping[str, str]) -> None:
-        applier, machine = self._applier, self._applier.machine
+        applier = self._applier
+        machine = self._applier.machine
         if applier.can_append() and machine.supports_void and not machine.is_quarantined(request["owner"]):
             applier.decisions.quarantine(request, self._clock)
 

@@ -53,7 +53,8 @@ class BackupIdentity(StoredState):
         return Refusal(reason)
 
     def adopt(self, value: str) -> None:
-        self.value, self.is_missing = value, False
+        self.value = value
+        self.is_missing = False
         self.save(now=True)
 
     def add_to(self, record: Record) -> None:

@@ -38,7 +38,9 @@ class BootstrapGuard:
         on_fatal: Callable[[BaseException], None],
     ) -> None:
         """`connected_hello` returns a peer's handshake message, or None if the peer is not connected."""
-        self._config, self._raft, self._connected_hello = config, raft, connected_hello
+        self._config = config
+        self._raft = raft
+        self._connected_hello = connected_hello
         self._on_fatal = on_fatal
         self._absent_until = raft.clock() + config.bootstrap_wait
         self._data_seen_until = float("-inf")
@@ -78,7 +80,8 @@ class BootstrapGuard:
 
         A founder is the first folder of its name. While it is the only member, no peer can know a later one.
         """
-        raft, uuid = self._raft, self._config.node_uuid
+        raft = self._raft
+        uuid = self._config.node_uuid
         is_alone = raft.folder.is_founder and raft.is_voter and not raft.others
         # The folder of an older release may only seem to be a founder, and a removed peer may know its predecessor.
         if is_alone and hello.config_index >= raft.memberships.index and hello.folders.get(raft.id, uuid) != uuid:

@@ -26,7 +26,8 @@ _PAUSE_SECONDS_MAX: Final = 0.5
 class FailureDetector:
     def __init__(self, raft: Raft, connected: Callable[[str], bool]) -> None:
         """`connected` returns whether messages can be sent to a node."""
-        self._raft, self._connected = raft, connected
+        self._raft = raft
+        self._connected = connected
         self._updated_at = 0.0
         #: Seconds that this process has been running without stalls, as of the last update. The times below use this
         #: clock.

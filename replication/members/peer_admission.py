@@ -83,7 +83,8 @@ def _is_guest(hello: Hello, member: Member | None, active: ActiveConfiguration) 
 
 
 def _refuse_non_member(hello: Hello, active: ActiveConfiguration) -> Refusal:
-    name, members = f"node {hello.node_id}", ", ".join(active.configuration.members)
+    name = f"node {hello.node_id}"
+    members = ", ".join(active.configuration.members)
     # A peer that calls itself a non-member may still have been one: its log may contain its own uncommitted removal.
     was_member = hello.member or hello.config_index > 0
     if was_member and active.committed and 0 < active.config_index >= hello.config_index:

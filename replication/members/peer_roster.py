@@ -70,7 +70,8 @@ class Roster(StoredState):
             known = self._entries.setdefault(node, RosterEntry(uuid, 0))
             if known.uuid == uuid and (boot > known.boot or match > known.match):
                 if boot > known.boot:
-                    known.boot, known.boot_id = boot, ""
+                    known.boot = boot
+                    known.boot_id = ""
                 known.match = max(match, known.match)
                 self._on_minor_change()
 

@@ -21,7 +21,10 @@ class SelfExclusion:
         """`on_excluded` is called with the reason when this node's data folder is permanently excluded
         from the cluster.
         """
-        self._node, self._uuid, self._raft, self._on_excluded = config.node_id, config.node_uuid, raft, on_excluded
+        self._node = config.node_id
+        self._uuid = config.node_uuid
+        self._raft = raft
+        self._on_excluded = on_excluded
         #: True if this data folder is or was a member. False while the node waits to be added.
         self._was_member = raft.folder.is_founder or any(map(self.is_named, raft.memberships.all()))
         #: If set, this is called instead of `on_excluded` when the folder has no entries, and was refused only because

@@ -42,7 +42,8 @@ def with_ip(address: str, peername: tuple[Any, ...] | None) -> str:
     """Return `address` with the IP address to which a socket is connected in place of its host."""
     if not peername:  # the connection is already lost
         return address
-    ip, port = peername[0], parse(address)[1]
+    ip = peername[0]
+    port = parse(address)[1]
     if ":" not in ip:
         return f"{ip}:{port}"
     return f"[{ip}%{peername[3]}]:{port}" if peername[3] and "%" not in ip else f"[{ip}]:{port}"

@@ -244,7 +244,8 @@ class Peer:
             self.dialing.cancel()
 
     def close_side_lanes(self) -> None:
-        sides, self.sides = self.sides, {}
+        sides = self.sides
+        self.sides = {}
         for side in sides.values():
             side.task.cancel()
 
@@ -266,7 +267,8 @@ class Link(asyncio.Protocol):
         self._handshake_timer: asyncio.TimerHandle
 
     def connection_made(self, transport: Any) -> None:
-        self._transport, self.closing = transport, transport.is_closing
+        self._transport = transport
+        self.closing = transport.is_closing
         self._handshake_timer = asyncio.get_running_loop().call_later(HANDSHAKE_SECONDS, self.abort)
         self._links.links[self] = None
         _set_socket_options(transport.get_extra_info("socket"))
@@ -410,7 +412,8 @@ class DialedLink(Link):
         self._peer.opening = self
 
     def on_handshake_failed(self, reason: str) -> None:
-        self.reason, self.responded = reason, True
+        self.reason = reason
+        self.responded = True
 
     def on_authenticated(self) -> None:
         hello = msgspec.structs.replace(
@@ -519,7 +522,8 @@ class SideLink(DialedLink):
     def on_admitted(self, _hello: Hello) -> None:
         for data in self._waiting:
             super().write(data)
-        self._waiting, self._waiting_bytes = [], 0
+        self._waiting = []
+        self._waiting_bytes = 0
         if self.lane == "bulk":
             self._close_if_idle()
 
@@ -656,7 +660,8 @@ class AcceptedLink(Link):
         if peer.dialed is not None and not peer.is_same_process(hello):
             # The peer has restarted, so the outgoing connection leads to a dead process. Its machine had no time to
             # close the connection.
-            dialed, peer.dialed = peer.dialed, None
+            dialed = peer.dialed
+            peer.dialed = None
             dialed.abort()
             peer.close_side_lanes()
             self._links.report_loss(peer)

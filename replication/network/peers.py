@@ -258,7 +258,8 @@ class Peers(Links):
         return task
 
     async def _keep_dialing(self, peer: Peer) -> None:
-        pause, attempt = REDIAL_SECONDS_MIN, 0
+        pause = REDIAL_SECONDS_MIN
+        attempt = 0
         while True:
             candidates = peer.addresses(self._fallback_addresses.get(peer.node))
             link = DialedLink(self, peer, candidates[attempt % len(candidates)])
@@ -266,7 +267,8 @@ class Peers(Links):
             await self._connect(link, link.address)
             attempt += 1
             if link.admitted or (link.dns_failed and await self._dial_last_ip(peer, link.address)):
-                pause, attempt = REDIAL_SECONDS_MIN, 0
+                pause = REDIAL_SECONDS_MIN
+                attempt = 0
             else:
                 peer.reachability.failed(link.address, link.reason, responded=link.responded)
             delay = REFUSED_SECONDS if link.refused else pause

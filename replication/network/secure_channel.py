@@ -58,7 +58,9 @@ class Channel:
     def __init__(
         self, transport: Transport, security: PeerSecurity, *, accepted: bool, on_ready: Callable[[], None]
     ) -> None:
-        self._transport, self._accepted, self._on_ready = transport, accepted, on_ready
+        self._transport = transport
+        self._accepted = accepted
+        self._on_ready = on_ready
         self._security = security
         #: The secret that the other end has proved last, or must prove in the handshake that this node has opened.
         self._peer_secret: Secret | None = None
@@ -137,7 +139,8 @@ class Channel:
                 incoming.continue_from(self._macs.incoming).verify(payload)
             except AuthenticationFailed:
                 continue
-            self._macs, self._peer_secret = self._macs._replace(incoming=incoming), secret
+            self._macs = self._macs._replace(incoming=incoming)
+            self._peer_secret = secret
             if not self._accepted:
                 self._switch_to(secret)
             return
@@ -225,7 +228,8 @@ class Channel:
             self._nonces = self._peer_secret.verify_response(self._nonces.dialer, payload)
             self._security.on_dial_verified(self._address)
         self._macs = self._peer_secret.derive_macs(self._nonces, accepted=self._accepted)
-        self._own_secret, self._offer = self._peer_secret, self._peer_secret.offer
+        self._own_secret = self._peer_secret
+        self._offer = self._peer_secret.offer
         self._splitter.trailer = MAC_BYTES
         self._mark_ready()
         return None
@@ -240,7 +244,8 @@ class _Tls:
 
     def __init__(self, transport: Transport, context: ssl.SSLContext, *, accepted: bool) -> None:
         self._transport = transport
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=accepted)
         #: Whether the TLS handshake is done, and the certificate of the other end.
         self.established = False

@@ -219,7 +219,8 @@ class Secret:
         data = bytes(payload)
         if not is_proof(data):
             raise AuthenticationFailed("it opens without a cluster secret, and this node asks for one")
-        nonce, proof = data[len(_MAGIC) : -32], data[-32:]
+        nonce = data[len(_MAGIC) : -32]
+        proof = data[-32:]
         if not hmac.compare_digest(proof, self._proof(role, *before, nonce)):
             raise AuthenticationFailed("it has another cluster secret")
         return nonce
@@ -252,7 +253,8 @@ class FrameMac:
 
         Raises AuthenticationFailed if the MAC is wrong.
         """
-        content, mac = payload[:-MAC_BYTES], payload[-MAC_BYTES:]
+        content = payload[:-MAC_BYTES]
+        mac = payload[-MAC_BYTES:]
         if not hmac.compare_digest(mac, self.sign(len(content), mac_input(content))):
             raise AuthenticationFailed("a frame has a wrong MAC: frames were changed, repeated, or left out on the way")
         return content

@@ -324,12 +324,15 @@ class Splitter:
             self._partial += data
             if len(self._partial) < self._needed:
                 return []
-            buffer, self._partial = self._partial, bytearray()
+            buffer = self._partial
+            self._partial = bytearray()
         elif len(data) >= PREFIX_BYTES:  # fast path: exactly one frame
             (length,) = _PREFIX.unpack_from(data)
             if PREFIX_BYTES + length + self.trailer == len(data) and length <= self.limit:
                 return [memoryview(data)[PREFIX_BYTES:]]
-        view, size, start = memoryview(buffer), len(buffer), 0
+        view = memoryview(buffer)
+        size = len(buffer)
+        start = 0
         frames: list[memoryview] = []
         while start < size:
             end = payload = start + PREFIX_BYTES
@@ -367,7 +370,8 @@ def parts(items: Sequence[T], size: Callable[[T], int], bytes_max: int = FRAME_B
         total += size(item)
         if total >= bytes_max or end == len(items):
             yield items[start:end]
-            start, total = end, 0
+            start = end
+            total = 0
 
 
 def framed(payload: bytes) -> bytes:

@@ -23,7 +23,8 @@ class ClockJump:
         self, monotonic: Callable[[], float], stored_ms: int = 0, save: Callable[[], None] = lambda: None
     ) -> None:
         """`save` must store `ms` with the next log record."""
-        self._monotonic, self._save = monotonic, save
+        self._monotonic = monotonic
+        self._save = save
         #: By how much the nodes' clocks are ahead of cluster time, or 0 if cluster time follows them.
         self.ms = stored_ms
         #: Leader: True if `ms` has changed since the last entry that was proposed for it.

@@ -50,7 +50,8 @@ class ClusterClock:
         jump: ClockJump | None = None,
     ) -> None:
         """`monotonic` and `wall` are this node's clocks. Both return seconds, and `heartbeat` is in seconds too."""
-        self._monotonic, self._wall = monotonic, wall
+        self._monotonic = monotonic
+        self._wall = wall
         self.jump = jump or ClockJump(monotonic)
         #: Leader: the median clock minus the monotonic clock, in milliseconds, when `jump` last decided.
         self._decided_ms = float("inf")
@@ -61,7 +62,9 @@ class ClusterClock:
         self._last = Clocks(0, 0)
         #: Leader: the readings of the lease clock (the cluster-wide clock that measures lease durations) and of this
         #: node's monotonic clock at its election. From then on, the lease clock advances by `_ms_per_second`.
-        self._led_from_ms, self._since, self._ms_per_second = 0, 0.0, 1000
+        self._led_from_ms = 0
+        self._since = 0.0
+        self._ms_per_second = 1000
         #: Number of clocks that make a majority. None while this node is not the leader.
         self._quorum: int | None = None
         #: `_leader_lease_ms` is the latest reading of the lease clock (which measures lease durations) received from a
@@ -90,8 +93,10 @@ class ClusterClock:
         Otherwise leases would never expire if leaders changed quickly.
         """
         self._last = last
-        self._led_from_ms, self._since = max(last.lease_ms, self._leader_lease_ms), self._monotonic()
-        self._quorum, self._decided_ms = quorum, float("inf")
+        self._led_from_ms = max(last.lease_ms, self._leader_lease_ms)
+        self._since = self._monotonic()
+        self._quorum = quorum
+        self._decided_ms = float("inf")
         self._follower_offsets.clear()
         self.offset_ms = 0.0 if quorum == 1 else None
 
@@ -103,7 +108,8 @@ class ClusterClock:
         at = self._monotonic() if since is None else max(since, self._since)
         lease_ms = self._led_from_ms + int((at - self._since) * self._ms_per_second)
         self._led_from_ms = max(lease_ms, self._last.lease_ms)
-        self._since, self._ms_per_second = at, 0 if paused else 1000
+        self._since = at
+        self._ms_per_second = 0 if paused else 1000
 
     def own_wall_ms(self) -> int:
         return int(self._wall() * 1000)
@@ -137,7 +143,8 @@ class ClusterClock:
         measures lease durations. A delayed message would look like skew, so the smallest skew among the samples of the
         last seconds counts. `jump_ms` is the leader's `ClockJump.ms`, which is known once `lease_ms` is.
         """
-        self._quorum, self.has_leader_time = None, lease_ms != 0 or wall_ms != 0
+        self._quorum = None
+        self.has_leader_time = lease_ms != 0 or wall_ms != 0
         if jump_ms != self.jump.ms and self.has_leader_time:
             self.jump.store(jump_ms)
         if lease_ms > self._leader_lease_ms:

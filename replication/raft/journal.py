@@ -18,7 +18,9 @@ from raftq.storage.log import Log
 from raftq.storage.log_format import Record
 
 #: Entry types, stored as the first byte of an entry's command. The values are pysyncobj's.
-REGULAR, NO_OP, CONFIGURATION = b"\x00", b"\x01", b"\x02"
+REGULAR = b"\x00"
+NO_OP = b"\x01"
+CONFIGURATION = b"\x02"
 
 #: A log entry: (command, index, term).
 Entry = tuple[bytes, int, int]
@@ -47,7 +49,8 @@ class Journal:
         self._writing_index: int | None = None
         #: The commit index as it was last written to disk. It never exceeds the last index.
         self.committed = log.committed
-        self.first_index, self.durable_index = log.first, log.last
+        self.first_index = log.first
+        self.durable_index = log.last
         #: An earlier process of this node may have applied the entries up to this index, but no later one.
         self.inherited_index = log.last
         self._tail: list[Entry] = []
@@ -74,7 +77,8 @@ class Journal:
         assert self._writing_index is None, _WRITE_IN_PROGRESS
         assert term >= self.term, f"term {term} after {self.term}"
         if (term, vote) != (self.term, self.vote):
-            self.term, self.vote = term, vote
+            self.term = term
+            self.vote = vote
             self._vote_dirty = True
 
     def truncate(self, index: int) -> None:
@@ -166,7 +170,8 @@ class Journal:
     def mark_stable(self) -> None:
         """Called when the record from `take_unstable` is on disk."""
         assert self._writing_index is not None
-        self.durable_index, self._writing_index = self._writing_index, None
+        self.durable_index = self._writing_index
+        self._writing_index = None
         if self.first_index > self._tail_first or self.bytes_in_memory > self._tail_bytes:
             self._trim()
 

@@ -22,7 +22,10 @@ class LeadershipTransfer:
         schedule: Callable[[], None],
     ) -> None:
         """`clock` returns monotonic seconds. `schedule` wakes the replication loop."""
-        self._raft, self._reachable, self._clock, self._schedule = raft, reachable, clock, schedule
+        self._raft = raft
+        self._reachable = reachable
+        self._clock = clock
+        self._schedule = schedule
         #: Set when the replica closes, to abort all waiting.
         self.closed = False
 

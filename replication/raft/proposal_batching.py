@@ -21,10 +21,13 @@ class ProposalBatcher:
 
         `on_done` is called when no more arrive.
         """
-        self._clock, self._count, self._on_done = clock, count, on_done
+        self._clock = clock
+        self._count = count
+        self._on_done = on_done
         self.active = False
         #: Number of waiting commands at the last poll, and the deadline for waiting.
-        self._seen, self._until = 0, 0.0
+        self._seen = 0
+        self._until = 0.0
 
     def begin(self, latency: float) -> None:
         """Start waiting for more commands, unless already waiting. `latency` is the last commit latency in seconds."""

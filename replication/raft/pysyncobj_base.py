@@ -86,7 +86,8 @@ class PysyncobjBase(pysyncobj.SyncObj):  # type: ignore[misc]
             raise InvariantBroken(f"pysyncobj {VERSION} is not {PYSYNCOBJ_VERSION}; missing: {', '.join(missing)}")
 
     def _become(self, role: Role) -> None:
-        self.role, self.is_leader = role, role == "leader"
+        self.role = role
+        self.is_leader = role == "leader"
 
     def _become_leader(self) -> None:
         """Become the leader of this term, append a no-op entry, and call `broadcast`. This runs pysyncobj's code."""

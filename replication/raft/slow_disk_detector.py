@@ -16,7 +16,8 @@ from raftq.replication.raft.state import PeerMessage
 #: writing has taken the fraction `_HAND_OVER`, the leader transfers leadership to a faster node. The durations of
 #: consecutive slow writes are added up for this, because one command can wait for two writes: the one running when it
 #: arrives, and its own.
-_SLOW, _HAND_OVER = 0.25, 0.6
+_SLOW = 0.25
+_HAND_OVER = 0.6
 #: A follower counts as fast if this node has been the leader for this long, and has not found the follower slow in that
 #: time.
 _MEMORY_SECONDS = 5.0
@@ -24,7 +25,8 @@ _MEMORY_SECONDS = 5.0
 
 class SlowDiskDetector:
     def __init__(self, raft: Raft, slow_commit: float) -> None:
-        self._raft, self._limit = raft, slow_commit
+        self._raft = raft
+        self._limit = slow_commit
         #: When the running log write started, and when the first of a series of slow writes did.
         self._started_at = 0.0
         self._since: float | None = None
@@ -56,7 +58,8 @@ class SlowDiskDetector:
 
         `inbox` has the messages that have arrived during the write.
         """
-        raft, elapsed = self._raft, now - self._started_at
+        raft = self._raft
+        elapsed = now - self._started_at
         is_late = self._since is not None and now - self._since > _HAND_OVER * self._limit
         if elapsed <= _SLOW * self._limit and not is_late:
             return False, None

@@ -31,7 +31,9 @@ _INDEXES_MAX = 16
 _WAITING_MAX = 4
 #: A throttled digest pauses this many times as long as its last step took, within the two limits. A step takes longer
 #: on a busy node, so the digest slows down there.
-_PAUSE_FACTOR, _PAUSE_SECONDS_MIN, _PAUSE_SECONDS_MAX = 9, 0.002, 0.1
+_PAUSE_FACTOR = 9
+_PAUSE_SECONDS_MIN = 0.002
+_PAUSE_SECONDS_MAX = 0.1
 #: Number of chunks in one step of a digest that is not throttled.
 _FAST_CHUNKS = 32
 #: The throttle ends when this much disk space was used up, or kept from reuse, during a digest.
@@ -44,7 +46,8 @@ _log = structlog.get_logger("raftq.replica")
 
 class Digests:
     def __init__(self, environment: Environment, reserve_bytes: int) -> None:
-        self._environment, self._reserve_bytes = environment, reserve_bytes
+        self._environment = environment
+        self._reserve_bytes = reserve_bytes
         #: Called with (log index, cluster time of that entry) when this node has opened the tables for a digest.
         self.on_begin: Callable[[int, int], None] = lambda _index, _wall_ms: None
         #: Called with (node, log index, digest) for each digest, including this node's.
@@ -56,7 +59,8 @@ class Digests:
         #: Digests up to this log index are not throttled.
         self.hurried = 0
         #: Log index of the last digest that a repair needs, and the event loop's time since which the repair waits.
-        self.required, self._required_at = 0, 0.0
+        self.required = 0
+        self._required_at = 0.0
         self._is_draining = False
         #: Log index of a requested digest. Applying pauses until a checkpoint has reached this index and `begin` was
         #: called.
@@ -79,7 +83,8 @@ class Digests:
     def require(self, index: int) -> None:
         """Keep working on the digest at `index` although the disk runs low, because a repair waits for it."""
         if index > self.required:
-            self.required, self._required_at = index, asyncio.get_running_loop().time()
+            self.required = index
+            self._required_at = asyncio.get_running_loop().time()
 
     def reset(self) -> None:
         """Drop the pending digest request, because a snapshot has replaced the tables."""
@@ -90,7 +95,8 @@ class Digests:
 
         Then call `announce` with the index and the digest.
         """
-        requested, self.due = self.due, None
+        requested = self.due
+        self.due = None
         assert requested is not None
         state = digest.TablesState(self._environment)
         assert state.applied == requested, f"the digest at {requested} would be of {state.applied}"
@@ -133,7 +139,8 @@ class Digests:
 
     async def _hash_in_steps(self, state: digest.TablesState, read: LongRead) -> str | None:
         """Return the digest of `state`, or None if it was dropped."""
-        loop, first_room = asyncio.get_running_loop(), self._room_bytes()
+        loop = asyncio.get_running_loop()
+        first_room = self._room_bytes()
         # A disk that is below its reserve already takes only leases and acks, and still gets a chance.
         growth_max = max(first_room // 2, self._reserve_bytes // 8)
         while not self._is_draining:

@@ -81,7 +81,8 @@ def find_obstacle(applicant: Applicant, facts: ClusterFacts) -> ReseedDecision |
 
 def _identity_obstacle(applicant: Applicant, facts: ClusterFacts) -> str:
     """Return why the applicant's folder is not the member's. Waiting does not change that."""
-    node, request = applicant.node, applicant.request
+    node = applicant.node
+    request = applicant.request
     member = facts.configuration.members.get(node)
     if member is None:
         return f"{node} is not a member of the cluster"
@@ -95,7 +96,8 @@ def _identity_obstacle(applicant: Applicant, facts: ClusterFacts) -> str:
 
 
 def _cause_obstacle(applicant: Applicant, facts: ClusterFacts) -> str:
-    node, request = applicant.node, applicant.request
+    node = applicant.node
+    request = applicant.request
     member = facts.configuration.members[node]
     if request.cause == "empty":
         if not request.automatic:
@@ -138,7 +140,8 @@ def _cluster_obstacle(applicant: Applicant, facts: ClusterFacts) -> str:
 
 
 def node_obstacle(applicant: Applicant, facts: ClusterFacts) -> str:
-    request, ago = applicant.request, (applicant.request.reseeded_seconds_ago, facts.reseeded_seconds_ago)
+    request = applicant.request
+    ago = (applicant.request.reseeded_seconds_ago, facts.reseeded_seconds_ago)
     copies = 1 if request.cause == OUTDATED else 2
     return machine_obstacle(request.spare_bytes, facts.tables_bytes, *ago, copies=copies)
 

@@ -44,7 +44,9 @@ class DamagedNode:
         `request` is called for each handshake, so that it can report the present free space. `on_waiting` is called
         with the reason why the node must wait, when that changes and once a minute.
         """
-        self._config, self._request, self._on_waiting = config, request, on_waiting
+        self._config = config
+        self._request = request
+        self._on_waiting = on_waiting
         self._monotonic = dependencies.monotonic
         self._addresses = {**config.members, **known_addresses}
         self._addresses.pop(config.node_id, None)
@@ -90,7 +92,8 @@ class DamagedNode:
             now = self._monotonic()
             reason = self._leaders_reason() or (self._why_no_decision() if now - started_at > _CURRENT_SECONDS else "")
             if self._final is None and reason and (reason != reported or now - reported_at >= _REPEAT_SECONDS):
-                reported, reported_at = reason, now
+                reported = reason
+                reported_at = now
                 self._on_waiting(reason)
         return self._final
 

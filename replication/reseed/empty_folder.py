@@ -30,8 +30,11 @@ _log = structlog.get_logger("raftq.replica")
 
 class EmptyFolder:
     def __init__(self, config: ReplicaConfig, raft: Raft, free_bytes: Callable[[], int]) -> None:
-        self._config, self._raft, self._free_bytes = config, raft, free_bytes
-        self._logged_reason, self._logged_at = "", float("-inf")
+        self._config = config
+        self._raft = raft
+        self._free_bytes = free_bytes
+        self._logged_reason = ""
+        self._logged_at = float("-inf")
         #: When a peer first and last refused this node because the member has another folder.
         self._refused_since = self._refused_at = float("-inf")
 
@@ -44,17 +47,20 @@ class EmptyFolder:
 
     def reports(self) -> list[Reseed]:
         """Return this node's own state while its peers refuse it, because it cannot ask the leader for a report."""
-        config, now = self._config, self._raft.clock()
+        config = self._config
+        now = self._raft.clock()
         is_admitted = self._raft.leader is not None or self._raft.journal.last_index != FIRST_INDEX
         if is_admitted or now - self._refused_at > _CURRENT_SECONDS:
             return []
-        command, seconds = replace_command(config.node_id, config.peer_address), now - self._refused_since
+        command = replace_command(config.node_id, config.peer_address)
+        seconds = now - self._refused_since
         reason = self._logged_reason or _UNDECIDED
         return [Reseed(config.node_id, "waiting", "empty", seconds, command, reason, config.reseed_empty)]
 
     def on_refused(self, refusal: Refusal) -> None:
         """Log what to do, if a peer has refused this node because the member has another data folder."""
-        config, now = self._config, self._raft.clock()
+        config = self._config
+        now = self._raft.clock()
         if not (
             config.join and self._raft.journal.last_index == FIRST_INDEX and peer_admission.is_other_folder(refusal)
         ):
@@ -65,7 +71,8 @@ class EmptyFolder:
         reason = refusal.reseed.reason if refusal.reseed and config.reseed_empty else ""
         if reason in ("", self._logged_reason) and now - self._logged_at < _REPEAT_SECONDS:
             return
-        self._logged_reason, self._logged_at = reason or self._logged_reason, now
+        self._logged_reason = reason or self._logged_reason
+        self._logged_at = now
         waits = f"waits to copy the data: {reason or _UNDECIDED}" if config.reseed_empty else "waits"
         _log.warning(
             f"this data folder is empty, but the member {config.node_id} had another one. The node {waits}. If its "

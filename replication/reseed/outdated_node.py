@@ -38,7 +38,10 @@ class OutdatedNode:
         members: Members,
         decide: Callable[[Hello, ReseedRequest], ReseedDecision],
     ) -> None:
-        self._config, self._raft, self._members, self._decide = config, raft, members, decide
+        self._config = config
+        self._raft = raft
+        self._members = members
+        self._decide = decide
         self._since = self._asked_at = self._answered_at = float("-inf")
         self._reason = ""
 
@@ -48,7 +51,8 @@ class OutdatedNode:
 
     def ask(self, request: ReseedRequest) -> None:
         """Send the request to the leader. Call this each second, for as long as the snapshot does not fit."""
-        now, leader = self._raft.clock(), self._raft.leader
+        now = self._raft.clock()
+        leader = self._raft.leader
         if leader is None or leader == self._raft.id:
             return
         if now - self._asked_at > _UNANSWERED_SECONDS:
@@ -60,7 +64,8 @@ class OutdatedNode:
 
     def reports(self) -> list[Reseed]:
         """Return this node's own state while it asks a leader that does not know such requests."""
-        config, now = self._config, self._raft.clock()
+        config = self._config
+        now = self._raft.clock()
         if self._reason != _UNDECIDED or now - self._asked_at > _UNANSWERED_SECONDS:
             return []
         command = replace_command(config.node_id, config.peer_address)

@@ -37,7 +37,8 @@ class BackupStream:
         on_damage: Callable[[BaseException], None],
     ) -> None:
         """Raises EnvironmentDamaged."""
-        self._threads, self._on_damage = threads, on_damage
+        self._threads = threads
+        self._on_damage = on_damage
         self._long_read = LongRead(environment, reserve_bytes)
         self._txn = environment.begin_read()
         try:
@@ -45,7 +46,8 @@ class BackupStream:
         except BaseException:
             self._txn.abort()
             raise
-        self.index, self.cluster_id = content.head.index, cluster_id
+        self.index = content.head.index
+        self.cluster_id = cluster_id
         self._parts = content.parts()
         self._is_reading = False
         self._close_reason: str | None = None

@@ -35,7 +35,8 @@ class LoadFailures:
         self._pause_seconds = 0.0
         #: Room per byte of tables that a load needs, after one has run out of room unexpectedly. That expires,
         #: because a raised quota does not show in the free space.
-        self._room_factor, self._room_factor_until = 0.0, float("-inf")
+        self._room_factor = 0.0
+        self._room_factor_until = float("-inf")
 
     def record(self, error: Exception, now: float, room_factor: float) -> None:
         """`room_factor` is the room per byte of tables, after the files of the failed load were deleted."""
@@ -43,7 +44,8 @@ class LoadFailures:
         is_full = is_full and room_factor < _AMPLE_FACTOR
         self.error = "" if is_full else str(error)
         if is_full:
-            self._room_factor, self._room_factor_until = room_factor * 9 / 8, now + FAILED_SECONDS_MAX
+            self._room_factor = room_factor * 9 / 8
+            self._room_factor_until = now + FAILED_SECONDS_MAX
         # One invalid file is normal after a crash, so the first retry is immediate.
         pause = self._pause_seconds or (0.0 if isinstance(error, SnapshotError) else FAILED_SECONDS_MIN)
         self.retry_at = now + pause

@@ -136,9 +136,14 @@ class SnapshotReceiver:
 
         `on_ready` is called when a snapshot is loaded; `ready` then returns it until `done` is called.
         """
-        self._environment, self._cluster_id = environment, cluster_id
-        self._send, self._term, self._is_obsolete, self._on_ready = send, term, is_obsolete, on_ready
-        self._reserve_bytes, self._chunk_bytes = reserve_bytes, chunk_bytes
+        self._environment = environment
+        self._cluster_id = cluster_id
+        self._send = send
+        self._term = term
+        self._is_obsolete = is_obsolete
+        self._on_ready = on_ready
+        self._reserve_bytes = reserve_bytes
+        self._chunk_bytes = chunk_bytes
         self._threads = ThreadTasks(on_failure)
         self.request_stop = self._threads.request_stop
         #: The most recently queued disk task. Disk tasks run one after another.
@@ -149,7 +154,8 @@ class SnapshotReceiver:
         self._paused_until = float("-inf")
         #: The last offer that was refused or failed, until a snapshot is loaded or no longer needed.
         self._refused: _Offer | None = None
-        self._failures, self._leader = LoadFailures(), leader
+        self._failures = LoadFailures()
+        self._leader = leader
         self._report_at = float("-inf")
         #: Why this node cannot load the snapshot that it needs, as last reported to the leader.
         self.problem: CopyProblem | None = None
@@ -163,13 +169,16 @@ class SnapshotReceiver:
             return False
         download = self._download
         if download is not None and download.id == message["id"]:
-            download.node, download.term = node, max(download.term, message["term"])
+            download.term = max(download.term, message["term"])
+            download.node = node
         elif self._ready is None and (download is None or self._is_newer(message, download)):
             self._begin(node, message)
         return True
 
     def on_chunk(self, _node: str, message: PeerMessage) -> None:
-        download, offset, data = self._download, message["offset"], message["data"]
+        download = self._download
+        offset = message["offset"]
+        data = message["data"]
         if download is None or message["id"] != download.id or offset not in download.requested_at:
             return
         if not data or message["checksum"] != checksum(offset, data):
@@ -246,13 +255,16 @@ class SnapshotReceiver:
             return
         self._report_at = self._now + PAUSE_SECONDS
         missing = 0 if self.refused_bytes() is None else max(self._missing_bytes(refused.size), 1)
-        error, waits = self._failures.error, bool(missing) or self._now < self._failures.retry_at
+        error = self._failures.error
+        waits = bool(missing) or self._now < self._failures.retry_at
         self.problem = CopyProblem(missing, error) if missing or error else None
         if (leader := self._leader()) is not None:
             self._send([leader], {"type": "snapshot_refused", "missing_bytes": missing, "error": error, "waits": waits})
 
     def _forget_refusal(self) -> None:
-        self._refused, self.problem, self._failures = None, None, LoadFailures()
+        self._refused = None
+        self.problem = None
+        self._failures = LoadFailures()
 
     async def interrupt(self) -> None:
         """Stop, and wait until no thread writes.
@@ -281,7 +293,8 @@ class SnapshotReceiver:
         if not self._has_room(size := download.size):
             reason = f"the disk of {self._environment.folder} is too full for a copy of {size.tables_bytes:,} bytes"
             _log.warning("snapshot refused", reason=f"{reason}: see raftq why")
-            self._paused_until, self._refused = self._now + PAUSE_SECONDS, _Offer(download.log_position, size)
+            self._paused_until = self._now + PAUSE_SECONDS
+            self._refused = _Offer(download.log_position, size)
             return
         if self._download is not None:
             self._drop(self._download)
@@ -296,7 +309,8 @@ class SnapshotReceiver:
 
         The file does not count if the file system can punch holes, because it is then freed while it is being loaded.
         """
-        room, needed = self._room_bytes(), size.file_bytes + size.tables_bytes
+        room = self._room_bytes()
+        needed = size.file_bytes + size.tables_bytes
         if room < needed and hole_punching.can_punch(self._environment.folder):
             needed = size.tables_bytes
         return max(needed, self._failures.room_bytes_min(size, self._now)) - room
@@ -417,7 +431,8 @@ class SnapshotReceiver:
         def on_progress(size: int) -> None:
             download.loaded_bytes = size
 
-        incoming, part = self._environment.incoming, self._part(download)
+        incoming = self._environment.incoming
+        part = self._part(download)
         spare = self._environment.free_bytes() - kept_free_bytes(self._reserve_bytes)
         consume = not download.is_size_stated or spare < download.size.tables_bytes
         try:

@@ -104,13 +104,19 @@ class SnapshotSender:
 
         `queued_bytes` returns how many bytes are in the send buffer of a node's snapshot connection.
         """
-        self._environment, self._cluster_id = environment, cluster_id
-        self._send, self._term, self._offer_fields = send, term, offer_fields
-        self._queued_bytes, self._reserve_bytes, self._chunk_bytes = queued_bytes, reserve_bytes, chunk_bytes
+        self._environment = environment
+        self._cluster_id = cluster_id
+        self._send = send
+        self._term = term
+        self._offer_fields = offer_fields
+        self._queued_bytes = queued_bytes
+        self._reserve_bytes = reserve_bytes
+        self._chunk_bytes = chunk_bytes
         self._file = environment.folder / "snapshots" / "outgoing.snapshot"
         for leftover in (self._file, self._file.with_name(self._file.name + PART)):
             leftover.unlink(missing_ok=True)
-        self._threads, self._on_failure = ThreadTasks(on_failure), on_failure
+        self._threads = ThreadTasks(on_failure)
+        self._on_failure = on_failure
         self._streams: list[BackupStream] = []
         self.request_stop = self._threads.request_stop
         self._now = float("-inf")
@@ -198,7 +204,8 @@ class SnapshotSender:
             self._discard()
 
     def on_request(self, node: str, message: PeerMessage) -> None:
-        current, offset = self._snapshot, message["offset"]
+        current = self._snapshot
+        offset = message["offset"]
         if current is None or message["id"] != current.id:
             return
         self._used_at = self._contacted_at[node] = self._requested_at[node] = self._now
@@ -264,7 +271,8 @@ class SnapshotSender:
         if not has_room(environment, self._reserve_bytes):
             self._pause(f"the disk of {environment.folder} is too full")
             return
-        self._busy, self._prepared_bytes = True, 0
+        self._busy = True
+        self._prepared_bytes = 0
         self.pinned_index = environment.applied()
         fits = environment.free_bytes() >= environment.tables_bytes() + self._reserve_bytes
         make = self._create_file if fits and not self._ran_out_of_room else self._create_live
@@ -280,8 +288,10 @@ class SnapshotSender:
         except Interrupted:
             pass
         finally:
-            self._busy, self._prepared_bytes = False, None
-            self._used_at, self._was_requested = self._now, False
+            self._busy = False
+            self._prepared_bytes = None
+            self._used_at = self._now
+            self._was_requested = False
             self.pinned_index = None if self._snapshot is None else self._snapshot.head.index
 
     def _create_file(self) -> _Snapshot:

@@ -40,7 +40,10 @@ class RoleChanges:
         leadership: LeadershipTransfer,
         change_members: Callable[[Change], Awaitable[int]],
     ) -> None:
-        self._applier, self._raft, self._lags, self._leadership = applier, raft, lags, leadership
+        self._applier = applier
+        self._raft = raft
+        self._lags = lags
+        self._leadership = leadership
         self._change_members = change_members
 
     def check_supported(self) -> None:
@@ -57,7 +60,8 @@ class RoleChanges:
     async def demote(self, nodes: Sequence[str]) -> int:
         await self._wait_until_established()
         self.check_supported()
-        raft, live = self._raft, self._raft.active_nodes()
+        raft = self._raft
+        live = self._raft.active_nodes()
         nodes = sorted(nodes, key=lambda node: node in live)  # demoting silent voters first keeps the quorum
         if set(raft.voters) <= set(nodes):
             raise ChangeRefused("no voter would remain: promote a standby first, or leave out one of the voters")
@@ -81,7 +85,8 @@ class RoleChanges:
     async def _wait_for_configuration(self, nodes: Sequence[str]) -> None:
         """Wait until these standbys have the configuration that records their folders. Before, they would not vote."""
         raft = self._raft
-        index, deadline = raft.memberships.index, raft.clock() + _WAIT_SECONDS
+        index = raft.memberships.index
+        deadline = raft.clock() + _WAIT_SECONDS
         for node in nodes:
             while node in raft.standbys and (raft.match_index(node) or 0) < index:
                 self._applier.check_leading()
@@ -91,7 +96,8 @@ class RoleChanges:
 
     def _plan(self, nodes: Sequence[str], step: _Step) -> Configuration:
         """Return the configuration after all steps. Raises ChangeRefused if one of them is not possible now."""
-        configuration, live = self._raft.configuration, self._raft.active_nodes()
+        configuration = self._raft.configuration
+        live = self._raft.active_nodes()
         for node in nodes:
             configuration = step(node, configuration, live)
         return configuration
@@ -120,7 +126,8 @@ class RoleChanges:
 
     async def _run(self, nodes: Sequence[str], step: _Step) -> int:
         """Commit one change for each node that needs one, and return the log index of the last configuration."""
-        raft, done = self._raft, list[str]()
+        raft = self._raft
+        done = list[str]()
         for node in nodes:
             try:
                 await self._wait_until_established()

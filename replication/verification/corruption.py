@@ -42,7 +42,11 @@ class Corruption:
         wall_ms: Callable[[], int],
         fail: Callable[[BaseException], None],
     ) -> None:
-        self._raft, self._members, self._halts, self._wall_ms, self._fail = raft, members, halts, wall_ms, fail
+        self._raft = raft
+        self._members = members
+        self._halts = halts
+        self._wall_ms = wall_ms
+        self._fail = fail
         #: What this node has found, or None.
         self.error: EnvironmentDamaged | None = None
         #: The members that keep running with corrupt data, including this node.
@@ -94,7 +98,8 @@ class Corruption:
         raft = self._raft
         if self.error is None:
             return
-        own, obstacle = self.findings[raft.id], self.find_obstacle()
+        own = self.findings[raft.id]
+        obstacle = self.find_obstacle()
         if obstacle != own.obstacle:
             if not own.obstacle:
                 _log.error(f"this damaged node keeps voting, because it cannot copy the data again: {obstacle}")
@@ -106,7 +111,8 @@ class Corruption:
             raft.transfer(successor)
 
     def _are_others_intact(self, last: Verification) -> bool:
-        raft, halted = self._raft, {halt.node for halt in self._halts.members()}
+        raft = self._raft
+        halted = {halt.node for halt in self._halts.members()}
         others = [node for node in raft.others if node not in raft.standbys]
         return (
             last.index >= self.findings[raft.id].index
@@ -123,7 +129,8 @@ class Corruption:
 
     def _successor(self) -> str | None:
         """Return an intact voter that would not hand the leadership back, as one that has halted earlier would."""
-        raft, halted_at = self._raft, {halt.node: halt.index for halt in self._halts.members()}
+        raft = self._raft
+        halted_at = {halt.node: halt.index for halt in self._halts.members()}
         lagging = raft.snapshot_candidates()
         intact = (node for node in raft.active_nodes() if node not in self.findings and node not in lagging)
         able = (node for node in intact if raft.can_succeed(node))

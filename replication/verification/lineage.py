@@ -30,7 +30,8 @@ class _Copy(msgspec.Struct, frozen=True):
 
 class Lineage(StoredState):
     def __init__(self, raft: ExtendedRaft, members: Members, named: Mapping[str, bytes]) -> None:
-        self._raft, self._members = raft, members
+        self._raft = raft
+        self._members = members
         stored = named.get(metadata_keys.LINEAGE)
         self._copy = msgspec.msgpack.decode(stored, type=_Copy) if stored else _Copy()
         #: Peer -> the sources that it has last reported.
@@ -74,7 +75,8 @@ class Lineage(StoredState):
 
     def on_result(self, result: Verification) -> None:
         """Make this node a witness of its own if `result` shows that all voters agree with its copy."""
-        own, outcomes = self._raft.id, result.nodes
+        own = self._raft.id
+        outcomes = result.nodes
         if (
             self._copy.sources
             and result.index > self._copy.index

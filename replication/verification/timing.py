@@ -36,10 +36,12 @@ class _Backoff:
 class VerificationTiming:
     def __init__(self, interval_seconds: float, settle_seconds: float, now: float) -> None:
         """`now` is monotonic time, here and in all methods."""
-        self._interval_seconds, self._settle_seconds = interval_seconds, settle_seconds
+        self._interval_seconds = interval_seconds
+        self._settle_seconds = settle_seconds
         self._started_at = self._changed_at = now
         self._starts: Mapping[str, str] = {}
-        self._any, self._after_mismatch = _Backoff(settle_seconds), _Backoff(settle_seconds)
+        self._any = _Backoff(settle_seconds)
+        self._after_mismatch = _Backoff(settle_seconds)
         #: A member whose replies have differed from this node's since the last verification began.
         self.mismatch: str | None = None
 
@@ -53,7 +55,8 @@ class VerificationTiming:
     def observe(self, now: float, starts: Mapping[str, str]) -> None:
         """Record which process (`Report.start`) each reachable member runs."""
         if starts != self._starts:
-            self._starts, self._changed_at = starts, now
+            self._starts = starts
+            self._changed_at = now
 
     def reason(
         self, now: float, wall_ms: int, last: Verification | None, *, is_steady: bool, is_degraded: bool = False

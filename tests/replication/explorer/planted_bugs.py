@@ -52,8 +52,8 @@ BUGS = {
         _search("restarts"),
         _edit(
             "journal",
-            "self.term, self.vote = term, vote\n            self._vote_dirty = True",
-            "self._vote_dirty |= term > self.term\n            self.term, self.vote = term, vote",
+            "self.term = term\n            self.vote = vote\n            self._vote_dirty = True",
+            "self._vote_dirty |= term > self.term\n            self.term = term\n            self.vote = vote",
         ),
     ),
     "a-non-voter-confirms-reads": (
