@@ -27,7 +27,9 @@ def declare(app: Celery, *queues: str) -> None:
         queues: The names of further queues, such as those that only `task_routes` mentions.
     """
     with app.connection_for_write() as connection:
-        channel, mailbox, known = connection.default_channel, app.control.mailbox, app.amqp.queues
+        channel = connection.default_channel
+        mailbox = app.control.mailbox
+        known = app.amqp.queues
         internal = mailbox.get_queue("declare"), mailbox.reply_queue, app.events.Receiver(channel).queue
         for queue in (*known.values(), *(known[name] for name in queues), *internal):
             queue(channel).declare()

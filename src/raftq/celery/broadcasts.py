@@ -32,7 +32,8 @@ _WAIT_SECONDS: Final = 20.0
 _RETRY_SECONDS: Final = 0.25
 #: How long a worker's main loop waits for its reply to a command. The reply then continues in the background.
 _REPLY_SECONDS: Final = 1.0
-_EVENTS_MAX, _EVENTS_PER_REQUEST = 10_000, 200
+_EVENTS_MAX = 10_000
+_EVENTS_PER_REQUEST = 200
 
 _log = RateLimitedLog(Log("raftq.celery"))
 
@@ -53,7 +54,8 @@ def _is_hello(command: NewMessage) -> bool:
     """Return whether this process's own command is the one with which a new worker asks for the revoked tasks."""
     content = envelope.unpack(command.body)
     assert content is not None
-    data, method = content["body"], content["headers"].get("compression")
+    data = content["body"]
+    method = content["headers"].get("compression")
     data = compression.decompress(data, method) if method else data
     body = serialization.loads(data, content["content_type"], content["content_encoding"], force=True)
     return isinstance(body, dict) and body.get("method") == "hello"
@@ -162,7 +164,10 @@ class Listener:
     """Stands for a temporary queue of Celery. It gets the messages that were sent after `start`."""
 
     def __init__(self, client: AsyncClient, broadcasts: Broadcasts, queue: str, exchange_type: str) -> None:
-        self._client, self._broadcasts, self._queue, self._exchange_type = client, broadcasts, queue, exchange_type
+        self._client = client
+        self._broadcasts = broadcasts
+        self._queue = queue
+        self._exchange_type = exchange_type
         self.binding_keys: frozenset[str] = frozenset()
         self._cursor: str | None = None
         self._parts = large_replies.Assembler()

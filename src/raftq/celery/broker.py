@@ -96,8 +96,10 @@ class Broker:
 
     def publish(self, content: dict[str, Any], exchange: str, routing_key: str) -> None:
         """content: the result of `Channel.prepare_message`, and a `request_id`."""
-        message, request_id = envelope.pack(content, exchange, routing_key), content["request_id"]
-        name, shared = routing.valid_name(exchange or routing_key), None
+        message = envelope.pack(content, exchange, routing_key)
+        request_id = content["request_id"]
+        name = routing.valid_name(exchange or routing_key)
+        shared = None
 
         def copy_for(queue: str) -> NewMessage:
             if queue == shared:

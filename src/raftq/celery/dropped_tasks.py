@@ -47,7 +47,8 @@ def _call(request: Any, caught: type[BaseException], function: Callable[..., Any
 def _return_task(request: Any, error: BaseException) -> None:
     if isinstance(error.__context__, WorkerLostError):  # the pools report this error in a form that Celery cannot read
         error = error.__context__
-    message, reason = request.message, one_line(error)
+    message = request.message
+    reason = one_line(error)
     is_final = message.properties.get(LAST_ATTEMPT) or (isinstance(error, Reject) and not error.requeue)
     verb = "Rejecting" if is_final else "Requeueing"
     _logger.error("%s %s[%s], which Celery could not finish: %s", verb, request.name, request.id, reason)

@@ -143,7 +143,8 @@ async def bind(
     client: AsyncClient, exchange: str, exchange_type: str, queue: str, key: str, *, is_temporary: bool = False
 ) -> None:
     key = "" if exchange_type == "fanout" else key
-    binding, key_hash = _Binding(queue, exchange_type, key), _hash(f"{exchange_type}:{key}")
+    binding = _Binding(queue, exchange_type, key)
+    key_hash = _hash(f"{exchange_type}:{key}")
     # Celery's default bindings use the name of the exchange, so that they need no further grant.
     is_default = exchange_type == "fanout" or (exchange_type, valid_name(key)) == ("direct", exchange)
     shared = exchange if is_default else _key_prefix(exchange) + key_hash
@@ -195,7 +196,8 @@ async def delete_own_topics(client: AsyncClient, queue: str, exchanges: Iterable
 
 async def route(client: AsyncClient, exchange: str, routing_key: str) -> list[str]:
     """Return the queues that get a message. Raises NoRoute if there is none."""
-    queues, reads = set[str](), asyncio.Semaphore(_CONCURRENT_READS_MAX)
+    queues = set[str]()
+    reads = asyncio.Semaphore(_CONCURRENT_READS_MAX)
     if len(_hashed_keys) > _HASHED_KEYS_MAX:  # the topics of temporary queues come and go
         _hashed_keys.clear()
 

@@ -45,7 +45,9 @@ class _Successors:
         #: The keys of what earlier attempts have sent, and of what this attempt has sent.
         self.earlier: set[str] = set()
         self.sent: set[str] = set()
-        self.app, self.task_id, self.record_id = task.app, request.id, _record_id(request)
+        self.app = task.app
+        self.task_id = request.id
+        self.record_id = _record_id(request)
         self._dedup_ids: set[str] = set()
         self.has_sent_unlock = self.has_begun_chord = self.is_retry_duplicate = False
         if request.delivery_info.get("redelivered") and _can_resume(task.backend):

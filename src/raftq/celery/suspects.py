@@ -47,7 +47,10 @@ class Suspects:
     def __init__(
         self, client: AsyncClient, held: Mapping[str, Delivery], lease_seconds: float, wake: Callable[[], None]
     ) -> None:
-        self.client, self._held, self._lease_seconds, self._wake = client, held, lease_seconds, wake
+        self.client = client
+        self._held = held
+        self._lease_seconds = lease_seconds
+        self._wake = wake
         self._consumers: set[Consumer] = set()
         self._stopping = asyncio.Event()
         self._isolation = Isolation(self._consumers, self, lambda: False, self._stopping)
@@ -160,8 +163,11 @@ class _Task:
     """The `Work` of `Isolation`."""
 
     def __init__(self, suspects: Suspects, delivery: Delivery, start: Start | None = None) -> None:
-        self._suspects, self._start = suspects, start
-        self.delivery, self.client, self.source = delivery, suspects.client, delivery.queue
+        self._suspects = suspects
+        self._start = start
+        self.delivery = delivery
+        self.client = suspects.client
+        self.source = delivery.queue
 
     async def retries(self) -> None:
         """Celery's retries are new messages."""

@@ -52,7 +52,9 @@ class TemporaryQueue:
     """An exclusive or auto-delete queue, as one connection has declared it. Its consumers share one token."""
 
     def __init__(self, client: AsyncClient, name: str) -> None:
-        self.client, self.name, self._register = client, name, register_of(name)
+        self.client = client
+        self.name = name
+        self._register = register_of(name)
         #: The exchange, its type, and the key.
         self.bindings: frozenset[tuple[str, str, str]] = frozenset()
         self._consumers = 0
@@ -85,12 +87,14 @@ class TemporaryQueue:
             await self.remove_if_unused()
 
     async def remove_if_unused(self) -> None:
-        renewals, self._renewals = self._renewals, None
+        renewals = self._renewals
+        self._renewals = None
         if renewals is not None:
             renewals.cancel()
             await asyncio.wait([renewals])
         with _tolerating_errors(self.name), suppress(NotFound):
-            receipt, self._receipt = self._receipt, None
+            receipt = self._receipt
+            self._receipt = None
             if receipt is not None:
                 await self.client.ack(self._register, [receipt])
             await _remove_if_unused(self.client, self._token)
@@ -122,7 +126,8 @@ class TemporaryQueue:
 
     async def _replace_token(self) -> None:
         """A lease of several days would be reported as a stuck job. Tokens are interchangeable, so any one will do."""
-        client, register = self.client, self._register
+        client = self.client
+        register = self._register
         await client.queue_settings(register)  # an enqueue would create a missing register
         while not (tokens := await client.lease(register, max=_TOKENS_MAX, lease_seconds=ABSENCE_SECONDS)):
             await client.enqueue(register, [NewMessage(body=msgspec.to_builtins(self._token))])
@@ -150,7 +155,8 @@ async def _reopen(client: AsyncClient, queue: str, max_bytes: int | None = None)
 
 async def sweep(client: AsyncClient) -> None:
     """Remove the queues whose consumers were all killed."""
-    registers, in_use = await client.queues(prefix=REGISTER_PREFIX), 0
+    registers = await client.queues(prefix=REGISTER_PREFIX)
+    in_use = 0
     random.shuffle(registers)
     for register in registers:
         if in_use == _SWEPT_IN_USE_MAX:

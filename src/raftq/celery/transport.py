@@ -32,7 +32,8 @@ class Transport(base.Transport):
 
     def __init__(self, client: Connection, **options: Any) -> None:
         super().__init__(client, **options)
-        self._settings, self._declared = read_settings(client), Declarations()
+        self._settings = read_settings(client)
+        self._declared = Declarations()
         self.channels: list[Channel] = []
         #: None on a connection that only sends.
         self.inbox: Inbox | None = None
@@ -45,7 +46,8 @@ class Transport(base.Transport):
 
     def establish_connection(self) -> Transport:
         """Make one small request, because health checks rely on `ensure_connection`."""
-        broker, seconds = broker_for(self._settings), self.client.connect_timeout
+        broker = broker_for(self._settings)
+        seconds = self.client.connect_timeout
 
         async def check() -> None:
             try:
@@ -63,11 +65,14 @@ class Transport(base.Transport):
 
     def open_inbox(self) -> Inbox:
         if self.inbox is None:
-            self.inbox, self._inbox_pid = Inbox(), os.getpid()
+            pid = os.getpid()
+            self.inbox = Inbox()
+            self._inbox_pid = pid
         return self.inbox
 
     def register_with_event_loop(self, _connection: Transport, loop: Any) -> None:
-        inbox, self._hub = self.open_inbox(), loop
+        inbox = self.open_inbox()
+        self._hub = loop
 
         def deliver() -> None:
             deadline = time.monotonic() + _DELIVERY_SECONDS_MAX
@@ -78,7 +83,8 @@ class Transport(base.Transport):
 
     def drain_events(self, _connection: Transport, timeout: float | None = None) -> None:
         """Deliver one message. At the prefetch limit, return without one, so that the caller can ack."""
-        inbox, start = self.open_inbox(), time.monotonic()
+        inbox = self.open_inbox()
+        start = time.monotonic()
         while not inbox.deliver_next():
             if not inbox.wait(None if timeout is None else max(start + timeout - time.monotonic(), 0)):
                 raise TimeoutError

@@ -96,7 +96,9 @@ def _is_defect(record: logging.LogRecord, error: BaseException | None) -> bool:
     """A worker also logs the exceptions of jobs, so the place of an exception decides."""
     if error is None or record.levelno < logging.WARNING:
         return False
-    entry, modules, is_raised = error.__traceback__, [], False
+    entry = error.__traceback__
+    modules = []
+    is_raised = False
     while entry is not None:
         modules.append(entry.tb_frame.f_globals.get("__name__", ""))
         is_raised = opname[entry.tb_frame.f_code.co_code[entry.tb_lasti]] == "RAISE_VARARGS"

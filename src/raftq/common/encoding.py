@@ -14,7 +14,8 @@ _msgpack = msgspec.msgpack.Encoder()
 _json = msgspec.json.Encoder()
 #: How NaN and infinity begin in msgpack. Other values rarely contain these bytes. Two searches for a literal first byte
 #: are faster than one for an alternative.
-_NON_FINITE_64, _NON_FINITE_32 = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]"), re.compile(rb"\xca[\x7f\xff][\x80-\xff]")
+_NON_FINITE_64 = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]")
+_NON_FINITE_32 = re.compile(rb"\xca[\x7f\xff][\x80-\xff]")
 
 
 def as_msgpack(value: object) -> bytes:

@@ -20,7 +20,8 @@ class NotStarted(RuntimeError):
 
     def __init__(self, code: int, reason: str) -> None:
         super().__init__(f"the node did not start: {reason}")
-        self.code, self.reason = code, reason
+        self.code = code
+        self.reason = reason
 
 
 def spawn_node(

@@ -52,7 +52,8 @@ def why_needed(node: str, lags: Mapping[str, Lag | None]) -> str:
         for voter, lag in lags.items()
         if lag is None or lag.severity > own.severity
     }
-    needed, left = len(lags) // 2 + 1, len(lags) - len(missing) - 1
+    needed = len(lags) // 2 + 1
+    left = len(lags) - len(missing) - 1
     if left >= needed:
         return ""
     if len(lags) <= 2:

@@ -235,7 +235,8 @@ class RaftqBackend(BaseTaskBackend):
             row = outbox.find(result_id)
             if not row.message_id:
                 return outbox.result(row)
-            queue, message_id = row.queue, row.message_id
+            queue = row.queue
+            message_id = row.message_id
         return queue, message_id
 
 

@@ -70,7 +70,8 @@ class _CheckedCommit(NamedTuple):
     commit: Callable[[], None]
 
     def __call__(self) -> None:
-        connection, driver = self.connection, self.connection.connection
+        connection = self.connection
+        driver = self.connection.connection
         if driver is not None and driver.info.transaction_status == _TRANSACTION_ABORTED:
             connection.run_on_commit = [each for each in connection.run_on_commit if not isinstance(each[1], _Callback)]
         self.commit()

@@ -58,7 +58,8 @@ class Job(msgspec.Struct, omit_defaults=True, kw_only=True):
     def message(self, **options: Any) -> NewMessage:
         """Return a message that calls the task."""
         # `astimezone` interprets a `run_after` without a time zone as the local time of this process.
-        priority, eta = task_rows.priority(self.priority), self.run_after and self.run_after.astimezone()
+        priority = task_rows.priority(self.priority)
+        eta = self.run_after and self.run_after.astimezone()
         return NewMessage(body=self, priority=priority, eta=eta, **options)
 
     def find_task(self, *, queue: str, backend: str) -> Task:
@@ -160,7 +161,8 @@ def _succeeded_fields(done: Done) -> tuple[Job, dict[str, Any]]:
 
 
 def _failed_fields(state: models.Job, dead_letter: models.DeadLetter) -> dict[str, Any]:
-    attempts, error = Attempts.from_progress(state.progress), _final_error(state, dead_letter.reason)
+    attempts = Attempts.from_progress(state.progress)
+    error = _final_error(state, dead_letter.reason)
     # A reject counts no failure. It ends an attempt, unless the worker has given up on a task that crashes workers.
     is_given_up = DIED_ALONE in error.traceback
     count = dead_letter.failures + (dead_letter.reason.startswith("rejected") and not is_given_up)
@@ -178,7 +180,8 @@ def _final_error(state: models.Job, reason: str) -> TaskError:
 
 def _pending_fields(state: models.Job) -> dict[str, Any]:
     is_running = state.state == "leased"
-    attempts, count = Attempts.from_progress(state.progress if state.failures else None), state.failures + is_running
+    attempts = Attempts.from_progress(state.progress if state.failures else None)
+    count = state.failures + is_running
     if is_running and count not in dict(attempts.workers):
         attempts = attempts.with_attempt(count, state.leased_at_ms, state.worker or UNKNOWN_WORKER)
     return {

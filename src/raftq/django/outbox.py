@@ -70,7 +70,9 @@ class _Release:
     """Makes a held row pending once the transactions in all of the databases have committed."""
 
     def __init__(self, row: OutboxTask, databases: set[str]) -> None:
-        self._row, self._waiting, self._is_done = row, databases, False
+        self._row = row
+        self._waiting = databases
+        self._is_done = False
 
     def on_commit(self, database: str) -> None:
         self._waiting.discard(database)
@@ -102,7 +104,8 @@ def unpack_job(row: OutboxTask) -> Job:
 
 def result(row: OutboxTask) -> TaskResult:
     """Return the `TaskResult` of a task that is still in the outbox, pending, held or refused."""
-    job, backend = unpack_job(row), row.backend.removesuffix(task_rows.ESCAPED)
+    job = unpack_job(row)
+    backend = row.backend.removesuffix(task_rows.ESCAPED)
     fields: dict[str, Any] = {"id": str(row.result_id), "enqueued_at": row.enqueued_at}
     if row.refusal:
         error = TaskError(exception_class_path="raftq.Refused", traceback=row.refusal)

@@ -73,12 +73,17 @@ class ProjectOutbox(Outbox):
         surveys_others: bool = False,
     ) -> None:
         self._connection = RelayConnection(database or task_database())
-        self.backend, self.name, self.label = backend, self._connection.name, self._connection.label
+        self.backend = backend
+        self.name = self._connection.name
+        self.label = self._connection.label
         self._keep_seconds = keep_seconds
         self._tasks = [self._open_tasks(self._connection)] if sends_tasks else []
-        self._sends_messages, self._scope, self._surveys_others = sends_messages, scope, surveys_others
+        self._sends_messages = sends_messages
+        self._scope = scope
+        self._surveys_others = surveys_others
         self._messages: MessageTable | None = None
-        self._has_messages, self._next_listing = False, 0.0
+        self._has_messages = False
+        self._next_listing = 0.0
         self._separate_relays = SeparateRelays()
         self._has_checked_settings = scope is None
 
@@ -151,7 +156,8 @@ class ProjectOutbox(Outbox):
             yield found
 
     def _examine_tasks(self, connection: RelayConnection, is_maintenance_due: bool) -> TableReport:
-        alias, tasks = connection.label, AllTasks(connection)
+        alias = connection.label
+        tasks = AllTasks(connection)
         is_served = alias == self.label and bool(self._tasks)
         if is_served and is_maintenance_due:
             tasks.keep_unsent_rows()
@@ -215,7 +221,8 @@ class ProjectOutbox(Outbox):
 
 def worker_outboxes(served: Sequence[RaftqBackend], configured: Sequence[RaftqBackend]) -> list[ProjectOutbox]:
     """Return the outbox of each relay of a worker that serves these backends."""
-    main, own = next((each for each in configured if each.alias == "default"), configured[0]), task_database()
+    main = next((each for each in configured if each.alias == "default"), configured[0])
+    own = task_database()
     backends: dict[str, set[str]] = {}
     for backend in served:
         for database in (own, *backend.settings.relay_databases):

@@ -47,7 +47,8 @@ class RelayConnection(Connection):
     """A connection to a database of any vendor. One thread at a time uses it."""
 
     def __init__(self, alias: str) -> None:
-        self.label, self.name = alias, f"the database {alias}"
+        self.label = alias
+        self.name = f"the database {alias}"
         self._private_alias = f"raftq relay {next(_numbers)}"
         self._wrapper: Any = None
         self._watchdog = Watchdog(self.name, lambda: self._wrapper.connection.fileno())
@@ -222,7 +223,8 @@ class RelayConnection(Connection):
 
     def close(self) -> None:
         self._watchdog.close()
-        wrapper, self._wrapper = self._wrapper, None
+        wrapper = self._wrapper
+        self._wrapper = None
         if wrapper is not None:
             with suppress(Exception):
                 wrapper.close()

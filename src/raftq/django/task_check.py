@@ -44,7 +44,8 @@ class TaskCheck:
                 self._tasks[key] = task, list(layers(task.func))
             except Exception as error:
                 self._tasks[key] = error
-        found, name = self._tasks[key], safe_name(job.task)
+        found = self._tasks[key]
+        name = safe_name(job.task)
         if isinstance(found, Rejected):
             return Problem("error", f"`{name}` is not a task")
         if isinstance(found, Exception):

@@ -35,7 +35,8 @@ from raftq.outbox.task_rows import (
 )
 
 #: Number of rows that one statement changes, and the time after which a cleaning leaves the rest to the next.
-_CHANGED_ROWS, _CLEANING_SECONDS = 500, 0.5
+_CHANGED_ROWS = 500
+_CLEANING_SECONDS = 0.5
 #: `+ 0` keeps the database from walking the primary key, past all rows that were sent.
 _FIRST = Min(F("number") + 0)
 
@@ -102,7 +103,9 @@ class BackendTasks(AllTasks, Table):
         self, connection: RelayConnection, backend: str, keep_seconds: float, namespace: Callable[[], str]
     ) -> None:
         super().__init__(connection)
-        self._backend, self._keep_seconds, self._namespace = backend, keep_seconds, namespace
+        self._backend = backend
+        self._keep_seconds = keep_seconds
+        self._namespace = namespace
 
     @property
     def _rows(self) -> Any:

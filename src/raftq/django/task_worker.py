@@ -62,7 +62,8 @@ class TaskWorker(Worker):
         self._register_handlers(chosen)
         owners = {queue: self._owner(queue) for queue in chosen}
         async with AsyncExitStack() as stack:
-            clients, served = await self._open_clients(chosen, stack), list(dict.fromkeys(owners.values()))
+            clients = await self._open_clients(chosen, stack)
+            served = list(dict.fromkeys(owners.values()))
             for backend in served:
                 own = [queue for queue, owner in owners.items() if owner is backend]
                 _log.info("running the tasks of %s, at %s", ", ".join(own), backend.settings.access()["urls"])

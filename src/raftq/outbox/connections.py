@@ -172,7 +172,9 @@ class SqliteConnection(Connection):
     dialect = "sqlite"
 
     def __init__(self, file: Path) -> None:
-        self.name, self.label, self._file = str(file), str(file), file
+        self.name = str(file)
+        self.label = str(file)
+        self._file = file
         self._connection: sqlite3.Connection | None = None
 
     def _connect(self) -> sqlite3.Connection:

@@ -69,7 +69,8 @@ def enqueue(connection: Any, to: Any, body: Any = UNSET, **options: Any) -> Any:
         if getattr(connection, "new", None):
             raise TypeError(f"{error}. If the database makes an id in it, call session.flush() before") from None
         raise
-    text, key = message_json.to_json(message), row_ids.new_id(message)
+    text = message_json.to_json(message)
+    key = row_ids.new_id(message)
     tests = sys.modules.get("raftq.client.testing.recorder")
     if tests is not None and tests.Recorder.running is not None:
         namespace = min(named_namespaces(message), default=None)

@@ -20,7 +20,8 @@ BATCH_BYTES = 4 << 20
 #: How many of each queue's oldest rows are searched for rows of other namespaces, which only cause a warning.
 SURVEYED_ROWS = 1000
 #: While the relay sends rows, it looks this often for rows of other namespaces, among this many rows of each queue.
-GLANCE_SECONDS, GLANCED_ROWS = 1.0, 100
+GLANCE_SECONDS = 1.0
+GLANCED_ROWS = 100
 
 #: Dialect -> SQL expression for the approximate size of a row's message.
 _BYTES = {"postgresql": "octet_length(message)", "sqlite": "length(message)"}
@@ -48,7 +49,8 @@ class MessageTable(Table):
         self._sender = sender
         self._is_ours, self._is_ours_parameters = row_ids.namespace_condition(sender.namespace)
         self.name = f"{schema}.{TABLE}" if schema else TABLE
-        self._connection, self._schema = connection, schema
+        self._connection = connection
+        self._schema = schema
         self._table = qualified_name(schema, TABLE).replace("%", "%%")
         #: Another namespace that a row has named. It is remembered, since that namespace's relay soon deletes the row.
         self._other_namespace: str | None = None
@@ -146,7 +148,8 @@ class MessageTable(Table):
         return bool(is_ours)
 
     def _read(self, queue: str, count: int) -> list[Row]:
-        age, size = age_seconds(self._connection.dialect), _BYTES[self._connection.dialect]
+        age = age_seconds(self._connection.dialect)
+        size = _BYTES[self._connection.dialect]
         found = self._connection.execute(
             f"SELECT number, id, message, {age} FROM ("
             f"SELECT *, sum({size}) OVER (ORDER BY number) - {size} AS bytes_before FROM ("
@@ -208,6 +211,7 @@ def _message(key: str, text: str, seconds: float) -> NewMessage | Exception:
 
 def _is_pending(outcomes: Sequence[Outcome]) -> tuple[str, list[str]]:
     """Return an SQL condition with its parameters. It includes the ids, since numbers repeat after a restore."""
-    numbers, ids = ", ".join(f"{each.row.number:d}" for each in outcomes), [each.row.id for each in outcomes]
+    numbers = ", ".join(f"{each.row.number:d}" for each in outcomes)
+    ids = [each.row.id for each in outcomes]
     # With `refusal IS NULL`, the database may read the whole index of pending rows.
     return f"number IN ({numbers}) AND id IN ({placeholders(ids)}) AND coalesce(length(refusal), -1) < 0", ids

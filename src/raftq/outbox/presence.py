@@ -58,7 +58,8 @@ class Heartbeat:
         [(pid,)] = self._connection.execute("SELECT pg_backend_pid()")
         self.is_needed = pid != self._connection.info.backend_pid  # a pooler makes that one up
         if time.monotonic() >= self._next_renewal:
-            self._renewed_pids, self._next_renewal = set(), time.monotonic() + HEARTBEAT_SECONDS
+            self._renewed_pids = set()
+            self._next_renewal = time.monotonic() + HEARTBEAT_SECONDS
         if self.is_needed and pid not in self._renewed_pids:
             try:
                 with self._connection.transaction():
@@ -85,4 +86,5 @@ class SeparateRelays:
             self._beats = set()
         if any(is_current or beat not in self._beats for beat, is_current in signs):
             self._seen_at = now
-        self._beats, self._looked_at = {beat for beat, _ in signs}, now
+        self._beats = {beat for beat, _ in signs}
+        self._looked_at = now

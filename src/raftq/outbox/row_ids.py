@@ -31,7 +31,8 @@ from raftq.client.models import NewMessage, following
 from raftq.client.validation import checked_namespace
 from raftq.requests import ID_BYTES_MAX
 
-_CODEC_SUFFIX, _PLAIN_SUFFIX = "-codec", "-plain"
+_CODEC_SUFFIX = "-codec"
+_PLAIN_SUFFIX = "-plain"
 _UUID_CHARACTERS = 36
 #: A longer namespace is shortened, and ends with a hash.
 _NAMESPACE_CHARACTERS_MAX = 48
@@ -53,7 +54,9 @@ def new_id(message: NewMessage) -> str:
 
 
 def _codec_marks(message: NewMessage, first: Recipient | None) -> str:
-    plain_mask, is_all_plain, suffix = 0, True, ""
+    plain_mask = 0
+    is_all_plain = True
+    suffix = ""
     for position, step in enumerate(_steps(message)):
         if getattr(step, "takes_result", False):  # the step has no body
             continue

@@ -16,7 +16,8 @@ from raftq.outbox.interfaces import Backlog, DatabaseSurvey, Outbox, TableReport
 #: Initial and maximum pause between two surveys of a database. The pause doubles after each survey.
 PAUSE_SECONDS = (2.0, 10.0)
 #: The pause grows by this multiple of the time that the tables took, since counting can scan a whole table.
-PAUSE_PER_SECOND, EXTRA_PAUSE_SECONDS_MAX = 5.0, 50.0
+PAUSE_PER_SECOND = 5.0
+EXTRA_PAUSE_SECONDS_MAX = 50.0
 #: Interval of the maintenance that scans a whole table.
 MAINTENANCE_SECONDS = 600.0
 #: A pending row of this age causes a warning, unless the relay has logged another reason.
@@ -27,9 +28,13 @@ _log = Log("raftq.worker")
 
 class _Database:
     def __init__(self, label: str, survey: DatabaseSurvey, has_failure: Callable[[], bool]) -> None:
-        self._label, self._survey, self._has_failure = label, survey, has_failure
+        self._label = label
+        self._survey = survey
+        self._has_failure = has_failure
         self.thread: threading.Thread | None = None
-        self.next_start, self._pause_seconds, self._next_maintenance = 0.0, PAUSE_SECONDS[0], 0.0
+        self.next_start = 0.0
+        self._pause_seconds = PAUSE_SECONDS[0]
+        self._next_maintenance = 0.0
         #: The latest successful measurement of each table.
         self.backlogs: dict[str, Backlog] = {}
         #: The warnings of the previous survey, each with the number of its oldest row; and those that were logged.
@@ -38,7 +43,9 @@ class _Database:
 
     def run(self) -> None:
         """A warning is logged only if two surveys in a row find the same row, since another relay may send it."""
-        seconds, backlogs, warnings = 0.0, dict[str, Backlog](), dict[str, int]()
+        seconds = 0.0
+        backlogs = dict[str, Backlog]()
+        warnings = dict[str, int]()
         is_maintenance_due = time.monotonic() >= self._next_maintenance
         try:
             with self._survey(is_maintenance_due) as tables:
@@ -67,8 +74,10 @@ class _Database:
         self._pause_seconds = min(2 * self._pause_seconds, PAUSE_SECONDS[1])
 
     def _warnings(self, name: str, report: TableReport) -> dict[str, int]:
-        backlog, found = report.backlog, dict(report.warnings)
-        number, is_explained = backlog.oldest_number, backlog.oldest_number in found.values() or self._has_failure()
+        backlog = report.backlog
+        found = dict(report.warnings)
+        number = backlog.oldest_number
+        is_explained = backlog.oldest_number in found.values() or self._has_failure()
         if number is not None and backlog.oldest_seconds >= STUCK_SECONDS and not is_explained:
             found[
                 f"the row {number} has been pending in {name} of {self._label} for over {STUCK_SECONDS:.0f} s: if "

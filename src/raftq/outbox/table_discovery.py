@@ -99,8 +99,10 @@ class SqlOutbox(Outbox):
     """
 
     def __init__(self, new_connection: Callable[[], Connection], schemas: Sequence[str]) -> None:
-        self._connection, self._survey_connection = new_connection(), new_connection()
-        self.name, self.label = self._connection.name, self._connection.label
+        self._connection = new_connection()
+        self._survey_connection = new_connection()
+        self.name = self._connection.name
+        self.label = self._connection.label
         #: The cluster and namespace to which the relay sends. Django tasks for another destination are not served.
         self.destination = Destination.from_access({"urls": environment.urls(), **environment.access()._asdict()})
         self._schemas = schemas

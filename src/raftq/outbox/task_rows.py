@@ -49,7 +49,9 @@ class Destination(msgspec.Struct, frozen=True, omit_defaults=True):
     @classmethod
     def from_access(cls, access: Mapping[str, Any]) -> Destination:
         """Build a destination from the keyword arguments of a client."""
-        urls, namespace, token = access.get("urls") or (), access.get("namespace"), access.get("token")
+        urls = access.get("urls") or ()
+        namespace = access.get("namespace")
+        token = access.get("token")
         return cls(
             namespace,
             tuple(strip_quotes(url).rstrip("/") for url in (urls.split(",") if isinstance(urls, str) else urls)),
@@ -103,13 +105,15 @@ def priority(task_priority: int) -> int:
 
 def pack(backend: str, job: dict[str, Any], instructions: RelayInstructions) -> tuple[str, dict[str, Any]]:
     """Return the values of the columns `backend` and `job`. Raises ValueError for arguments that are not JSON."""
-    args, kwargs = job.get("args", []), job.get("kwargs", {})
+    args = job.get("args", [])
+    kwargs = job.get("kwargs", {})
     text = json.dumps([args, kwargs], allow_nan=False)
     has_nul = r"\u0000" in text.replace(r"\\", "")
     if has_nul or len(kwargs) > 1 or any(isinstance(each, dict | list | float) for each in (*args, *kwargs.values())):
         instructions = msgspec.structs.replace(instructions, arguments=text)
     if has_nul:
-        backend, job = backend + ESCAPED, {key: job[key] for key in job if key not in ("args", "kwargs")}
+        backend = backend + ESCAPED
+        job = {key: job[key] for key in job if key not in ("args", "kwargs")}
     return backend, job | {"relay": json.loads(msgspec.json.encode(instructions))}
 
 

@@ -57,7 +57,8 @@ class TaskTable(Table):
 
     def __init__(self, connection: Connection, schema: str | None, destination: Destination) -> None:
         self.name = f"{schema}.{TASK_TABLE}" if schema else TASK_TABLE
-        self._connection, self._destination = connection, destination
+        self._connection = connection
+        self._destination = destination
         self._table = qualified_name(schema, TASK_TABLE).replace("%", "%%")
         #: SQL condition for the rows of the relay's namespace, which is its parameter.
         self._is_ours = f"coalesce({_NAMESPACE[connection.dialect]} = %s, true)"

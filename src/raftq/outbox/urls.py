@@ -73,7 +73,8 @@ def _sqlite(rest: str) -> Path:
     path, _, query = rest.partition("?")
     if not path.startswith("/") or path == "/":
         raise ValueError("name the file of the database: sqlite:///shop.db, or sqlite:////var/shop.db")
-    name, parameters = unquote(path[1:]), query.lower().split("&")
+    name = unquote(path[1:])
+    parameters = query.lower().split("&")
     if "uri=true" in parameters:
         name = name.removeprefix("file:")
     if name == ":memory:" or "mode=memory" in parameters:

@@ -25,7 +25,8 @@ class Watchdog:
     """
 
     def __init__(self, database: str, fileno: Callable[[], int]) -> None:
-        self._database, self._fileno = database, fileno
+        self._database = database
+        self._fileno = fileno
         self._changed = threading.Condition()
         self._deadline: float | None = None
         self._has_thread = self._has_expired = False
@@ -41,11 +42,14 @@ class Watchdog:
         if self._deadline is not None:  # an outer block has a deadline
             yield
             return
-        seconds, began = self.timeout_seconds, time.monotonic()
+        seconds = self.timeout_seconds
+        began = time.monotonic()
         with self._changed:
             if not self._has_thread:
                 threading.Thread(target=self._watch, name="raftq-outbox-watchdog", daemon=True).start()
-            self._deadline, self._has_expired, self._has_thread = began + seconds, False, True
+            self._deadline = began + seconds
+            self._has_expired = False
+            self._has_thread = True
         try:
             yield
         except Exception as error:

@@ -30,7 +30,8 @@ def relay(worker: Worker, url: str | URL) -> None:
         ValueError: The URL is invalid.
         ImportError: The driver of the database is missing.
     """
-    outbox, running = table_discovery.open_outbox(url), ExitStack()
+    outbox = table_discovery.open_outbox(url)
+    running = ExitStack()
 
     @worker.on_start
     async def start_relay() -> None:
