@@ -56,7 +56,8 @@ CHECK_SECONDS = 1.0
 #: Redelivery delay of a message that the client's codec cannot decode.
 UNDECODABLE_DELAY_SECONDS = 30.0
 #: Initial and maximum backoff after a lease request has timed out. The pause doubles each time.
-PAUSE_SECONDS, PAUSE_SECONDS_MAX = 0.2, 5.0
+PAUSE_SECONDS = 0.2
+PAUSE_SECONDS_MAX = 5.0
 
 _log = RateLimitedLog(Log("raftq.client"))
 
@@ -141,7 +142,8 @@ class Consumer:
         is_shared: the worker's concurrency limit is shared with other consumers, whose messages may keep the tasks
         busy. This consumer then releases the messages that would have to wait even with a fixed `prefetch`.
         """
-        self._prefetcher.work, self._prefetcher.is_shared = work, is_shared
+        self._prefetcher.work = work
+        self._prefetcher.is_shared = is_shared
 
     def next_prefetched(self) -> Delivery | None:
         """Called by a worker to take the next message, if that needs no waiting."""
@@ -266,15 +268,19 @@ class _Prefetcher:
         groups: Sequence[str] | None,
         wait_for_queue: bool,
     ) -> None:
-        self._client, self._queue = client, queue
-        self._lease_seconds, self._groups = lease_seconds, groups
+        self._client = client
+        self._queue = queue
+        self._lease_seconds = lease_seconds
+        self._groups = groups
         self._wait_for_queue = wait_for_queue
-        self.work, self.is_shared = WorkSpec(f"the work on {queue}"), False
+        self.work = WorkSpec(f"the work on {queue}")
+        self.is_shared = False
         #: Configured number of messages to prefetch. None: adapt to the consumption rate.
         self._prefetch = prefetch
         #: Number of messages to prefetch at present, and whether the queue has a rate limit or `max_leased`. Nothing is
         #: prefetched until a lease response has shown that the queue has neither.
-        self._prefetch_target, self._is_rate_limited = 0, False
+        self._prefetch_target = 0
+        self._is_rate_limited = False
         #: True while prefetching is switched off by `Consumer.suspend_prefetch`.
         self.is_suspended = False
         #: See `Consumer.next_of_many` and `Consumer.max_leased`.
@@ -282,7 +288,9 @@ class _Prefetcher:
         self.max_leased: int | None = None
         #: Number of messages that tasks have taken; that number at the last rate measurement; and the time of that
         #: measurement.
-        self._taken, self._measured, self._measured_at = 0, 0, 0.0
+        self._taken = 0
+        self._measured = 0
+        self._measured_at = 0.0
         #: The durations of the last two lease requests. A request that got fewer messages than it asked for counts as
         #: 0, since it may have waited for them. Only the shorter duration is used, so a single delay has no effect.
         self._request_seconds = 0.0, 0.0
@@ -341,7 +349,8 @@ class _Prefetcher:
         return None
 
     async def drop_obsolete(self, deliveries: Sequence[Delivery]) -> None:
-        leases, now = self._client.leases, asyncio.get_running_loop().time
+        leases = self._client.leases
+        now = asyncio.get_running_loop().time
         with suppress(TimeoutError, RaftqError):  # without a response, the jobs run
             async with asyncio.timeout(CHECK_SECONDS), self._checking:
                 if any(each._check_at <= now() < each._expires_at for each in deliveries):
@@ -363,7 +372,8 @@ class _Prefetcher:
         return [item for item in items if isinstance(item, Delivery)]
 
     def suspend(self) -> None:
-        self.is_suspended, self._prefetch_target = True, 0
+        self.is_suspended = True
+        self._prefetch_target = 0
         self._release_buffered(keep_count=self._waiting + 1)
 
     def release_all(self) -> None:
@@ -420,7 +430,8 @@ class _Prefetcher:
         if now - self._measured_at > RATE_WINDOW_SECONDS:
             seconds = max(PREFETCH_SECONDS, min(PREFETCH_REQUESTS * min(self._request_seconds), PREFETCH_SECONDS_MAX))
             self._prefetch_target = int((self._taken - self._measured) * seconds / (now - self._measured_at))
-            self._measured, self._measured_at = self._taken, now
+            self._measured = self._taken
+            self._measured_at = now
 
     def _free_capacity(self) -> int:
         return self._prefetch_target + self._waiting - self._ready.qsize()
@@ -499,7 +510,8 @@ class _Prefetcher:
 
         If the response was late, the leases may have expired or be about to, so they are extended first.
         """
-        leases, now = self._client.leases, asyncio.get_running_loop().time()
+        leases = self._client.leases
+        now = asyncio.get_running_loop().time()
         sent_at = request.sent_at - (leases.check_suspension() - request.suspended_seconds)
         is_late = now - sent_at > self._lease_seconds * LATE_FRACTION
         until = (now if is_late else sent_at) + self._lease_seconds
@@ -508,7 +520,8 @@ class _Prefetcher:
         has_surplus = False
         if messages:
             has_surplus = self._prefetch_target > 0 and messages[0].max_leased is not None
-            self._is_rate_limited, self.max_leased = messages[0].rate_limited, messages[0].max_leased
+            self._is_rate_limited = messages[0].rate_limited
+            self.max_leased = messages[0].max_leased
             if self._is_rate_limited or self.is_suspended:
                 self._prefetch_target = 0
             elif self._prefetch is not None:
@@ -572,7 +585,8 @@ class _Prefetcher:
         taken: the total number of messages that tasks had taken when the timer was set.
         """
         self._idle_timer_set = False
-        newly_taken, left = self._taken - taken, self._ready.qsize()
+        newly_taken = self._taken - taken
+        left = self._ready.qsize()
         if self._closing is not None or not left:
             return
         is_fixed = self._prefetch is not None and not self.is_shared

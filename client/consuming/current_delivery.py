@@ -16,7 +16,8 @@ in_bulk_call: ContextVar[bool] = ContextVar("raftq_in_bulk_call", default=False)
 @contextmanager
 def bulk_call() -> Iterator[None]:
     """Mark the block as the call of a bulk handler."""
-    delivery_token, bulk_token = current_delivery.set(None), in_bulk_call.set(True)
+    delivery_token = current_delivery.set(None)
+    bulk_token = in_bulk_call.set(True)
     try:
         yield
     finally:

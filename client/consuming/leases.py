@@ -104,7 +104,9 @@ class Leases:
         start_guard: Callable[[], LeaseGuard | None],
         coding: PayloadCodec = PayloadCodec(),  # noqa: B008 - it never changes
     ) -> None:
-        self.transact, self.results, self.coding = transact, results, coding
+        self.transact = transact
+        self.results = results
+        self.coding = coding
         self._settlements = Settlements(settle)
         self.take_acks = self._settlements.take_acks
         self._held: WeakSet[LeaseHolder] = WeakSet()
@@ -138,7 +140,8 @@ class Leases:
         #: The receipts whose settlement in the background has no response yet.
         self._unanswered: set[str] = set()
         #: The suspensions that the deadlines take into account, and the event loop time when the last one was noticed.
-        self._suspended_seconds, self._resumed_at = max(suspended_seconds(), suspended_seconds()), -math.inf
+        self._suspended_seconds = max(suspended_seconds(), suspended_seconds())
+        self._resumed_at = -math.inf
 
     def check_suspension(self) -> float:
         """If the machine was suspended, shorten all leases by that time, and mark those as lost that have expired.
@@ -162,7 +165,8 @@ class Leases:
         """Extend the leases of these deliveries from now on, until `drop`."""
         self.loop = asyncio.get_running_loop()
         if deliveries and self._start_guard is not None:
-            self._guard, self._start_guard = self._start_guard(), None
+            self._guard = self._start_guard()
+            self._start_guard = None
             self._clock_offset_seconds = monotonic() - self.loop.time()
         if self._guard is not None:
             self._guard.leases.heartbeat()
@@ -287,7 +291,8 @@ class Leases:
 
         Only `close` needs to await the returned futures.
         """
-        futures, options = [], () if delay_seconds is None else (("delay_seconds", delay_seconds),)
+        futures = []
+        options = () if delay_seconds is None else (("delay_seconds", delay_seconds),)
         for delivery in deliveries:
             self.drop(delivery)
             futures.append(self._settle_persistently(Action(delivery.queue, "release", options), delivery.own_receipt))
@@ -328,9 +333,11 @@ class Leases:
         # A report is sent even if its caller is cancelled, and must not overwrite a later report.
         if progress is not None and (earlier := [self._reports[one] for one in deliveries if one in self._reports]):
             await asyncio.wait(earlier)
-        suspended_before, sent = self.check_suspension(), asyncio.get_running_loop().time()
+        suspended_before = self.check_suspension()
+        sent = asyncio.get_running_loop().time()
         report = () if progress is None else (("progress", progress),)
-        futures, failures = [], []
+        futures = []
+        failures = []
         for holder in deliveries:
             action = Action(holder.queue, "extend", (("lease_seconds", holder.lease_seconds), *report))
             futures.append(self._settlements.settle(action, holder.own_receipt))
@@ -391,7 +398,8 @@ class Leases:
 
         If these checks stop, a helper process (the lease guard) extends the leases.
         """
-        pause, now = shortest_seconds / CHECKS_PER_LEASE, asyncio.get_running_loop().time
+        pause = shortest_seconds / CHECKS_PER_LEASE
+        now = asyncio.get_running_loop().time
         try:
             while self._held or self._pending_requests:
                 due = now() + pause
@@ -439,7 +447,8 @@ class Leases:
         """
         if self._guard is None:
             return
-        late, silent_seconds = list[str](), self._guard.leases.silent_seconds
+        late = list[str]()
+        silent_seconds = self._guard.leases.silent_seconds
         for delivery in list(self._held):
             if delivery.place is not None:
                 until = self._guard.leases.extended_until(delivery.place) - self._clock_offset_seconds

@@ -79,7 +79,8 @@ class ProgressRecord:
             if self._running:
                 self._check_room(self._checkpoints, reported)
             data = self._encode(self._checkpoints, reported)
-            before, self._reported = self._reported, reported
+            before = self._reported
+            self._reported = reported
             try:
                 await self._leases.extend([delivery], data)
             except Refused:

@@ -59,7 +59,8 @@ class CarriedAcks:
 
     def __init__(self, calls: list[_Call], send_alone: Callable[[list[_Call]], None]) -> None:
         self.receipts = [call.receipt for call in calls]
-        self._calls, self._send_alone = calls, send_alone
+        self._calls = calls
+        self._send_alone = send_alone
 
     def confirm(self, results: list[Settled]) -> None:
         for call, result in zip(self._take(), results, strict=False):
@@ -77,7 +78,8 @@ class CarriedAcks:
             self._send_alone(calls)
 
     def _take(self) -> list[_Call]:
-        calls, self._calls = self._calls, []
+        calls = self._calls
+        self._calls = []
         return calls
 
 
@@ -129,11 +131,13 @@ def _receipts_max(action: Action) -> int:
 class _ActionCoalescer(Coalescer[_Call]):
     def __init__(self, settle: Settle, action: Action) -> None:
         super().__init__(_receipts_max(action), action.linger_seconds)
-        self._settle, self._action = settle, action
+        self._settle = settle
+        self._action = action
 
     def next_calls(self) -> list[_Call]:
         """Take the calls for the next request, limited so that their results stay within RESULTS_BYTES_MAX."""
-        taken, size = super().next_calls(), 0
+        taken = super().next_calls()
+        size = 0
         for index, call in enumerate(taken):
             size += len(call.result)
             if size > RESULTS_BYTES_MAX and index:
@@ -143,7 +147,9 @@ class _ActionCoalescer(Coalescer[_Call]):
 
     async def send(self, calls: list[_Call]) -> None:
         receipts = [call.receipt for call in calls]
-        queue, verb, options = self._action.queue, self._action.verb, dict(self._action.options)
+        queue = self._action.queue
+        verb = self._action.verb
+        options = dict(self._action.options)
         if "progress" in options:
             options["progress"] = msgspec.Raw(options["progress"])
         if any(call.result for call in calls):

@@ -102,7 +102,8 @@ class RecordedLease:
     find_signal: ClassVar[Callable[[RecordedMessage], Any] | None] = None
 
     def __init__(self, batch_results: Sequence[Any] | None, namespace: str | None) -> None:
-        self._batch_results, self._namespace = batch_results, namespace
+        self._batch_results = batch_results
+        self._namespace = namespace
         self.coding = PayloadCodec()
         #: How the message was settled: the verb (ack, nack, release or reject) and its options. None if it is
         #: unsettled.

@@ -162,7 +162,8 @@ class Recorder:
     async def _respond(self, exchange: Exchange) -> Response:
         """Respond to a request as a node would. Raises RuntimeError if the request needs a real cluster."""
         namespace = exchange.headers.get("Raftq-Namespace")
-        method, path = exchange.method, "/v1/" + exchange.url.partition("/v1/")[2]
+        method = exchange.method
+        path = "/v1/" + exchange.url.partition("/v1/")[2]
         try:
             response = await self._routes.respond(method, path, namespace)
             if response is None:
@@ -253,7 +254,8 @@ class Recorder:
         raise RuntimeError(f"a Recorder only takes new messages, not {method} {path}: {NEEDS_A_NODE}")
 
     def _signal(self, queue: Key, body: Mapping[str, Any]) -> str:
-        name, keep_seconds = body["name"], body.get("keep_seconds", SIGNAL_KEEP_SECONDS)
+        name = body["name"]
+        keep_seconds = body.get("keep_seconds", SIGNAL_KEEP_SECONDS)
         if not isinstance(name, str) or not 0 < len(name.encode()) <= ID_BYTES_MAX:
             raise ValueError(f"name: give 1 to {ID_BYTES_MAX} bytes of text")
         if not 1 <= keep_seconds <= PERIOD_SECONDS_MAX:

@@ -46,7 +46,8 @@ class Server:
     """
 
     def __init__(self, *flags: str, seconds: float = 60.0) -> None:
-        self._flags, self._seconds = flags, seconds
+        self._flags = flags
+        self._seconds = seconds
         self._url = ""
 
     @property

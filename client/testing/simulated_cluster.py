@@ -174,7 +174,8 @@ class SimulatedCluster:
 
     def expires_at_ms(self, job: Job) -> int | None:
         """Return when a node would expire the message. The simulation itself expires nothing."""
-        message, times = job.message, []
+        message = job.message
+        times = []
         if message.expires_seconds is not None and job.dead_letter is None:
             times.append(message.expires_seconds)
         if retention_seconds := self.settings_of(message).get("retention_seconds"):
@@ -197,7 +198,8 @@ class SimulatedCluster:
         if message_id in self._final_states:
             return {"id": message_id, **self._final_states[message_id]}
         job = self._jobs[message_id]
-        message, lease = job.message, self.leases.get(job)
+        message = job.message
+        lease = self.leases.get(job)
         is_delayed = job.due_seconds > self.now_seconds
         waiting_state = "delayed" if is_delayed else "ready"
         return {
@@ -245,7 +247,8 @@ class SimulatedCluster:
         queue = self.names.queue_of(job.message)
         expires_seconds, value = self._signals.get((queue, job.message.wait_for), (0.0, None))
         if expires_seconds > self.now_seconds and job.dead_letter is None:
-            job.signal, job.due_seconds = value, self.now_seconds
+            job.signal = value
+            job.due_seconds = self.now_seconds
 
     def find_batch(self, key: Key) -> SimulatedBatch | None:
         return self._batches.get(key)
@@ -263,7 +266,8 @@ class SimulatedCluster:
 
     def end_leases(self) -> list[RecordedMessage]:
         """End all leases, and remove the messages that were cancelled during their lease and not acked."""
-        jobs, self.leases = self.leases, {}
+        jobs = self.leases
+        self.leases = {}
         return [message for job in jobs if job.is_cancelled for message in self.cancel(job)]
 
     def needs_result(self, job: Job) -> bool:
@@ -276,14 +280,16 @@ class SimulatedCluster:
         batch = self._batches[key]
         if batch.then is None:
             batch.then = [self._new_job(message) for message in then]
-            batch.counts_dead, batch.keeps_results = fields.get("dead") == "count", fields.get("result_seconds") != 0
+            batch.counts_dead = fields.get("dead") == "count"
+            batch.keeps_results = fields.get("result_seconds") != 0
 
     def close_batch(self, key: Key) -> None:
         self._batches[key].is_closed = True
 
     def cancel_batch(self, key: Key) -> list[RecordedMessage]:
         """Close the batch, rule out its success, and cancel its parts. A batch that is done stays as it is."""
-        batch, sent = self._batches[key], []
+        batch = self._batches[key]
+        sent = []
         if batch.ended_at_ms is None:
             batch.is_closed = batch.is_cancelled = True
             for job in batch.parts:
@@ -402,7 +408,8 @@ class SimulatedCluster:
         default: the `when` of a follow-up job that has none.
         """
         for follower in then:
-            when, is_cancelled = follower.message.when or default, self.is_batch_cancelled(follower.message)
+            when = follower.message.when or default
+            is_cancelled = self.is_batch_cancelled(follower.message)
             is_due = when == "always" or (when == "succeeded") == succeeded
             if is_due and not is_cancelled:
                 yield follower

@@ -63,7 +63,8 @@ class _Lease(RecordedLease):
 
     def __init__(self, job: Job, namespace: str | None) -> None:
         super().__init__(job.batch_results, namespace)
-        self._job, self.progress = job, job.progress
+        self._job = job
+        self.progress = job.progress
 
     async def extend(self, deliveries: Sequence[Delivery], progress: bytes | None = None) -> None:
         await super().extend(deliveries, progress)
@@ -89,7 +90,8 @@ class _InterruptingLease(_Lease):
         before = self.progress
         await super().extend(deliveries, progress)
         if simulated_checkpoints.is_interruption_due(deliveries[0], before, self.progress):
-            self.is_interrupted, self.settlement = True, ("release", {"delay_seconds": None})
+            self.is_interrupted = True
+            self.settlement = ("release", {"delay_seconds": None})
             raise simulated_checkpoints.interrupt(deliveries[0])
 
     async def transact(self, operations: Sequence[Any]) -> Transacted:
@@ -123,10 +125,13 @@ class SimulatedWorker:
         follow_failures: bool,
         interrupt: bool,
     ) -> None:
-        self._worker, self._jobs, self._messages = worker, jobs, messages
+        self._worker = worker
+        self._jobs = jobs
+        self._messages = messages
         self._handlers = worker.child_program(()).handlers
         self._namespace = worker._client.namespace
-        self._breakers, self._follow_failures = breakers, follow_failures
+        self._breakers = breakers
+        self._follow_failures = follow_failures
         self._lease_type = _InterruptingLease if interrupt else _Lease
         #: Message id -> number of handler runs that led to this message, each caused by the previous one, during the
         #: current `Recorder.work` call. Used to detect endless loops.
@@ -155,7 +160,8 @@ class SimulatedWorker:
         return CompletedAwaitable()
 
     def _set_up(self) -> None:
-        worker, warn = self._worker, self._jobs.unsimulated.warn
+        worker = self._worker
+        warn = self._jobs.unsimulated.warn
         if worker._middlewares:
             warn(["the middlewares"], "the worker")
         if worker._on_start or worker._on_stop:
@@ -202,11 +208,13 @@ class SimulatedWorker:
     def _steps(self, until_seconds: float) -> Steps:
         jobs = self._jobs
         while True:
-            has_worked, next_due = False, math.inf
+            has_worked = False
+            next_due = math.inf
             # The groups with a limit in which this pass has left a ready message behind. No later one may overtake it.
             blocked = set[_Group]()
             for index, message in jobs.topics.with_copies(self._messages):  # handlers append to this list
-                job, handlers = jobs.pending(message), self._handlers_of(message)
+                job = jobs.pending(message)
+                handlers = self._handlers_of(message)
                 if job is None or not handlers or jobs.group_of(message) in blocked:
                     continue
                 due_seconds = jobs.leasable_seconds(job)
@@ -262,8 +270,11 @@ class SimulatedWorker:
         return _LeasedJob(job, lease, delivery)
 
     def _handle(self, job: Job, handlers: list[Handler]) -> Steps:
-        leased, recorded_before = self._lease(job, handlers[0]), len(self._messages)
-        handler, breaker, delivery = handlers[0], None, leased.delivery
+        leased = self._lease(job, handlers[0])
+        recorded_before = len(self._messages)
+        handler = handlers[0]
+        breaker = None
+        delivery = leased.delivery
         try:
             handler = select_handler(delivery.queue, handlers, delivery)
         except Rejected as error:
@@ -328,7 +339,8 @@ class SimulatedWorker:
         splitter: Splitter[_LeasedJob],
         breaker: CircuitBreaker | None,
     ) -> Steps:
-        deliveries, recorded_before = [leased.delivery for leased in call], len(self._messages)
+        deliveries = [leased.delivery for leased in call]
+        recorded_before = len(self._messages)
         for job, _, delivery in call:
             delivery.body = deepcopy(job.message.body)  # an earlier call may have changed it
             if breaker is not None:
@@ -369,7 +381,8 @@ class SimulatedWorker:
         results: each message, its outcome, and whether the circuit breaker protects it.
         recorded_before: the number of recorded messages before the call.
         """
-        failures, deepest = list[BaseException](), 0
+        failures = list[BaseException]()
+        deepest = 0
         for (job, lease, delivery), (result, failure), is_outage in results:
             is_acked = lease.settlement[0] == "ack" if lease.settlement else failure is None and not delivery.lost
             if job.is_cancelled and not is_acked:  # the message is removed when its lease ends
@@ -403,7 +416,8 @@ class SimulatedWorker:
             # A release by the circuit breaker does not count towards the limit that detects endless loops. The breaker
             # expires, so such releases cannot go on forever.
             depth = self._depths.get(job.message.id, 0)
-            self._depths[job.message.id], deepest = depth + (not is_outage), max(deepest, depth)
+            self._depths[job.message.id] = depth + (not is_outage)
+            deepest = max(deepest, depth)
         if failures and not self._follow_failures:
             raise failures[0]
         for _, caused in self._jobs.topics.with_copies(self._messages, recorded_before):
@@ -458,15 +472,18 @@ class SimulatedWorker:
                 options.get("traceback"),
             )
         else:
-            reason, dead_queue = _rejected(options["reason"]), self._dead_queue(job)
+            reason = _rejected(options["reason"])
+            dead_queue = self._dead_queue(job)
             self._messages += self._jobs.give_up(job, reason, dead_queue, options["traceback"])
 
     def _fail(
         self, job: Job, handler: Handler, error: BaseException, decision: Decision, traceback: str | None
     ) -> None:
-        reason, dead_queue = one_line(error), self._dead_queue(job)
+        reason = one_line(error)
+        dead_queue = self._dead_queue(job)
         if not self._follow_failures:
-            job.failures, job.nack_reason = job.failures + 1, reason
+            job.failures = job.failures + 1
+            job.nack_reason = reason
             if is_rejection(error):
                 self._jobs.mark_dead(job, _rejected(reason))
         elif decision.action == "dead letter":
@@ -486,7 +503,8 @@ class SimulatedWorker:
         job.due_seconds = self._jobs.now_seconds + (
             self._backoff_seconds(job) if delay_seconds is None else delay_seconds
         )
-        job.failures, job.nack_reason = job.failures + 1, reason
+        job.failures = job.failures + 1
+        job.nack_reason = reason
         max_failures = self._settings(job).get("max_failures")
         if max_failures is None and dead_queue is not None:
             max_failures = queue_setup.FAILURES_MAX

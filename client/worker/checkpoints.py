@@ -170,8 +170,10 @@ class _Checkpoint:
     """One use of a job checkpoint. In the worker's event loop, `begin` and `save` return coroutines."""
 
     def __init__(self, name: str, function: Callable[..., Any], *, needs_result: bool) -> None:
-        self.delivery, self.function = _current_job(name, function), function
-        self._name, self._needs_result = name, needs_result
+        self.delivery = _current_job(name, function)
+        self.function = function
+        self._name = name
+        self._needs_result = needs_result
         #: Set before the call, so that an unusable annotation is found before the function has any effect.
         self._type: ResultType | None = None
 

@@ -424,7 +424,8 @@ class EnqueueTarget(NamedTuple):
         for option in options.keys() & Options.__annotations__.keys() - BulkOptions.__annotations__.keys():
             raise TypeError(f"each message needs its own {option}: pass {self.name}.message(body, {option}=...)")
         self._check_options("enqueue_many", options, EnqueueManyOptions)
-        atomic, messages = options.pop("atomic", True), []
+        atomic = options.pop("atomic", True)
+        messages = []
         for body in bodies:
             if isinstance(body, NextMessage):
                 messages.append(_with_options(body, options))

@@ -21,9 +21,11 @@ from raftq.client.worker.delivery import HandlerDelivery
 
 #: A job may take `FACTOR` times as long as the longest successful job, and at least `SECONDS_MIN`. `raftq why` has the
 #: same minimum, and then refers to the worker's log.
-FACTOR, SECONDS_MIN = 3, 60.0
+FACTOR = 3
+SECONDS_MIN = 60.0
 #: Before `SUCCESSES_MIN` jobs have succeeded, their run times say little, so the minimum is `UNKNOWN_SECONDS_MIN`.
-SUCCESSES_MIN, UNKNOWN_SECONDS_MIN = 10, 600.0
+SUCCESSES_MIN = 10
+UNKNOWN_SECONDS_MIN = 600.0
 CHECK_SECONDS = 15.0
 FRAMES_MAX = 40
 
@@ -34,7 +36,8 @@ class RunTimes:
     """What is usual for one handler, or for one of Django's tasks."""
 
     def __init__(self) -> None:
-        self.successes, self.longest_seconds = 0, 0.0
+        self.successes = 0
+        self.longest_seconds = 0.0
         #: Many jobs that hang at the same line share a warning.
         self.log = RateLimitedLog(_log)
 
@@ -56,7 +59,10 @@ class HangWatch:
     def __init__(
         self, times: RunTimes, work: WorkSpec, task: asyncio.Task[None], deliveries: Sequence[HandlerDelivery]
     ) -> None:
-        self._times, self._work, self._task, self._deliveries = times, work, task, deliveries
+        self._times = times
+        self._work = work
+        self._task = task
+        self._deliveries = deliveries
         self._loop = task.get_loop()
         self._started_at = self._progressed_at = self._loop.time()
         self._progress: list[object] = []
@@ -66,10 +72,12 @@ class HangWatch:
         self._next.cancel()
 
     def _check(self) -> None:
-        now, records = self._loop.time(), filter(None, (delivery._record for delivery in self._deliveries))
+        now = self._loop.time()
+        records = filter(None, (delivery._record for delivery in self._deliveries))
         progress: list[object] = [(record._reported, len(record._checkpoints)) for record in records]
         if progress != self._progress:
-            self._progress, self._progressed_at = progress, now
+            self._progress = progress
+            self._progressed_at = now
         if now - self._progressed_at < self._times.limit_seconds(self._work):
             self._next = self._loop.call_later(CHECK_SECONDS, self._check)
         else:

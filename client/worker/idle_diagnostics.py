@@ -23,7 +23,8 @@ if TYPE_CHECKING:  # not imported at run time: the CLI's shell completion must n
 REQUEST_TIMEOUT_SECONDS = 2.0
 #: Idle time after which a worker asks the cluster why it gets no messages. The interval doubles while the worker stays
 #: idle, up to PAUSE_SECONDS_MAX.
-IDLE_SECONDS, PAUSE_SECONDS_MAX = 60.0, 960.0
+IDLE_SECONDS = 60.0
+PAUSE_SECONDS_MAX = 960.0
 #: Types of the cluster's diagnostic findings (`Cause.type`) that prevent messages from being leased.
 _BLOCKING_CAUSES: Final = (
     "paused",
@@ -65,12 +66,15 @@ async def log_idle_causes(client: Operations, queue: str, counts: DeliveryCounts
 
     Runs until it is cancelled.
     """
-    logged, started, pause_seconds = None, counts.started(queue), IDLE_SECONDS
+    logged = None
+    started = counts.started(queue)
+    pause_seconds = IDLE_SECONDS
     while True:
         # Add jitter, so that workers that were started together do not all send their request at the same time.
         await asyncio.sleep(pause_seconds * random.uniform(1.0, 1.5))  # noqa: S311 - not a secret
         if counts.in_hand[queue] or counts.started(queue) != started:
-            started, pause_seconds = counts.started(queue), IDLE_SECONDS
+            started = counts.started(queue)
+            pause_seconds = IDLE_SECONDS
             logged = logged if logged in _TRANSIENT_CAUSES else None
             continue
         pause_seconds = min(pause_seconds * 2, PAUSE_SECONDS_MAX)

@@ -39,9 +39,11 @@ FORGET_SECONDS = 600.0
 #: How long a suspect waits for calls that the worker has cancelled or abandoned. They may never return.
 ABANDONED_WAIT_SECONDS = 1.0
 #: How long a finished lone attempt without a settlement stops the queues of other clusters, and those of its own.
-OTHER_CLUSTERS_SECONDS, OWN_CLUSTER_SECONDS = 10.0, 300.0
+OTHER_CLUSTERS_SECONDS = 10.0
+OWN_CLUSTER_SECONDS = 300.0
 #: The first and the longest interval between two checks during a wait.
-POLL_SECONDS, POLL_SECONDS_MAX = 0.05, 1.0
+POLL_SECONDS = 0.05
+POLL_SECONDS_MAX = 1.0
 #: Maximum number of suspects that the worker remembers.
 REMEMBERED_MAX = 10_000
 
@@ -138,7 +140,9 @@ class Isolation:
         has_running_calls: Callable[[], bool],
         stopping: asyncio.Event,
     ) -> None:
-        self._consumers, self._counts, self._stopping = consumers, counts, stopping
+        self._consumers = consumers
+        self._counts = counts
+        self._stopping = stopping
         self._has_running_calls = has_running_calls
         self._loop = asyncio.get_running_loop()
         #: The turn that stops all queues.
@@ -147,7 +151,8 @@ class Isolation:
         self._unsettled: dict[AsyncClient, _Turn] = {}
         self._changed = asyncio.Event()
         #: The number of rounds in a row in which other jobs outlasted the wait, and the earliest start of the next.
-        self._rounds, self._next_round_at = 0, -math.inf
+        self._rounds = 0
+        self._next_round_at = -math.inf
         #: (source, id, number of failures) -> how to treat the message if it returns without a further failure.
         #: Oldest first.
         self._remembered: dict[tuple[Hashable, str, int], poison.Treatment] = {}
@@ -171,7 +176,8 @@ class Isolation:
 
         lease_again: leases the queue's next message, and handles it. None in that nested call, which has the turn.
         """
-        delivery, treatment = job.delivery, await self.treatment(job)
+        delivery = job.delivery
+        treatment = await self.treatment(job)
         if treatment == "none":
             return await job.run()
         if treatment == "give up":
@@ -242,7 +248,8 @@ class Isolation:
             _log.info("%s cannot run alone yet, because other jobs are still running", label(suspect))
             return False
         assert self._turn is not None
-        self._rounds, self._turn.is_alone = 0, not self._has_other_messages()
+        self._turn.is_alone = not self._has_other_messages()
+        self._rounds = 0
         await self._wait_while(self._has_running_calls, ABANDONED_WAIT_SECONDS)
         return not self._stopping.is_set()
 
@@ -262,7 +269,8 @@ class Isolation:
         return "released"
 
     async def _run_alone(self, job: Work) -> DeliveryOutcome:
-        delivery, turn = job.delivery, self._turn
+        delivery = job.delivery
+        turn = self._turn
         assert turn is not None
         turn.delivery = delivery
         retries = await job.retries()
@@ -282,7 +290,8 @@ class Isolation:
 
     async def _limit_lone_attempt(self, job: Work, turn: _Turn) -> None:
         await asyncio.sleep(ALONE_SECONDS)
-        delivery, reason = job.delivery, f"it ran for over {ALONE_SECONDS / 3600:g} hours, and then beside other jobs"
+        delivery = job.delivery
+        reason = f"it ran for over {ALONE_SECONDS / 3600:g} hours, and then beside other jobs"
         options = {"lease_seconds": delivery.lease_seconds, "expiry_reason": reason}
         with suppress(RaftqError):  # replace the record of the lone attempt, so that no other job's crash counts as its
             await job.client.leases.settle(delivery, "extend", options)
@@ -311,7 +320,8 @@ class Isolation:
         """Let queues lease again, and return whether all may. Until the cluster has the settlement of a lone attempt,
         its message would be blamed for any crash.
         """
-        client, seconds = turn.client, self._loop.time() - turn.ended_at
+        client = turn.client
+        seconds = self._loop.time() - turn.ended_at
         is_over = (
             self._stopping.is_set()  # checked first, because the client of a stopped worker may be closed
             or seconds >= OWN_CLUSTER_SECONDS
@@ -319,7 +329,8 @@ class Isolation:
             or not client.leases.is_pending(turn.delivery)
         )
         if self._turn is turn and (is_over or seconds >= OTHER_CLUSTERS_SECONDS):
-            self._turn, self._unsettled[client] = None, turn
+            self._turn = None
+            self._unsettled[client] = turn
             self._notify()
         if is_over and self._unsettled.get(client) is turn:
             del self._unsettled[client]

@@ -66,7 +66,8 @@ def member_kinds(body: Any) -> frozenset[str]:
     """Return the `kind` attribute (the class name) of each class in a union type, which may be wrapped
     in `Annotated`.
     """
-    origin, members = get_origin(body), get_args(body)
+    origin = get_origin(body)
+    members = get_args(body)
     if origin not in (Union, UnionType, Annotated):
         return frozenset()
     members = members[:1] if origin is Annotated else members

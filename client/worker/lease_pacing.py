@@ -25,8 +25,11 @@ class LeasePacer:
         limit: ConcurrencyLimit,
         stopping: asyncio.Event,
     ) -> None:
-        self._queue, self._handlers, self._breakers = queue, handlers, breakers
-        self._limit, self._stopping = limit, stopping
+        self._queue = queue
+        self._handlers = handlers
+        self._breakers = breakers
+        self._limit = limit
+        self._stopping = stopping
         #: While the circuit breaker is open, this lock lets only one task at a time wait for the next message.
         self._lock = asyncio.Lock()
 

@@ -37,7 +37,8 @@ class Lifespan(Generic[T]):
     """A shared resource of a worker, as `Worker.lifespan` returns it. Handlers read its `value`."""
 
     def __init__(self, function: Callable[[], Any], *, process: bool = False) -> None:
-        self._name, self._is_child_only = name_of(function), process
+        self._name = name_of(function)
+        self._is_child_only = process
         if inspect.iscoroutinefunction(function):
             raise TypeError(
                 f"{self._name} needs a `yield`: open the resource before it, and close the resource after it"
@@ -97,7 +98,9 @@ class Lifespan(Generic[T]):
                     yield
         else:
             # A pool of its own reuses one thread for both calls.
-            thread, context, stack = ThreadPool(), copy_context(), ExitStack()
+            thread = ThreadPool()
+            context = copy_context()
+            stack = ExitStack()
             try:
                 await thread.call(context.run, stack.enter_context, self._opened())
                 try:
@@ -129,8 +132,10 @@ class LifespanRunner:
     """
 
     def __init__(self, lifespan: Lifespan[Any], on_failure: Callable[[], None]) -> None:
-        self._lifespan, self._on_failure = lifespan, on_failure
-        self.name, self.is_async = lifespan._name, lifespan._is_async
+        self._lifespan = lifespan
+        self._on_failure = on_failure
+        self.name = lifespan._name
+        self.is_async = lifespan._is_async
         self._stack = ExitStack()
         #: While the lifespan is open in an event loop: the task that holds it, and the event that makes the task exit.
         self._holder: tuple[asyncio.Task[None], asyncio.Event] | None = None
@@ -142,7 +147,8 @@ class LifespanRunner:
         self._stack.close()
 
     async def start(self) -> None:
-        opened, closing = asyncio.get_running_loop().create_future(), asyncio.Event()
+        opened = asyncio.get_running_loop().create_future()
+        closing = asyncio.Event()
         task = asyncio.create_task(self._hold(opened, closing))
         try:
             await asyncio.wait([opened, task], return_when=asyncio.FIRST_COMPLETED)
@@ -156,7 +162,8 @@ class LifespanRunner:
 
     async def stop(self) -> None:
         if self._holder is not None:
-            (task, closing), self._holder = self._holder, None
+            task, closing = self._holder
+            self._holder = None
             closing.set()
             await task
 
@@ -198,7 +205,8 @@ class Lifespans:
         return start, self._hook(runner, runner.stop, runner.stop_here)
 
     def _hook(self, runner: LifespanRunner, in_loop: Callable[[], Coroutine[Any, Any, None]], here: Hook) -> Hook:
-        hook, in_child = partial(in_loop), partial(self._run_in_child, in_loop) if runner.is_async else partial(here)
+        hook = partial(in_loop)
+        in_child = partial(self._run_in_child, in_loop) if runner.is_async else partial(here)
         vars(hook)["__name__"] = vars(in_child)["__name__"] = runner.name  # for the log
         self._child_hooks[id(hook)] = in_child
         return hook

@@ -25,7 +25,8 @@ class SharedTimer:
         return future
 
     def _expire(self) -> None:
-        futures, self._futures = self._futures, []
+        futures = self._futures
+        self._futures = []
         for future in futures:
             if not future.done():
                 future.set_result(None)

@@ -162,12 +162,18 @@ class Worker:
         if codec is not None and isinstance(urls, AsyncClient):
             raise ValueError("the worker uses the codec of your AsyncClient: set it there")
         PayloadCodec(codec)  # only validates the codec: raises TypeError if it is invalid
-        self.concurrency, self.total_concurrency, self.processes = concurrency, total_concurrency, processes
-        self.max_jobs_per_process, self.max_process_memory_bytes = max_jobs_per_process, max_process_memory_bytes
+        self.concurrency = concurrency
+        self.total_concurrency = total_concurrency
+        self.processes = processes
+        self.max_jobs_per_process = max_jobs_per_process
+        self.max_process_memory_bytes = max_process_memory_bytes
         self.grace_seconds = grace_seconds
-        self._name, self._app_version = name, app_version
-        self.health_port, self.health_host = health_port, health_host
-        self._retries, self._timeout_seconds = retries, timeout_seconds
+        self._name = name
+        self._app_version = app_version
+        self.health_port = health_port
+        self.health_host = health_host
+        self._retries = retries
+        self._timeout_seconds = timeout_seconds
         self._circuit_breaker_seconds = circuit_breaker_seconds
         self._dead_letter_queue = queue_name(dead_letter_queue) if dead_letter_queue else None
         self.counts = DeliveryCounts()
@@ -369,7 +375,8 @@ class Worker:
             names = sys._getframe(1).f_locals
             attempts = Retries(retries, backoff_seconds, circuit_breaker_seconds)
             handler = create_handler(function, attempts, timeout_seconds, dead, names, kind)
-            handler.result_seconds, handler.process = result_seconds, process
+            handler.result_seconds = result_seconds
+            handler.process = process
             if process and handler.is_async:
                 raise TypeError(f"{handler.name} is async, so it cannot run in a process: write `def`")
             binding = self._add_binding(QueueBinding(name, [handler], concurrency, options))
@@ -388,7 +395,8 @@ class Worker:
         Raises ValueError if the same messages already have a handler. In a notebook, running the same cell again
         replaces the handler instead.
         """
-        [handler], groups = new.handlers, new.options["groups"]
+        [handler] = new.handlers
+        groups = new.options["groups"]
         for index, binding in enumerate(self._bindings):
             others = binding.options["groups"]
             if binding.queue != new.queue or (groups and others and set(groups).isdisjoint(others)):
@@ -400,7 +408,8 @@ class Worker:
                 binding.handlers[:] = [handler]
                 self._bindings[index] = new._replace(handlers=binding.handlers)
                 return self._bindings[index]
-            kinds, names = {other.kind for other in remaining}, ", ".join(other.name for other in remaining)
+            kinds = {other.kind for other in remaining}
+            names = ", ".join(other.name for other in remaining)
             if any(isinstance(each, BulkHandler) for each in (handler, *remaining)):
                 raise ValueError(
                     f"{new.queue} already has the handler {names}, and a bulk handler cannot share its messages: give "
@@ -605,7 +614,8 @@ class Worker:
 
         `_keys` has the (queue, group keys) of the handlers that the child runs. Only subclasses use it.
         """
-        handlers, for_child = {binding.key: binding.handlers for binding in self._bindings}, self._lifespans.for_child
+        handlers = {binding.key: binding.handlers for binding in self._bindings}
+        for_child = self._lifespans.for_child
         return ChildProgram(handlers, for_child(self._on_start), for_child(self._on_stop))
 
     @asynccontextmanager

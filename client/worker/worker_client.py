@@ -57,7 +57,9 @@ class WorkerClient:
     """
 
     def __init__(self, urls: Callable[[], Urls], patience: Patience | None, codec: Codec | None) -> None:
-        self._urls, self._patience, self._codec = urls, patience, codec
+        self._urls = urls
+        self._patience = patience
+        self._codec = codec
         #: While the worker runs: (its process id, (its client, its event loop)). Otherwise None.
         self._opened: tuple[int, tuple[AsyncClient, WorkerLoop]] | None = None
         #: The separate client, as ((process id, client arguments, the running worker's client), client). It is replaced
@@ -95,7 +97,8 @@ class WorkerClient:
         read: converts a stored result. None: the handler stores no results.
         middlewares, kind: see `EnqueueTarget`.
         """
-        name, is_async = name_of(function), inspect.iscoroutinefunction(inspect.unwrap(function))
+        name = name_of(function)
+        is_async = inspect.iscoroutinefunction(inspect.unwrap(function))
         existing = getattr(function, "enqueue", None)
         with suppress(AttributeError):  # attributes cannot be set on bound methods or on functions written in C
             if existing is None:
@@ -218,7 +221,8 @@ class WorkerClient:
         That is so if the worker was given an AsyncClient with a custom transport, since no blocking client can be
         created from such a client. Only other threads can then wait for the running worker's loop.
         """
-        urls, running = self._urls(), self._running
+        urls = self._urls()
+        running = self._running
         has_custom_transport = isinstance(urls, AsyncClient) and urls.arguments is None
         return has_custom_transport and (running is None or running[1].is_current_thread)
 
@@ -318,7 +322,8 @@ class WorkerClient:
         arguments = urls.arguments if isinstance(urls, AsyncClient) else self._arguments(urls)
         if arguments is None:
             raise RuntimeError("other threads cannot use the transport of your AsyncClient: give the worker URLs")
-        key, separate = (os.getpid(), arguments, workers_client), self._separate
+        key = (os.getpid(), arguments, workers_client)
+        separate = self._separate
         if separate is None or separate[0] != key:
             created = Client(**arguments)
             if workers_client is not None:

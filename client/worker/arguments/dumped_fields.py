@@ -37,7 +37,9 @@ def accepting_dumped_fields(read: Callable[[Any], Any], adapter: Any) -> Callabl
 
 
 def _computed_names(schema: Any) -> set[str]:
-    names, pending, seen = set[str](), [schema], set[int]()
+    names = set[str]()
+    pending = [schema]
+    seen = set[int]()
     for part in pending:
         if isinstance(part, dict | list | tuple) and id(part) not in seen:
             seen.add(id(part))

@@ -46,7 +46,8 @@ def _differences(declared: Any, sent: Any, received: Any, path: str, *, in_recor
     if not options:
         if isinstance(sent, dict) and (fields := _fields(received.__class__)):
             for name in [name for name in fields if name in sent and hasattr(received, name)]:
-                before, after = sent[name], getattr(received, name)
+                before = sent[name]
+                after = getattr(received, name)
                 if before != after:
                     yield from _differences(fields[name], before, after, f"{path}.{name}", in_record=False)
         return
@@ -59,7 +60,8 @@ def _differences(declared: Any, sent: Any, received: Any, path: str, *, in_recor
         # `sent` may hold a member where `received` holds its value, and the values are compared.
         uses_values = hasattr(type(sent), "model_fields") and sent.model_config.get("use_enum_values")
         for name, kind in fields.items():
-            before, after = getattr(sent, name, msgspec.UNSET), getattr(received, name, msgspec.UNSET)
+            before = getattr(sent, name, msgspec.UNSET)
+            after = getattr(received, name, msgspec.UNSET)
             if uses_values and isinstance(before, Enum):
                 before = before.value
             yield from _differences(kind, before, after, f"{path}.{name}", in_record=True)

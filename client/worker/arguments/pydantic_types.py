@@ -38,7 +38,8 @@ def parts(kind: Any) -> Iterator[Any]:
     """Yield the type and all that it consists of: arguments, metadata, and the field types, defaults and validators of
     classes. The fields of pydantic models are left out.
     """
-    pending, seen = [kind], set[int]()
+    pending = [kind]
+    seen = set[int]()
     for part in pending:
         if id(part) in seen:  # guard against recursive types
             continue
@@ -57,7 +58,8 @@ def decoded(kind: Any, value: Any) -> Any:
     Outside of pydantic models, raftq writes bytes as base64, and pydantic would take that text for the bytes
     themselves. It writes a Decimal as text, which pydantic would convert to the float of `float | Decimal`.
     """
-    origin, arguments = typing.get_origin(kind) or kind, typing.get_args(kind)
+    origin = typing.get_origin(kind) or kind
+    arguments = typing.get_args(kind)
     if kind is bytes and isinstance(value, str):
         with suppress(ValueError):
             return b64decode(value, validate=True)

@@ -74,9 +74,11 @@ def _with_pydantic_rules(kind: Any, convert: Callable[[Any], Any]) -> Callable[[
     if "pydantic" not in sys.modules or not pydantic_types.has_rules(kind):
         return convert
     try:
-        validate, why = _pydantic_reader(kind), "in a Struct, use msgspec.Meta"
+        validate = _pydantic_reader(kind)
+        why = "in a Struct, use msgspec.Meta"
     except Exception as error:  # of many classes. The handler must still start, since msgspec can convert its type.
-        validate, why = None, " ".join(str(error).partition("\n\n")[0].split())
+        validate = None
+        why = " ".join(str(error).partition("\n\n")[0].split())
     if validate is None:
         name = getattr(kind, "__name__", kind)
         _log.warning(f"pydantic cannot validate {name}, so its constraints and validators are ignored: {why}")

@@ -23,7 +23,8 @@ class CrashRecovery:
         return message.failures > self._failures and may_have_crashed(message.delivery)
 
     def start(self, message: Attempted) -> None:
-        self.size, self._failures = 1, message.failures
+        self.size = 1
+        self._failures = message.failures
 
     def after_list(self, messages: Sequence[Attempted], size_max: int) -> None:
         """Called when the worker has survived a list."""
@@ -33,4 +34,5 @@ class CrashRecovery:
         if has_suspects or len(messages) == self.size < size_max:
             self.size = min(2 * self.size, size_max)
         elif messages:
-            self.size, self._failures = None, 0
+            self.size = None
+            self._failures = 0

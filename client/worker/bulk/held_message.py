@@ -24,8 +24,10 @@ class HeldMessage:
     """
 
     def __init__(self, delivery: Delivery, counts: DeliveryCounts, loop: asyncio.AbstractEventLoop) -> None:
-        self.delivery, self.failures = delivery, delivery.failures
-        self.group, body = delivery.group, delivery.body
+        self.delivery = delivery
+        self.failures = delivery.failures
+        self.group = delivery.group
+        body = delivery.body
         self._pickled_body = None if isinstance(body, str | bytes) else pickle.dumps(body)
         self.body_bytes = len(self._pickled_body or body)
         self._settlement: asyncio.Future[Settlement] = loop.create_future()

@@ -69,20 +69,27 @@ class BulkQueueRun:
 
     def __init__(self, queue: str, handlers: Sequence[Handler], concurrency: int, services: RunServices) -> None:
         assert isinstance(handlers[0], BulkHandler)
-        self._queue, self._handlers, self._handler = queue, handlers, handlers[0]
-        self._services, self._context = services, services.context
+        self._queue = queue
+        self._handlers = handlers
+        self._handler = handlers[0]
+        self._services = services
+        self._context = services.context
         self._calls = ConcurrencyLimit(concurrency)
         self._lists_max = concurrency + SETTLING_LISTS_MAX
         #: One task for each list, and one for each message.
         self._lists: set[asyncio.Task[None]] = set()
         self._messages: set[asyncio.Task[None]] = set()
-        self._recovery, self._retry_size, self._pauses = CrashRecovery(), RetrySize(), PauseHistory()
+        self._recovery = CrashRecovery()
+        self._retry_size = RetrySize()
+        self._pauses = PauseHistory()
         #: The queue's settings, as of the last message with failures.
         self._settings: Mapping[str, Any] = {}
         #: Number of lists that have ended in an assumed outage.
         self._outages = 0
-        self._has_checked_groups, self._split_logged_at = False, -math.inf
-        self._random, self._limited_log = Random(), RateLimitedLog(_log)  # noqa: S311 - not a secret
+        self._has_checked_groups = False
+        self._split_logged_at = -math.inf
+        self._random = Random()  # noqa: S311 - not a secret
+        self._limited_log = RateLimitedLog(_log)
 
     async def __aenter__(self) -> BulkQueueRun:
         return self
@@ -140,13 +147,15 @@ class BulkQueueRun:
         self._services.limit.release()
         if isinstance(self._handlers[0], BulkHandler):
             self._handler = self._handlers[0]
-        loop, size = asyncio.get_running_loop(), self._recovery.size or self._handler.size
+        loop = asyncio.get_running_loop()
+        size = self._recovery.size or self._handler.size
         if (breaker := self._open_breaker()) is not None:
             consumer.suspend_prefetch()
             await asyncio.sleep(max(breaker.next_start_at - loop.time(), 0.0))
             breaker.next_start_at = loop.time() + START_INTERVAL_SECONDS
             size = 1 if self._open_breaker() else size
-        until, body_bytes = None, 0
+        until = None
+        body_bytes = 0
         while len(messages) < min(size, consumer.max_leased or math.inf) and body_bytes < BODY_BYTES_MAX:
             if (delivery := consumer.next_prefetched()) is None:
                 if until is not None and loop.time() >= until:
@@ -175,7 +184,8 @@ class BulkQueueRun:
 
     def _accepts(self, message: HeldMessage) -> bool:
         """Return whether the handler can take the message. If not, settle the message alone."""
-        handler, delivery = self._handler, message.delivery
+        handler = self._handler
+        delivery = message.delivery
         if message.failures and (breaker := self._breaker()) is not None and breaker.postpones(delivery):
             self._release([message], circuit_breaker.postpone_seconds(self._settings))
             return False
@@ -256,7 +266,8 @@ class BulkQueueRun:
         Return how long after these settlements the next list may be collected, or None if it need not wait for them.
         """
         splitter = Splitter(messages, HeldMessage.is_open, self._random, self._retry_size, self._is_last, self._pauses)
-        is_paused, idle_seconds = False, None
+        is_paused = False
+        idle_seconds = None
         while self._may_call() and (call := splitter.next_call()):
             now = asyncio.get_running_loop().time()
             if any(consumer._may_be_obsolete(message.delivery, now) for message in call):
@@ -295,7 +306,9 @@ class BulkQueueRun:
         self, call: list[HeldMessage], splitter: Splitter[HeldMessage]
     ) -> list[tuple[str | None, BaseException]]:
         """Make one call, and settle the messages that need no other. Return its pauses, each with its group."""
-        handler, context, breaker = self._handler, self._context, self._breaker()
+        handler = self._handler
+        context = self._context
+        breaker = self._breaker()
         deliveries = [message.delivery for message in call]
         for message in call:
             message.restore_body()

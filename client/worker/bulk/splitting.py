@@ -79,14 +79,18 @@ class Splitter(Generic[M]):
         runs_alone: Callable[[M], bool],
         pauses: PauseHistory,
     ) -> None:
-        self._is_open, self._random, self._retry_size, self._runs_alone = is_open, random, retry_size, runs_alone
+        self._is_open = is_open
+        self._random = random
+        self._retry_size = retry_size
+        self._runs_alone = runs_alone
         self._pauses = pauses
         pausing = [message for message in messages if pauses.rank(message.delivery)]
         messages = [message for message in messages if not pauses.rank(message.delivery)]
         size = len(messages)
         if pauses.begin_list([message.delivery for message in messages]):
             # Sooner or later, a random part lacks the message that pauses.
-            messages, size = random.sample(messages, size), random.randint(1, size)
+            messages = random.sample(messages, size)
+            size = random.randint(1, size)
         new = [message for message in messages if not message.failures]
         self._calls = deque([new[:size], new[size:]])
         # Messages with earlier failures run last, so that an outage is found before it can use up another retry.

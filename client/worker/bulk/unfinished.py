@@ -76,7 +76,8 @@ class PauseHistory:
 
     def begin_list(self, deliveries: Sequence[Delivery]) -> bool:
         """Return whether the list needs a history that was lost: a worker may not outlive a pause."""
-        is_first, self._has_seen_a_list = not self._has_seen_a_list, True
+        is_first = not self._has_seen_a_list
+        self._has_seen_a_list = True
         return is_first and any(each.deliveries - each.failures > _STUCK_RELEASES for each in deliveries)
 
 

@@ -48,7 +48,8 @@ SPARED_RELEASES_MIN = 50
 #: Maximum number of released messages that a breaker remembers, and of failed messages.
 RELEASED_MAX = 10_000
 #: While jobs fail and the breaker is still closed, a retry gives way to new messages for this long, at most this often.
-POSTPONE_SECONDS, POSTPONEMENTS_MAX = 1.0, 2 * FAILURES_TO_OPEN
+POSTPONE_SECONDS = 1.0
+POSTPONEMENTS_MAX = 2 * FAILURES_TO_OPEN
 #: A low rate limit lengthens a postponement up to this time.
 POSTPONE_SECONDS_MAX = 3600.0
 #: How often the worker of an open breaker checks whether the queue is paused.
@@ -77,8 +78,10 @@ class CircuitBreaker:
     """The state of one handler's breaker. It performs no IO: the caller delays and releases the messages."""
 
     def __init__(self, queue: str, name: str, seconds: float, clock: Callable[[], float]) -> None:
-        self.queue, self.name = queue, name
-        self._seconds, self._clock = seconds, clock
+        self.queue = queue
+        self.name = name
+        self._seconds = seconds
+        self._clock = clock
         self._state: State = "closed"
         #: Id of each new or protected message that has failed since the last success -> whether it is protected.
         self._failures: dict[str, bool] = {}
@@ -92,15 +95,18 @@ class CircuitBreaker:
         self._first_failures: OrderedDict[str, tuple[int, float]] = OrderedDict()
         self._succeeded_at = self._spared_logged_at = self._spares_until = -math.inf
         #: The `_unpaused_time` of the earliest first failure since the last success.
-        self._failing_since, self._paused_seconds = math.inf, 0.0
+        self._failing_since = math.inf
+        self._paused_seconds = 0.0
         #: The `_unpaused_time` at which each running job began.
         self._began: WeakKeyDictionary[Delivery, float] = WeakKeyDictionary()
         #: When the outage began. The failures of protected messages open the breaker again without changing this time.
-        self._opened_at, self._opening_error = -math.inf, ""
+        self._opened_at = -math.inf
+        self._opening_error = ""
         self._is_reopened = False
         #: When the warning that the breaker is open was last logged, and whether that warning is still owed for the
         #: most recent opening.
-        self._logged_at, self._is_unlogged = -math.inf, False
+        self._logged_at = -math.inf
+        self._is_unlogged = False
         #: While the breaker is open, the earliest time at which the next job may start.
         self.next_start_at = -math.inf
         #: True if the worker already slows down leasing for the whole queue while the breaker is open (`LeasePacer`).
@@ -115,7 +121,8 @@ class CircuitBreaker:
             now = self._clock()
             has_expired = now >= self._opened_at + self._seconds
             if self._is_unlogged and (has_expired or now >= self._logged_at + LOG_INTERVAL_SECONDS):
-                self._logged_at, self._is_unlogged = now, False
+                self._logged_at = now
+                self._is_unlogged = False
                 _log.warning(
                     "%s is open: %d messages in a row have failed, the last with %s. Until a job succeeds, for at most "
                     "%g s, it starts %g jobs a second and releases failed messages without using up their retries",
@@ -295,10 +302,12 @@ class CircuitBreaker:
 
     def _open(self, error: BaseException) -> None:
         now = self._clock()
-        self._state, self._is_reopened = "open", any(self._failures.values())
+        self._state = "open"
+        self._is_reopened = any(self._failures.values())
         if not self._is_reopened:
             self._opened_at = now
-        self._opening_error, self._is_unlogged = one_line(error), True
+        self._opening_error = one_line(error)
+        self._is_unlogged = True
         self.next_start_at = now + START_INTERVAL_SECONDS
 
     def _close(self, *, ends_sparing: bool) -> None:
@@ -307,7 +316,9 @@ class CircuitBreaker:
         self._state = "closed"
         if ends_sparing:
             self._successes += 1
-            self._succeeded_at, self._spares_until, self._failing_since = self._clock(), -math.inf, math.inf
+            self._succeeded_at = self._clock()
+            self._spares_until = -math.inf
+            self._failing_since = math.inf
         self._has_last_job_failed = False
         self._failures.clear()
         self._postponed.clear()

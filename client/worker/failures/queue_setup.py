@@ -97,7 +97,8 @@ async def lacks_settings(client: AsyncClient, queue: str, settings: Collection[s
 
 async def _with_retries(what: str, request: Callable[[], Awaitable[QueueState]]) -> QueueState | None:
     """Retry `request` until a node responds. Return None if a node refuses it, or if a proxy keeps doing so."""
-    last_error, proxy_refusals = "", 0
+    last_error = ""
+    proxy_refusals = 0
     while True:
         try:
             return await request()
@@ -146,7 +147,9 @@ async def _set_dead_letter_queue(client: AsyncClient, queue: str, dead: str, ret
 
 
 def _warn_of_differences(state: QueueState, dead: str, retries: int | None, change: str) -> None:
-    queue, actual, max_failures = state["name"], state["dead_letter_queue"], state["max_failures"]
+    queue = state["name"]
+    actual = state["dead_letter_queue"]
+    max_failures = state["max_failures"]
     if actual != dead:
         _log.warning(
             "the dead-letter queue of %s is %s, not %s; %s --dead-letter-queue %s", queue, actual, dead, change, dead

@@ -160,7 +160,8 @@ class RemoteTraceback(RemoteCause):
 
     def __init__(self, trace: str, location: str, stacks: list[list[Frame]]) -> None:
         super().__init__(trace, location, stacks)
-        self.location, self.stacks = location, stacks
+        self.location = location
+        self.stacks = stacks
 
     def __str__(self) -> str:
         return f'\n"""\n{self.args[0]}"""'

@@ -28,10 +28,12 @@ from raftq.client.worker.processes.worker_import import ProgramWorker, WorkerLoc
 from raftq.client.worker.threads.thread_pool import ThreadPool
 
 #: Initial and maximum delay before another attempt to start a replacement. The delay doubles each time.
-PAUSE_SECONDS, PAUSE_SECONDS_MAX = 1.0, 30.0
+PAUSE_SECONDS = 1.0
+PAUSE_SECONDS_MAX = 30.0
 #: A replacement is killed if its start takes START_SECONDS longer than START_FACTOR times the slowest start so far.
 #: The first processes have no such timeout: nothing is leased yet, and nothing shows how long they need.
-START_SECONDS, START_FACTOR = 60.0, 3
+START_SECONDS = 60.0
+START_FACTOR = 3
 
 _MIB = 1024 * 1024
 
@@ -73,7 +75,10 @@ class ProcessPool:
         self._create: Callable[[], ChildProcess] = partial(
             ChildProcess, threads, WorkerLocation.of(worker), set(keys.values()), settings.max_memory_bytes is not None
         )
-        self._keys, self._settings, self._limit, self._stopping = keys, settings, limit, stopping
+        self._keys = keys
+        self._settings = settings
+        self._limit = limit
+        self._stopping = stopping
         self._starting: set[ChildProcess] = set()
         #: Each process that is free or runs a job -> the number of jobs that it has run.
         self._ready: dict[ChildProcess, int] = {}
@@ -216,7 +221,8 @@ class ProcessPool:
             self._replace(process, reason)
 
     def _exceeded_limit(self, process: ChildProcess) -> str | None:
-        jobs, limit = self._ready[process], self._settings.max_memory_bytes
+        jobs = self._ready[process]
+        limit = self._settings.max_memory_bytes
         if limit is not None and (used := process.memory_bytes) > limit:
             _log.info("replacing a handler process, which uses %d MiB after %d jobs", used // _MIB, jobs)
             return "memory"
@@ -249,7 +255,8 @@ class ProcessPool:
     async def _close_and_restart(self, process: ChildProcess) -> None:
         # The old process exits first, since the machine or its GPU may have no memory for both.
         await self._close(process)
-        pause_seconds, start_seconds = PAUSE_SECONDS, START_SECONDS + START_FACTOR * self._slowest_start_seconds
+        pause_seconds = PAUSE_SECONDS
+        start_seconds = START_SECONDS + START_FACTOR * self._slowest_start_seconds
         while not self._stopping.is_set() and not self._stopped.is_set():
             timeout = asyncio.timeout(start_seconds)
             try:
@@ -262,7 +269,8 @@ class ProcessPool:
                     return
                 failure = f"{type(error).__name__}: {error}"
             if timeout.expired():
-                failure, start_seconds = f"it was not ready after {start_seconds:.0f} s", start_seconds * 2
+                failure = f"it was not ready after {start_seconds:.0f} s"
+                start_seconds = start_seconds * 2
             self._has_start_failed = True
             self._changed.set()
             effect = "" if self._ready else ". Until one starts, the worker takes no messages for them"
@@ -278,7 +286,8 @@ class ProcessPool:
 
     async def _start_one(self) -> None:
         now = asyncio.get_running_loop().time
-        process, began = self._create(), now()
+        process = self._create()
+        began = now()
         self._starting.add(process)
         try:
             await process.start()
@@ -299,7 +308,8 @@ class ProcessPool:
                 f"a new handler process already uses more than its limit of {limit / _MIB:.4g} MiB, so it is replaced "
                 "after each job: raise max_process_memory_bytes or --max-process-memory"
             )
-        self._has_start_failed, self._ready[process] = False, 0
+        self._has_start_failed = False
+        self._ready[process] = 0
         self._free.append(process)
         self._changed.set()
         self._limit.release()

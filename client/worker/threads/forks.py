@@ -50,7 +50,8 @@ def _exit(error: BaseException) -> NoReturn:
     A stream stays locked forever if another thread was using it during the fork. So errors bypass `sys.stderr`, and
     the wait for `sys.stdout` has a timeout.
     """
-    code, text = 1, ""
+    code = 1
+    text = ""
     try:
         if not isinstance(error, SystemExit):
             text = "".join(traceback.format_exception(error))
