@@ -111,7 +111,12 @@ def _period_ms(gaps: Sequence[int]) -> int | None:
 
     A few gaps may be equal by chance, so the tolerance grows with their number.
     """
-    tolerance = 0.02 if len(gaps) < 8 else 0.05 if len(gaps) < 16 else 0.1
+    if len(gaps) < 8:
+        tolerance = 0.02
+    elif len(gaps) < 16:
+        tolerance = 0.05
+    else:
+        tolerance = 0.1
     for period in sorted(gaps, reverse=True):
         equal = [gap for gap in gaps if abs(gap - period) <= tolerance * period]
         if period >= _PERIOD_MS_MIN and len(equal) >= _PERIODS_MIN and sum(equal) >= 0.7 * sum(gaps):

@@ -136,11 +136,10 @@ async def _set_paused(ctx: RequestContext, *, paused: bool) -> Response:
         )
         defined, _ = await propose(ctx, definition, replies.ScheduleDefined, schedule.topic or key)
         response = _definition_response(ctx, definition, defined)
-    ctx.activity = (
-        RequestActivity("")
-        if schedule.paused == paused
-        else RequestActivity("paused" if paused else "resumed", {"paused": paused})
-    )
+    if schedule.paused == paused:
+        ctx.activity = RequestActivity("")
+    else:
+        ctx.activity = RequestActivity("paused" if paused else "resumed", {"paused": paused})
     return ctx.respond(response)
 
 

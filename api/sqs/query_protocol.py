@@ -73,7 +73,8 @@ def _extend_layout(layout: Layout, kind: inspect.Type, nested: bool) -> None:
         item = inner.item_type if isinstance(inner, inspect.ListType) else inner.value_type
         element_name = _element_name(name, item)
         outer = layout.setdefault(name, {}) if nested else layout
-        unnumbered = outer.setdefault(("member" if is_list else "entry") if nested else element_name, {})
+        nested_name = "member" if is_list else "entry"
+        unnumbered = outer.setdefault(nested_name if nested else element_name, {})
         for element in (unnumbered, unnumbered.setdefault(NUMBER, {})):
             if is_list:
                 _extend_layout(element, item, nested)
@@ -170,9 +171,11 @@ def _encode_element(name: str, value: Any, nested: bool) -> str:
         case None:
             return ""
         case list():
-            element_name = (
-                "member" if nested else _ELEMENT_NAMES.get(name) or (type(value[0]).__name__ if value else name)
-            )
+            if nested:
+                element_name = "member"
+            else:
+                type_name = type(value[0]).__name__ if value else name
+                element_name = _ELEMENT_NAMES.get(name) or type_name
             text = "".join(_encode_element(element_name, item, nested) for item in value)
             return f"<{name}>{text}</{name}>" if nested else text
         case dict():

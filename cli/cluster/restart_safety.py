@@ -50,5 +50,7 @@ def _observe_lags(cluster: Cluster, index: int, read_cluster: Callable[[], Clust
 
 
 def _lag(node: ClusterNode, index: int) -> Lag | None:
+    if not node.reachable:
+        return None
     entries = max(index - (node.applied_index or 0), 0)
-    return Lag(entries, None if entries else 0) if node.reachable else None
+    return Lag(entries, None if entries else 0)

@@ -98,7 +98,8 @@ class Tour:
     def _request(self, method: str, url: str, body: str | None, expected: tuple[int, ...]) -> ProbeResponse:
         """Print and send a request, follow redirects, and retry while there is no leader (503)."""
         data = "" if body is None else f" --json '{body}'"
-        verb = "" if method == ("GET" if body is None else "POST") else f" -X {method}"
+        default_method = "GET" if body is None else "POST"
+        verb = "" if method == default_method else f" -X {method}"
         echo(f"$ curl -L{curl_flags(self._credentials)}{verb}{data} {url}")
         response = wait_until(lambda: self._try_request(method, url, body), TIMEOUT_SECONDS, f"an answer of {url}")
         if response.status not in expected:

@@ -150,7 +150,9 @@ def cancel(batch: str) -> None:
         text = f"{batch} had failed: its remaining parts were cancelled"
     else:
         text = f"{batch} is cancelled: {state.cancelled:,} of {state.parts:,} parts were removed"
-        text += "" if state.has_ended else f", and {state.left:,} {'has' if state.left == 1 else 'have'} not ended yet"
+        if not state.has_ended:
+            verb = "has" if state.left == 1 else "have"
+            text += f", and {state.left:,} {verb} not ended yet"
     print_result(dict(state), text)
 
 

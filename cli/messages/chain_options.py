@@ -41,7 +41,8 @@ def next_messages(then: Sequence[tuple[str, str]], when: Sequence[When], *, body
         raise click.UsageError(f"there are {len(when)} --when for {len(then)} --then: give one, or one for each")
     if sum(is_stdin(body) for _, body in then) > 1:
         raise click.UsageError("standard input is one message: write - once")
-    outcomes = when if len(when) == len(then) else [when[0] if when else None] * len(then)
+    common_outcome = when[0] if when else None
+    outcomes = when if len(when) == len(then) else [common_outcome] * len(then)
     return [
         NextMessage(queue=queue, body=parse_body(body, is_json=body_json), when=outcome)
         for (queue, body), outcome in zip(then, outcomes, strict=True)

@@ -128,18 +128,19 @@ def groups(queue: str) -> None:
         is_limited = call_cluster(lambda client: client.queue_settings(queue)).get("max_leased_per_group")
         counts = ("ready", "blocked", "leased", "delayed") if is_limited else ("ready", "leased")
         has_pauses = any(item.pause for item in queue_groups)
-        rows = [
-            (
+        rows = []
+        for item in queue_groups:
+            row = [
                 item.group or "(no key)",
                 *(f"{getattr(item, name):,}" for name in counts),
                 "" if item.oldest_ready_ms is None else format_utc(item.oldest_ready_ms),
                 item.message or "",
                 item.worker or "",
                 "" if item.leased_at_ms is None else format_utc(item.leased_at_ms),
-                *([format_pause(item.pause) if item.pause else ""] if has_pauses else []),
-            )
-            for item in queue_groups
-        ]
+            ]
+            if has_pauses:
+                row.append(format_pause(item.pause) if item.pause else "")
+            rows.append(row)
         head = ("group", *counts, "waits since", "first", "worker", "since", *(["paused"] if has_pauses else []))
         print_table([head, *rows], head=True)
     else:

@@ -188,7 +188,12 @@ def add(
             files = f"{node_folder.certificate_name(node.name)} and {node_folder.key_name(node.name)}"
             echo(f"{folder} has no key of a CA: put {files} from your own CA into {folder / node.name}")
         old = cluster.joining[node.name].replaces
-        change = ["replace", old, node.name] if old else ["add", node.name, *(["--standby"] if standby else [])]
+        if old:
+            change = ["replace", old, node.name]
+        elif standby:
+            change = ["add", node.name, "--standby"]
+        else:
+            change = ["add", node.name]
         commands.append(shlex.join(["raftq", "cluster", *change, "--peer-address", network.peer_address(node)]))
     _print_install_steps(folder, {node.name: node.hosts[0] for node in nodes}, _load_client_env(folder), *commands)
 

@@ -116,7 +116,9 @@ def _return_type(function: Callable[..., Any]) -> Any:
     if isinstance(origin, type) and issubclass(origin, Awaitable) and not inspect.iscoroutinefunction(function):
         kind = (Any, *typing.get_args(kind))[-1]
     owner = getattr(function, "__self__", None)
-    return kind if owner is None else _with_self(kind, owner if inspect.isclass(owner) else type(owner))
+    if owner is None:
+        return kind
+    return _with_self(kind, owner if inspect.isclass(owner) else type(owner))
 
 
 def _with_self(kind: Any, owner: type) -> Any:

@@ -29,7 +29,13 @@ def problems(config: Config, security: Security, client_ca: Path | None) -> Iter
 
 def _client_problems(config: Config, api: Certificates, client_ca: Path | None) -> Iterator[str]:
     # Without a CA file, clients may have the CA of the nodes, as after `raftq setup`, or the system's certificates.
-    cas = [client_ca] if client_ca else [*([Path(config.peer_tls_ca)] if config.peer_tls_ca else []), None]
+    cas: list[Path | None]
+    if client_ca:
+        cas = [client_ca]
+    elif config.peer_tls_ca:
+        cas = [Path(config.peer_tls_ca), None]
+    else:
+        cas = [None]
     errors = [_refusal(api, create_context(ca), None) for ca in cas]
     if all(errors):
         trusted = cas[0] or "the system's CAs"

@@ -386,7 +386,8 @@ class Queue:
 
     def rate_allowance(self, group: str = "") -> int:
         """Return how many more messages the rate limit allows now, for one group or, with "", for the whole queue."""
-        limit = 0 if group in self.group_pauses else self.options.get("group_rate" if group else "rate", _NO_LIMIT)
+        option = "group_rate" if group else "rate"
+        limit = 0 if group in self.group_pauses else self.options.get(option, _NO_LIMIT)
         window = self.windows.get(group)
         is_same = window is not None and window.ms == self.options.get("rate_ms", RATE_MS)
         return max(limit - (sum(window.leased.values()) if window and is_same else 0), 0)

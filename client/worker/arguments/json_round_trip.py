@@ -143,7 +143,8 @@ def _value_types(mapping: Any, key: Any) -> list[Any]:
         hints = _hints(_class_of(mapping))
         return [hints[key]] if key in hints else []
     keys, values = (*typing.get_args(mapping), Any, Any)[:2]
-    return [values] if _matching(str if keys is Any else keys, key) else []
+    key_type = str if keys is Any else keys
+    return [values] if _matching(key_type, key) else []
 
 
 def _item_type(sequence: Any, index: int) -> Any:
@@ -193,7 +194,11 @@ def _classes(option: Any) -> tuple[type, ...]:
     kind = _class_of(option)
     if kind is float:
         return int, float
-    return (dict if _is_typed_dict(kind) else kind,) if isinstance(kind, type) else ()
+    if not isinstance(kind, type):
+        return ()
+    if _is_typed_dict(kind):
+        return (dict,)
+    return (kind,)
 
 
 @functools.lru_cache(maxsize=1024)

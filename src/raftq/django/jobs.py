@@ -260,7 +260,12 @@ def _read_error(text: str) -> TaskError:
     builtin of that name, or else Exception.
     """
     name = found[0] if (found := _ERROR_CLASS.match(text)) else ""
-    path = name if "." in name else f"builtins.{name if hasattr(builtins, name) else 'Exception'}"
+    if "." in name:
+        path = name
+    elif hasattr(builtins, name):
+        path = f"builtins.{name}"
+    else:
+        path = "builtins.Exception"
     return TaskError(exception_class_path=path, traceback=text)
 
 
