@@ -133,10 +133,10 @@ def run(arguments: list[str]) -> int:
     except click.UsageError as error:
         command_path = error.ctx.command_path if error.ctx else "raftq"
         raise Fatal(
-            Exit.USAGE, f"{one_line(error.format_message())}{_usage_hint(error)} ({command_path} --help)"
+            Exit.USAGE, f"{collapse_whitespace(error.format_message())}{_usage_hint(error)} ({command_path} --help)"
         ) from error
     except click.ClickException as error:
-        raise Fatal(Exit.UNEXPECTED, one_line(error.format_message())) from error
+        raise Fatal(Exit.UNEXPECTED, collapse_whitespace(error.format_message())) from error
     except ModuleNotFoundError as error:
         if (error.name or "raftq").startswith("raftq"):
             raise
@@ -168,7 +168,7 @@ def _usage_hint(error: click.UsageError) -> str:
     return "" if option is None else " Put -- before a text that begins with -"
 
 
-def one_line(text: str) -> str:
+def collapse_whitespace(text: str) -> str:
     return " ".join(text.split())
 
 

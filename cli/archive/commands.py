@@ -20,7 +20,7 @@ from raftq.cli.common.option_types import Number, resolve_period
 from raftq.cli.common.output import echo
 from raftq.cli.common.paged_lists import Columns, print_pages
 from raftq.cli.common.suggested_commands import suggest
-from raftq.cli.common.table_output import format_duration, format_period, format_utc, print_table
+from raftq.cli.common.table_output import format_period, format_seconds, format_utc, print_table
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
@@ -56,7 +56,7 @@ def archive() -> None:
         return
     if overview.enabled:
         echo(
-            f"{overview.node} keeps messages for {format_duration(overview.keep_seconds)}: "
+            f"{overview.node} keeps messages for {format_seconds(overview.keep_seconds)}: "
             f"{_size(overview.bytes)} of {_size(overview.bytes_max)} for finished messages, "
             f"{_size(overview.purge_bytes)} of {_size(overview.purge_bytes_max)} for purges"
         )

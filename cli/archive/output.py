@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any
 
 from raftq.cli.common import message_output
 from raftq.cli.common.connection import print_if_json
-from raftq.cli.common.message_output import as_json, one_line, print_body, print_traceback
+from raftq.cli.common.message_output import as_json, print_body, print_traceback, printable_line
 from raftq.cli.common.output import echo
-from raftq.cli.common.table_output import format_duration, format_utc, format_value, print_table
+from raftq.cli.common.table_output import format_seconds, format_utc, format_value, print_table
 from raftq.client.errors import Forbidden, NotFound, Refused
 
 if TYPE_CHECKING:
@@ -83,11 +83,11 @@ def format_count(count: int, noun: str = "message") -> str:
 def format_ms(ms: int | None) -> str:
     if ms is None:
         return "-"
-    return f"{ms} ms" if ms < 1000 else format_duration(ms / 1000)
+    return f"{ms} ms" if ms < 1000 else format_seconds(ms / 1000)
 
 
 def body_text(message: ArchivedMessage) -> str:
-    return one_line(message.body) if message.has_body else "(not kept)"
+    return printable_line(message.body) if message.has_body else "(not kept)"
 
 
 def signal_text(message: ArchivedMessage) -> str | None:
@@ -117,7 +117,7 @@ def print_message(queue: str, message: ArchivedMessage, history: MessageStory | 
         return
     echo(f"It has left {queue}, and is in the archive.")
     if history is not None:
-        echo(one_line(history.text))
+        echo(printable_line(history.text))
     elif message.outcome == "dead":
         echo("Its dead letter may have been redriven since, under a new id.")
     echo()

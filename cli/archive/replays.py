@@ -22,7 +22,7 @@ from raftq.cli.common.option_types import REST_OF_SECOND, Number, PastTime, Rate
 from raftq.cli.common.output import echo
 from raftq.cli.common.progress import progress_bar
 from raftq.cli.common.suggested_commands import complete_commands, suggest
-from raftq.cli.common.table_output import format_duration, format_utc
+from raftq.cli.common.table_output import format_seconds, format_utc
 from raftq.client.errors import NotFound
 from raftq.node.exit_codes import Exit, Fatal
 
@@ -97,7 +97,7 @@ def replay(
     plan = call_cluster(lambda client: client.replay_archived(queue, dry_run=True, **options))
     period = (f"from {format_utc(plan.since_ms)} " if plan.since_ms else "") + f"until {format_utc(plan.until_ms)}"
     if plan.since_ms:  # the length reveals a local time that was read as yesterday's time in UTC
-        period += f" ({format_duration((plan.until_ms - plan.since_ms) / 1000)})"
+        period += f" ({format_seconds((plan.until_ms - plan.since_ms) / 1000)})"
     outcomes = " or ".join(options["outcomes"] or ["acked"])
     found = f"{format_count(plan.left, f'{outcomes} message')} that left {queue} {period}"
     _warn(plan)
@@ -248,7 +248,7 @@ async def _undo_sentence(client: AsyncClient, queue: str) -> str:
         return f"This cannot be undone, because the archive of {queue} is set to {settings.mode}."
     if size > settings.purge_bytes_max:
         return "This cannot be undone, because the queue is too large for the archive or for the free disk space."
-    promise = f"For {format_duration(settings.keep_seconds)}, {suggest('queues undelete', queue)} can undo this"
+    promise = f"For {format_seconds(settings.keep_seconds)}, {suggest('queues undelete', queue)} can undo this"
     if settings.spare_purge_bytes is not None and size > settings.spare_purge_bytes:
         return f"{promise}, but it may push earlier purges out of the archive, which then cannot be undone."
     return f"{promise}, unless later purges fill the archive."

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
-from raftq.cli.common.table_output import format_duration, format_utc, format_utc_ms
+from raftq.cli.common.table_output import format_seconds, format_utc, format_utc_ms
 from raftq.replication.raft.metadata_keys import decode_clocks
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ def future_backup_warning(head: SnapshotHead, *, resets_clock: bool, is_single_n
     now = time.time()
     if (seconds := backup_time_ms(head) / 1000 - now) <= _AHEAD_SECONDS_MAX:
         return ""
-    ahead = format_duration(seconds)
+    ahead = format_seconds(seconds)
     if resets_clock:
         return (
             f"Cluster time goes back by {ahead}. Delays, expiries, pauses and deduplication windows keep the time that "
@@ -48,12 +48,12 @@ def standby_warning(node: str, recovery_point_ms: int | None) -> str:
         return f"The standby {node} has not received any data yet: restore a backup instead."
     age_seconds = time.time() - recovery_point_ms / 1000
     clock_warning = (
-        f"\nWarning: this machine's clock is {format_duration(-age_seconds)} behind that time. Correct the clock "
+        f"\nWarning: this machine's clock is {format_seconds(-age_seconds)} behind that time. Correct the clock "
         "before you recover, because new message ids and fences are derived from it."
         if age_seconds < -_CLOCK_TOLERANCE_SECONDS
         else ""
     )
-    age = f" ({format_duration(age_seconds)} ago)" if age_seconds >= 0 else ""
+    age = f" ({format_seconds(age_seconds)} ago)" if age_seconds >= 0 else ""
     return (
         f"The standby {node} has every change that was acknowledged before {format_utc_ms(recovery_point_ms)}{age}.\n"
         "Messages that were enqueued later may be missing, and work that was finished later may run again."
@@ -82,4 +82,4 @@ def _when(wall_ms: int) -> str:
         return "before the first write"
     if age < -60:
         return f"{format_utc(wall_ms)}, which is in the future"
-    return f"{format_utc(wall_ms)}, {format_duration(max(age, 0))} ago"
+    return f"{format_utc(wall_ms)}, {format_seconds(max(age, 0))} ago"

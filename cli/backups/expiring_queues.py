@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from raftq.cli.common.table_output import format_duration
+from raftq.cli.common.table_output import format_seconds
 from raftq.queues import keys, records
 from raftq.queues.records import QueueRecord
 from raftq.storage import digest
@@ -56,5 +56,5 @@ class ExpiringQueues:
             amount = f"all {count:,}" if are_all_old and not queue.delayed else f"up to {count:,}"
             fate = "discarded" if target is None else f"moved to {target.removeprefix('default/')}"
             name = queue.key.removeprefix("default/")
-            retention = format_duration(retention_ms / 1000)
+            retention = format_seconds(retention_ms / 1000)
             yield f"  {name} (retention {retention}): {amount} messages will be {fate}"

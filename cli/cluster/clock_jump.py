@@ -10,7 +10,7 @@ from raftq.cli.common.confirmation import confirm, yes_option
 from raftq.cli.common.connection import call_cluster, connection_options, print_if_json
 from raftq.cli.common.output import echo
 from raftq.cli.common.suggested_commands import suggest
-from raftq.cli.common.table_output import format_duration
+from raftq.cli.common.table_output import format_seconds
 from raftq.client.models import Cluster
 
 
@@ -25,12 +25,12 @@ def accept_clocks(yes: bool) -> None:
     """
     if seconds := call_cluster(lambda client: client.cluster(of_leader=True)).clock_jump_seconds:
         effect = "Messages past their retention are discarded, and this cannot be undone"
-        confirm(f"Move cluster time ahead by {format_duration(seconds)}? {effect}.", yes)
+        confirm(f"Move cluster time ahead by {format_seconds(seconds)}? {effect}.", yes)
         seconds = call_cluster(lambda client: client.accept_clocks())
     if not print_if_json({"moved_seconds": seconds}):
-        echo(f"cluster time has moved ahead by {format_duration(seconds)}" if seconds else "the clocks have not jumped")
+        echo(f"cluster time has moved ahead by {format_seconds(seconds)}" if seconds else "the clocks have not jumped")
 
 
 def status_lines(cluster: Cluster) -> Iterator[str]:
     if seconds := cluster.clock_jump_seconds:
-        yield f"the nodes' clocks have jumped, and are {format_duration(seconds)} ahead: see {suggest('why')}"
+        yield f"the nodes' clocks have jumped, and are {format_seconds(seconds)} ahead: see {suggest('why')}"

@@ -11,7 +11,7 @@ import click
 from raftq.cli.common.connection import call_cluster, connection_options, print_if_json
 from raftq.cli.common.output import echo
 from raftq.cli.common.suggested_commands import suggest
-from raftq.cli.common.table_output import format_duration, print_table
+from raftq.cli.common.table_output import format_seconds, print_table
 from raftq.client.models import Cluster, Verification
 from raftq.node.exit_codes import Exit, Fatal
 
@@ -88,7 +88,7 @@ def status_lines(cluster: Cluster) -> Iterator[str]:
         yield f"last verification of the data: none yet{running}"
     else:
         result = "did not finish" if last.result == "unfinished" else last.result
-        age = format_duration(last.age_seconds)
+        age = format_seconds(last.age_seconds)
         yield f"last verification of the data: {result}{_details(last)}, {age} ago{running}"
     for node in cluster.damaged:
         yield f"{node} has left the cluster, because its data is damaged: see {suggest('why')}"

@@ -28,9 +28,9 @@ from raftq.cli.common.option_types import Number, PastTime, PeriodEnd, resolve_p
 from raftq.cli.common.output import echo
 from raftq.cli.common.table_output import (
     cluster_headline,
-    format_duration,
     format_period,
     format_role,
+    format_seconds,
     format_utc,
     format_utc_ms,
     format_value,
@@ -114,7 +114,7 @@ def cluster(context: click.Context) -> None:
 def _describe_standby(node: ClusterNode) -> str:
     if node.recovery_point_ms is None:
         return f"standby {node.id}: no data yet"
-    lag = "unknown" if node.lag_seconds is None else format_duration(node.lag_seconds)
+    lag = "unknown" if node.lag_seconds is None else format_seconds(node.lag_seconds)
     disk = "; its disk is almost full" if node.disk_low else ""
     return f"standby {node.id}: lag {lag}, has all changes up to {format_utc(node.recovery_point_ms)}{disk}"
 
@@ -206,7 +206,7 @@ def _action_row(action: Action) -> tuple[str, ...]:
         if not is_self_explanatory
     )
     if action.did == "paused" and "seconds" in action.changes:
-        changes = f"for {format_duration(action.changes['seconds'])}"
+        changes = f"for {format_seconds(action.changes['seconds'])}"
     if "text" in action.changes:
         changes = _describe_past_cause(action.changes)
     return format_utc(action.at_ms), action.by, action.did, f"{action.kind} {name}", changes

@@ -64,12 +64,12 @@ def print_traceback(message: Message) -> None:
 def print_body(prefix: str, body: Any) -> None:
     """Print `prefix` and the body. A pipe or a file receives the body's bytes exactly as they were enqueued."""
     if sys.stdout.isatty():
-        echo(prefix + one_line(body))
+        echo(prefix + printable_line(body))
     else:
         echo_exact(prefix.encode() + (body if isinstance(body, bytes) else _body_text(body).encode()))
 
 
-def one_line(body: Any) -> str:
+def printable_line(body: Any) -> str:
     """Return the whole body as a single line of printable text."""
     return escape_unprintable(_body_text(body))
 

@@ -200,10 +200,10 @@ def format_role(node: ClusterNode) -> str:
     """Return the node's Raft role, or for how long the node has been unreachable."""
     if node.reachable:
         return node.role
-    return "not reachable" + ("" if node.silent_seconds is None else f" for {format_duration(node.silent_seconds)}")
+    return "not reachable" + ("" if node.silent_seconds is None else f" for {format_seconds(node.silent_seconds)}")
 
 
-def format_duration(seconds: float | None) -> str:
+def format_seconds(seconds: float | None) -> str:
     """Return a duration as short text: 0.4 s, 12 s, 5 m, 3 h, 8 d."""
     if seconds is None:
         return "-"

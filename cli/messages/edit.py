@@ -73,7 +73,9 @@ def edit(
     if not options["drop_checkpoints"]:
         _confirm_checkpoints(job, yes)
     if message.signal is not None:
-        echo(message_output.one_line(f"signal {message.wait_for}: {message_output.signal_text(message)}"), err=True)
+        echo(
+            message_output.printable_line(f"signal {message.wait_for}: {message_output.signal_text(message)}"), err=True
+        )
         confirm("The signal was sent for the old body, and the copy keeps its value. Send with it?", yes)
     copy = call_cluster(lambda client: client.edit_message(queue, message_id, **changes))
     print_result({"queue": copy.queue, "id": copy.id}, f"sent to {copy.queue} as {copy.id}")
@@ -107,8 +109,8 @@ def _parse(body: str, is_json: bool) -> Any:
 def _confirm_checkpoints(job: Job, yes: bool) -> None:
     """Show what earlier attempts have saved, if anything, and let the user confirm that the copy keeps it."""
     if job.checkpoints:
-        echo(f"saved checkpoints: {message_output.one_line(', '.join(job.checkpoints))}", err=True)
+        echo(f"saved checkpoints: {message_output.printable_line(', '.join(job.checkpoints))}", err=True)
     if job.progress is not None:
-        echo(f"saved progress: {message_output.one_line(job.progress)}", err=True)
+        echo(f"saved progress: {message_output.printable_line(job.progress)}", err=True)
     if job.checkpoints or job.progress is not None:
         confirm("They were saved for the old body, and --drop-checkpoints drops them. Send with them?", yes)

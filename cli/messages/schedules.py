@@ -243,7 +243,7 @@ def _print_schedule(
     rows += [("next", _format_next_tick(schedule)), ("last", format_utc(schedule["last_at_ms"]))]
     rows += [(name, format_value(schedule[name])) for name in ("ticks", "skipped")]
     rows += [("not sent", format_value(schedule["failed"])), ("failure", format_value(schedule["failure"]))]
-    print_table([*rows, ("message", message_output.one_line(schedule["message"]["body"]))])
+    print_table([*rows, ("message", message_output.printable_line(schedule["message"]["body"]))])
     if latest is not None:
         _print_runs(latest)
     for line in outcomes:

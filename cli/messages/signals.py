@@ -89,7 +89,12 @@ def _list(queue: str, prefix: str) -> None:
     if print_if_json({"signals": found}):
         return
     rows = [
-        (item.name, format_utc(item.expires_at_ms), _DELIVERED[item.delivered], message_output.one_line(item.value))
+        (
+            item.name,
+            format_utc(item.expires_at_ms),
+            _DELIVERED[item.delivered],
+            message_output.printable_line(item.value),
+        )
         for item in found
     ]
     if rows:

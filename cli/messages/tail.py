@@ -66,7 +66,7 @@ def _print_messages(messages: list[Message], missed: int) -> None:
     for message in messages:
         if not print_if_json(message_output.as_json(message)):
             when = Styled(f"{format_utc(message.enqueued_at_ms)}  {message.id}", dim=True)
-            echo(when, "  ", message_output.one_line(message.body))
+            echo(when, "  ", message_output.printable_line(message.body))
     if missed and wants_json():
         print_json({"missed": missed})
     elif missed:

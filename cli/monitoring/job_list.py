@@ -12,7 +12,7 @@ from raftq.cli.common.connection import call_cluster, print_if_json, queue_optio
 from raftq.cli.common.name_arguments import queue_option
 from raftq.cli.common.option_types import Number
 from raftq.cli.common.output import echo
-from raftq.cli.common.table_output import format_duration, format_utc, print_table
+from raftq.cli.common.table_output import format_seconds, format_utc, print_table
 from raftq.client.errors import NotFound
 from raftq.client.models import JobStatus, ListedJob
 from raftq.node.exit_codes import Exit, Fatal
@@ -24,7 +24,7 @@ _PAGE_JOBS = 500
 
 
 def _between(start_ms: int | None, end_ms: int | None) -> str:
-    return format_duration(None if start_ms is None or end_ms is None else max(end_ms - start_ms, 0) / 1000)
+    return format_seconds(None if start_ms is None or end_ms is None else max(end_ms - start_ms, 0) / 1000)
 
 
 def _signal(job: ListedJob) -> str | None:

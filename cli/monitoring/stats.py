@@ -11,7 +11,7 @@ from raftq.cli.common.connection import call_cluster, print_if_json, queue_optio
 from raftq.cli.common.name_arguments import queue_argument
 from raftq.cli.common.output import echo
 from raftq.cli.common.suggested_commands import suggest
-from raftq.cli.common.table_output import format_duration, format_pause, format_value, print_table
+from raftq.cli.common.table_output import format_pause, format_seconds, format_value, print_table
 from raftq.client.worker.idle_diagnostics import known_causes
 
 if TYPE_CHECKING:
@@ -58,7 +58,7 @@ def format_percentiles(percentiles: Mapping[str, float] | None) -> str:
     if percentiles is None:
         return "-"
     median, p99 = (
-        f"{seconds * 1000:.0f} ms" if seconds < 1 else format_duration(seconds)
+        f"{seconds * 1000:.0f} ms" if seconds < 1 else format_seconds(seconds)
         for seconds in (percentiles["p50"], percentiles["p99"])
     )
     return f"median {median}, p99 {p99} (last 5 minutes)"
@@ -75,7 +75,7 @@ def estimate_drain_time(counts: Mapping[str, Any], rates: Mapping[str, float]) -
     if not backlog or not ack_rate:
         return None
     if ack_rate > enqueue_rate:
-        return f"in about {format_duration(backlog / (ack_rate - enqueue_rate))}"
+        return f"in about {format_seconds(backlog / (ack_rate - enqueue_rate))}"
     return "never: it grows" if enqueue_rate > ack_rate else "never"
 
 
@@ -104,7 +104,7 @@ class QueueCounts(NamedTuple):
             *counts,
             format_rate(self.in_rate),
             format_rate(self.out_rate),
-            format_duration(self.oldest_seconds),
+            format_seconds(self.oldest_seconds),
         )
 
 

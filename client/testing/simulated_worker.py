@@ -41,7 +41,7 @@ from raftq.client.worker.delivery import CompletedAwaitable, HandlerDelivery, Re
 from raftq.client.worker.failures import queue_setup
 from raftq.client.worker.failures.circuit_breaker import CircuitBreaker, CircuitBreakers
 from raftq.client.worker.failures.decision import Decision, decide
-from raftq.client.worker.failures.failure_log import one_line
+from raftq.client.worker.failures.failure_log import failure_text
 from raftq.client.worker.handler import Handler
 from raftq.client.worker.kind_routing import select_handler
 from raftq.client.worker.lifespan import LifespanRunner
@@ -479,7 +479,7 @@ class SimulatedWorker:
     def _fail(
         self, job: Job, handler: Handler, error: BaseException, decision: Decision, traceback: str | None
     ) -> None:
-        reason = one_line(error)
+        reason = failure_text(error)
         dead_queue = self._dead_queue(job)
         if not self._follow_failures:
             job.failures = job.failures + 1

@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftq.cli.common.table_output import Table, format_duration, format_rows
+from raftq.cli.common.table_output import Table, format_rows, format_seconds
 
 ROWS = [("queue", "ready"), ("a-long-name-of-a-queue", "1,000"), ("b", "-")]
 
@@ -41,4 +41,4 @@ def test_a_table_fits_the_terminal(width: int) -> None:
     [(None, "-"), (0.04, "0.0 s"), (9.94, "9.9 s"), (119, "119 s"), (121, "2 m"), (7300, "2 h"), (1e6, "12 d")],
 )
 def test_an_age_is_short(seconds: float | None, text: str) -> None:
-    assert format_duration(seconds) == text
+    assert format_seconds(seconds) == text

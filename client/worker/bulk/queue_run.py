@@ -31,7 +31,7 @@ from raftq.client.worker.concurrency_limit import ConcurrencyLimit
 from raftq.client.worker.failures import circuit_breaker
 from raftq.client.worker.failures.circuit_breaker import START_INTERVAL_SECONDS, CircuitBreaker
 from raftq.client.worker.failures.decision import DeliveryOutcome
-from raftq.client.worker.failures.failure_log import one_line
+from raftq.client.worker.failures.failure_log import failure_text
 from raftq.client.worker.failures.poison import may_have_crashed
 from raftq.client.worker.handler import Handler
 from raftq.client.worker.handler_context import HandlerContext
@@ -329,7 +329,7 @@ class BulkQueueRun:
             if (now := asyncio.get_running_loop().time()) >= self._split_logged_at + SPLIT_LOG_INTERVAL_SECONDS:
                 self._split_logged_at = now
                 _log.warning(
-                    "%s failed with %d messages, which are split: %s", handler.name, len(call), one_line(error)
+                    "%s failed with %d messages, which are split: %s", handler.name, len(call), failure_text(error)
                 )
             return []
         return self._settle(call, outcomes, record_outcomes(breaker, deliveries, outcomes))

@@ -32,7 +32,7 @@ from raftq.client.log import Log
 from raftq.client.pauses import requested_pause_seconds
 from raftq.client.worker.delivery import Rejected
 from raftq.client.worker.failures.decision import RELEASE_SECONDS_MAX, release_seconds
-from raftq.client.worker.failures.failure_log import one_line
+from raftq.client.worker.failures.failure_log import failure_text
 
 #: The breaker opens when this many messages in a row fail at their first attempt.
 FAILURES_TO_OPEN = 5
@@ -296,7 +296,7 @@ class CircuitBreaker:
                 "%s suspects an outage: no job has succeeded since a message first failed, which now fails with %s. "
                 "Until a job succeeds, for at most %g s, such messages are released without using up their retries",
                 self,
-                one_line(error),
+                failure_text(error),
                 self._seconds,
             )
 
@@ -306,7 +306,7 @@ class CircuitBreaker:
         self._is_reopened = any(self._failures.values())
         if not self._is_reopened:
             self._opened_at = now
-        self._opening_error = one_line(error)
+        self._opening_error = failure_text(error)
         self._is_unlogged = True
         self.next_start_at = now + START_INTERVAL_SECONDS
 

@@ -54,7 +54,7 @@ class FailureLog:
             return
         has_trace = (is_new or not is_retried) and not isinstance(error, Rejected | JobCrashed)
         trace = error if has_trace else None
-        _log.log(level, "%s failed: %s", label(delivery), one_line(error), exc_info=_exc_info(trace))
+        _log.log(level, "%s failed: %s", label(delivery), failure_text(error), exc_info=_exc_info(trace))
 
     def log_stuck(self, delivery: Delivery, reason: str, error: BaseException | None) -> None:
         """Log an error, once per message, that the message keeps failing and will be retried forever."""
@@ -124,10 +124,10 @@ def label(delivery: Delivery) -> str:
     return f"message {delivery.id} of {delivery.queue}, delivery {delivery.deliveries}"
 
 
-def one_line(error: BaseException) -> str:
+def failure_text(error: BaseException) -> str:
     """Return the exception's type and message in one line. For Rejected, return only the message."""
     if isinstance(error, BaseExceptionGroup) and errors.is_rejection(error):
-        return "; ".join(map(one_line, error.exceptions))
+        return "; ".join(map(failure_text, error.exceptions))
     text = errors.one_line(error)
     return text.partition(": ")[2] or text if isinstance(error, Rejected) else text
 
