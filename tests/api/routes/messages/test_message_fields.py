@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+import raftq
 from raftq.api.http.request_schemas import MessageRequest
 from raftq.api.http.responses import JSON, MSGPACK
+from raftq.client.files import line_format
+from raftq.client.models import LeasedMessage
+from raftq.testing import Recorder
 from tests.api.conftest import Client
 
 #: A sample value for each message field that responses show.
@@ -64,7 +69,7 @@ def check(messages: list[dict[str, Any]], count: int, name: str) -> None:
     assert len(messages) == count
     for message in messages:
         assert name in message, (
-            f"{name} was lost, perhaps in `packed` or `plain` of api/routes/messages/message_content.py: {message}"
+            f"{name} was lost, perhaps in `pack` or `pack_plain` of api/routes/messages/message_content.py: {message}"
         )
         value = message[name]
         if name == "attributes":  # a schedule's tick adds attributes of its own
@@ -92,6 +97,23 @@ async def test_every_response_shows_the_field(client: Client, name: str) -> None
     client.replica.later(0.1)
     redriven = await client.lease(max=100)
     check([message for message in redriven if message["body"] != "another"], count, name)
+
+
+@each_field
+def test_the_recorder_delivers_the_field(raftq_recorder: Recorder, name: str) -> None:
+    def read_field(delivery: raftq.SyncDelivery) -> Any:
+        return getattr(delivery, name)
+
+    with raftq.Client() as producer:
+        producer.queue("jobs").enqueue(**{"body": 1, name: SHOWN[name]})
+    [message] = raftq_recorder.messages
+    assert message.run(read_field) == SHOWN[name], "add it to RecordedMessage.delivery"
+
+
+@each_field
+def test_a_file_of_json_lines_keeps_the_field(name: str) -> None:
+    line = line_format.to_json_line(LeasedMessage(id="1-0-0", receipt="", fence=1, **{"body": 1, name: SHOWN[name]}))
+    assert json.loads(line.content).get(name) == SHOWN[name], "add it to to_json_line"
 
 
 async def test_of_messages_with_one_key_the_last_stays_and_with_one_id_the_first(client: Client) -> None:
