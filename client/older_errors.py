@@ -1,4 +1,7 @@
-"""Reads the error sentences of nodes up to 0.6.0. The rest of the client reads only the fields of an error."""
+"""Errors of older nodes: says which release a feature needs, and reads the error sentences of nodes up to 0.6.0.
+
+The rest of the client reads only the fields of an error.
+"""
 
 from __future__ import annotations
 
@@ -14,16 +17,22 @@ _SENTENCES: dict[int, tuple[str, dict[str, Any]]] = {
     429: (r"max_bytes is (?P<max_bytes>\d+), the queue has \d+, and (?P<new_bytes>\d+) more would come", {}),
 }
 
+
+def needs_release(feature: str, release: str) -> str:
+    """Return the error message for a node that is too old. `feature` is a singular, such as "Cancelling a batch"."""
+    return f"{feature} needs raftq {release}: upgrade every node"
+
+
 #: Regex and replacement for the error with which an older node refuses the unknown setting `max_leased`. The node's own
 #: text would suggest another setting, which has a different meaning.
-OLDER_NODE_HINT = (r"^max_leased: there is no such field.*", "max_leased needs raftq 0.5.0: upgrade every node")
+OLDER_NODE_HINT = (r"^max_leased: there is no such field.*", needs_release("max_leased", "0.5.0"))
 #: All such pairs, for Python programs.
 UPGRADE_HINTS = (
     OLDER_NODE_HINT,
-    (r"^seconds: there is no such field$", "a pause with `seconds` needs raftq 0.5.0: upgrade every node"),
+    (r"^seconds: there is no such field$", needs_release("a pause with `seconds`", "0.5.0")),
     (
         r"^(progress has [\d,]+ bytes as JSON, and may have 1,024).*",
-        r"\1: larger progress and checkpoints need raftq 0.6.0. Finish the upgrade of every node",
+        needs_release(r"\1. Larger progress or a checkpoint", "0.6.0"),
     ),
 )
 

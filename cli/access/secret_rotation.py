@@ -22,6 +22,7 @@ from raftq.cli.common.output import echo
 from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.common.table_output import print_table
 from raftq.client.errors import Refused
+from raftq.client.older_errors import needs_release
 from raftq.node.credentials.secret_file import UnusableFile
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.local.local_credentials import new_secret
@@ -208,7 +209,7 @@ def _query(file: Path, secrets: ClusterSecrets, wait_seconds: float) -> SecretSt
             except Refused as error:
                 if error.status != 404:
                     raise
-                raise Fatal(Exit.REFUSED, "this node is too old to rotate the secret: upgrade all nodes") from error
+                raise Fatal(Exit.REFUSED, needs_release("rotating the secret", "0.5.0")) from error
             if not find_obstacles(file, secrets, found) or time.monotonic() >= deadline:
                 return found
             await asyncio.sleep(_POLL_SECONDS)

@@ -13,6 +13,7 @@ from raftq.cli.common.output import echo
 from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.common.table_output import format_seconds, print_table
 from raftq.client.models import Cluster, Verification
+from raftq.client.older_errors import needs_release
 from raftq.node.exit_codes import Exit, Fatal
 
 if TYPE_CHECKING:
@@ -59,7 +60,8 @@ async def _run(client: AsyncClient) -> Verification:
     cluster = await client.cluster(of_leader=True)
     if older := [node.id for node in cluster.nodes if node.id == cluster.leader and _is_older(node.version)]:
         advice = "transfer the leadership to an upgraded node, or compare the digests of GET /v1/cluster/digest"
-        raise Fatal(Exit.REFUSED, f"the leader {older[0]} is older than 0.5.0, and cannot verify: {advice}")
+        problem = needs_release(f"a verification by the leader {older[0]}", "0.5.0")
+        raise Fatal(Exit.REFUSED, f"{problem}, {advice}")
     index = await client.start_verification()
     idle_polls = 0
     while idle_polls < _IDLE_POLLS_MAX:

@@ -22,6 +22,7 @@ from raftq.cli.messages.body_argument import BodyCommand
 from raftq.cli.messages.message_options import new_message, single_message_options
 from raftq.client.errors import NotFound, Refused
 from raftq.client.models import ScheduleRuns
+from raftq.client.older_errors import needs_release
 from raftq.common.terminals import escape_unprintable
 from raftq.node.exit_codes import Exit, Fatal
 
@@ -189,7 +190,7 @@ async def _require_0_5(request: Awaitable[_T], advice: str) -> _T:
     except NotFound as error:
         if not error.type.endswith("/not-found"):
             raise
-        raise Fatal(Exit.REFUSED, f"this needs 0.5.0 on every node: upgrade the older nodes. {advice}") from error
+        raise Fatal(Exit.REFUSED, f"{needs_release('this command', '0.5.0')}. {advice}") from error
 
 
 @schedules.command()

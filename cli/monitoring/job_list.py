@@ -15,6 +15,7 @@ from raftq.cli.common.output import echo
 from raftq.cli.common.table_output import format_seconds, format_utc, print_table
 from raftq.client.errors import NotFound
 from raftq.client.models import JobStatus, ListedJob
+from raftq.client.older_errors import needs_release
 from raftq.node.exit_codes import Exit, Fatal
 
 if TYPE_CHECKING:
@@ -133,7 +134,7 @@ async def _read(client: AsyncClient, state: JobStatus, limit: int, filters: dict
             page = await client.list_jobs(state, limit=min(count, _PAGE_JOBS), cursor=cursor, **filters)
         except NotFound as error:
             if error.type.endswith("/not-found"):  # the route is missing, not the queue
-                raise Fatal(Exit.REFUSED, "`raftq jobs` needs 0.8.0 on every node: upgrade the older nodes") from error
+                raise Fatal(Exit.REFUSED, needs_release("`raftq jobs`", "0.8.0")) from error
             raise
         found = sorted(found + page.jobs, key=STATES[state].order)
         is_complete &= len(found) <= limit

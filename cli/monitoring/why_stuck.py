@@ -21,6 +21,7 @@ from raftq.cli.common.suggested_commands import complete_commands, suggest
 from raftq.cli.common.table_output import format_utc, terminal_width
 from raftq.client.errors import NotFound, RaftqError
 from raftq.client.models import Cause, Causes
+from raftq.client.older_errors import needs_release
 from raftq.client.validation import queue_name
 from raftq.common.terminals import escape_unprintable
 from raftq.node.exit_codes import Exit, Fatal
@@ -71,7 +72,7 @@ def why(queue: str | None, mute: Sequence[str], unmute: Sequence[str]) -> None:
             response = await client.read(path, Causes)
         except NotFound as error:
             if error.type.endswith("/not-found"):  # the route is missing, not the queue
-                raise Fatal(Exit.REFUSED, "this node is older than `raftq why`: upgrade it, or ask another") from error
+                raise Fatal(Exit.REFUSED, f"{needs_release('`raftq why`', '0.3.0')}, or ask a newer node") from error
             raise
         if queue is None and [(cause.type, cause.level) for cause in response.causes] == [("reseed", "stuck")]:
             # This may come from the node with the empty folder, which knows nothing about the others.

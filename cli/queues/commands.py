@@ -31,6 +31,7 @@ from raftq.cli.queues.consumers import consumers
 from raftq.cli.queues.queue_setting_options import settings_options, to_api_settings
 from raftq.cli.queues.redrive import redrive
 from raftq.client.errors import NotFound, Refused, unknown_field
+from raftq.client.older_errors import needs_release
 from raftq.client.validation import queue_name
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.requests import DELAY_SECONDS_MAX, ArchiveMode
@@ -223,8 +224,8 @@ def pause(queue: str, seconds: float | None, group: str | None) -> None:
         except Refused as error:
             if unknown_field(error) != "seconds":
                 raise
-            advice = "upgrade the older nodes, or leave it out and resume the queue yourself"
-            raise Fatal(Exit.REFUSED, f"--for needs 0.5.0 on every node: {advice}") from error
+            advice = "leave out --for and resume the queue yourself"
+            raise Fatal(Exit.REFUSED, f"{needs_release('--for', '0.5.0')}, or {advice}") from error
 
     settings = call_cluster(request, hints=_HINTS)
     if group is not None:

@@ -285,7 +285,7 @@ async def test_a_node_that_cannot_pause_schedules_is_called_too_old(
 
     monkeypatch.setattr(AsyncClient, f"{action}_schedule", no_route)
     ended = await raftq("schedules", action, "pulse")
-    assert (ended.code, "needs 0.5.0 on every node" in ended.error) == (Exit.REFUSED, True)
+    assert (ended.code, "needs raftq 0.5.0: upgrade every node" in ended.error) == (Exit.REFUSED, True)
 
 
 async def test_a_redrive_of_a_partitioned_queue_asks_for_a_partition(raftq: Raftq) -> None:

@@ -119,7 +119,7 @@ async def test_an_older_node_is_named(raftq: Raftq, monkeypatch: pytest.MonkeyPa
     """It has no such route."""
     monkeypatch.setattr(why_stuck, "queue_name", lambda _: "jobs/none")
     ended = await raftq("why", "jobs")
-    assert (ended.code, "older than `raftq why`" in ended.error) == (Exit.REFUSED, True)
+    assert (ended.code, "`raftq why` needs raftq 0.3.0" in ended.error) == (Exit.REFUSED, True)
 
 
 @pytest.mark.parametrize("kind", TEMPLATES)

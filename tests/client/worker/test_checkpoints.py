@@ -330,7 +330,7 @@ async def test_an_old_leader_that_refuses_the_size_names_the_upgrade(
     monkeypatch.setattr(settlements, "PROGRESS_BYTES_MAX", 1024)
 
     async def job(delivery: Delivery) -> list[str]:
-        with pytest.raises(Rejected, match=r"'large' cannot be saved.*Finish the upgrade"):
+        with pytest.raises(Rejected, match=r"'large' cannot be saved.*upgrade every node"):
             await acheckpoint("large", str, "x" * 2000)
         await acheckpoint("small", int)
         return (await client.job(QUEUE, delivery.id)).checkpoints
