@@ -458,7 +458,9 @@ class _Prefetcher:
         if self.max_leased is not None:  # the request would take the freed lease from the long poll whose turn it is
             return None
         is_small = max(count, self.request_size_min, self._prefetch_target) <= CARRY_MESSAGES_MAX
-        return self._client.leases.take_acks(self._queue) if is_small and self._client._ack_field.is_likely else None
+        if is_small and self._client._ack_field.is_likely:
+            return self._client.leases.take_acks(self._queue)
+        return None
 
     async def _fetch(self, count: int, acks: CarriedAcks | None) -> None:
         """Lease up to `count` messages, retrying with the same request id until a node responds. Raises Refused."""
@@ -476,7 +478,9 @@ class _Prefetcher:
         wait_seconds = 0.0 if self.short_poll else min(WAIT_SECONDS, self._lease_seconds * WAIT_FRACTION)
         pause_seconds = PAUSE_SECONDS
         with self._client.leases.guard_request(self._queue, request.sent_at, arguments):
-            messages = None if acks is None else await self._lease_with_acks(request, acks)
+            messages = None
+            if acks is not None:
+                messages = await self._lease_with_acks(request, acks)
             while messages is None:
                 try:
                     messages = await self._lease(request, wait_seconds=wait_seconds)
@@ -484,7 +488,9 @@ class _Prefetcher:
                     _log.warning(f"cannot lease messages of {self._queue}, retrying: {error}")
                     await asyncio.sleep(pause_seconds)
                     pause_seconds = min(pause_seconds * 2, PAUSE_SECONDS_MAX)
-        seconds = asyncio.get_running_loop().time() - request.sent_at if len(messages) == count else 0.0
+        seconds = 0.0
+        if len(messages) == count:  # a request that got fewer messages may have waited for them
+            seconds = asyncio.get_running_loop().time() - request.sent_at
         self._request_seconds = self._request_seconds[1], seconds
         await self._buffer(request, messages)
         self._request = None
@@ -514,7 +520,8 @@ class _Prefetcher:
         now = asyncio.get_running_loop().time()
         sent_at = request.sent_at - (leases.check_suspension() - request.suspended_seconds)
         is_late = now - sent_at > self._lease_seconds * LATE_FRACTION
-        until = (now if is_late else sent_at) + self._lease_seconds
+        leased_at = now if is_late else sent_at
+        until = leased_at + self._lease_seconds
         # True if this request leased extra messages to prefetch, but the response shows that `max_leased` has been set
         # on the queue meanwhile. The extra messages would use up that limit, so they are released below.
         has_surplus = False

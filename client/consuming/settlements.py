@@ -163,8 +163,9 @@ class _ActionCoalescer(Coalescer[_Call]):
         except Exception as error:
             # A node refuses a request with receipts from before and after a purge or a deletion of the queue.
             by_lease: dict[str, list[_Call]] = {}
-            for call in calls if isinstance(error, Refused) and error.fields.get("field") == "receipts" else ():
-                by_lease.setdefault(call.receipt.rpartition(".")[0], []).append(call)
+            if isinstance(error, Refused) and error.fields.get("field") == "receipts":
+                for call in calls:
+                    by_lease.setdefault(call.receipt.rpartition(".")[0], []).append(call)
             if len(by_lease) > 1:
                 await asyncio.gather(*map(self.send, by_lease.values()))
             elif len(calls) > 1 and isinstance(error, Refused) and error.status == 413 and is_foreign(error):
