@@ -57,7 +57,8 @@ class RateLimitedLog:
 
     def warning(self, text: str, example: str = "") -> None:
         """`example` is appended to the text. Warnings that differ only in it count as repeated."""
-        now, earlier = time.monotonic(), self._logged_at.copy()  # another thread may add a warning meanwhile
+        now = time.monotonic()
+        earlier = self._logged_at.copy()  # another thread may add a warning meanwhile
         self._logged_at = {logged: at for logged, at in earlier.items() if now - at < REPEAT_SECONDS}
         if text not in self._logged_at:
             self._logged_at[text] = now

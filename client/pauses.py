@@ -51,7 +51,8 @@ class PauseQueue(Exception):
     _only_group = False
 
     def __init__(self, seconds: PauseLength | None = None, *, group: bool = False) -> None:
-        self.seconds, self._only_group = pause_length_seconds(seconds), bool(group)
+        self.seconds = pause_length_seconds(seconds)
+        self._only_group = bool(group)
         super().__init__(f"pause the {'group' if group else 'queue'} for {self.seconds:g} s")
 
     def __reduce__(self) -> tuple[Any, ...]:

@@ -90,7 +90,8 @@ def json_message(line: bytes) -> NewMessage:
     The JSON text of the body is preserved. Raises ValueError.
     """
     decoded = _json_message.decode(line)
-    text, encoding = bytes(decoded.body), decoded.encoding
+    text = bytes(decoded.body)
+    encoding = decoded.encoding
     body = text.decode() if encoding is None else msgspec.json.decode(text, type=str)
     fields = structs.asdict(decoded) | {"attributes": decoded.attributes or {}}
     if encoding == "base64":

@@ -87,7 +87,8 @@ def check_spool(lines: SpooledLines, spool: Path) -> None:
     if spool.is_file():
         with spool.open("rb") as file:
             while block := file.read(_BLOCK_BYTES):
-                crc, length = zlib.crc32(block, crc), length + len(block)
+                crc = zlib.crc32(block, crc)
+                length = length + len(block)
     if (crc, length) != (lines.crc, sum(lines.lengths)):
         count = f"{len(lines.lengths):,} leased lines"
         raise FileRefused(f"{spool} has changed or is missing: restore it, since it contains {count}")
@@ -100,7 +101,10 @@ class Spooler:
     """
 
     def __init__(self, client: AsyncClient, queue: str, spool: Path, lease_seconds: float, *, json_lines: bool) -> None:
-        self._client, self._queue, self._spool, self._lease_seconds = client, queue, spool, lease_seconds
+        self._client = client
+        self._queue = queue
+        self._spool = spool
+        self._lease_seconds = lease_seconds
         self._json_lines = json_lines
 
     async def write(self, leased: Sequence[LeasedMessage]) -> SpooledLines | None:
@@ -186,7 +190,8 @@ async def _parts(client: AsyncClient, pointer: Pointer) -> AsyncIterator[bytes]:
         except NotFound as error:
             raise _PartsMissing from error
         for message in page.messages:
-            count, line_bytes = count + 1, line_bytes + len(message.body)
+            count = count + 1
+            line_bytes = line_bytes + len(message.body)
             yield message.body
         cursor = page.cursor
         if cursor is None:
@@ -261,7 +266,8 @@ class OutputFile:
         """Raises FileRefused if the file was moved or replaced, or if its size is not between `offset` and
         `offset + spooled_bytes`.
         """
-        stat, changed = os.fstat(self._fd), ""
+        stat = os.fstat(self._fd)
+        changed = ""
         if not self.path.exists() or not os.path.samestat(stat, self.path.stat()):
             changed = f"{self.path} was moved or replaced while raftq read wrote it"
         elif not offset <= stat.st_size <= offset + spooled_bytes:

@@ -111,13 +111,18 @@ class FileReader:
         progress: Callable[[int, int], None] = lambda _offset, _lines: None,
         reached: Callable[[str], None] = lambda _: None,
     ) -> None:
-        self._client, self._queue, self._path = client, queue_name(queue), path
+        self._client = client
+        self._queue = queue_name(queue)
+        self._path = path
         self._qualified_queue = qualified_name(client.namespace, queue)
         self._until_empty = math.inf if until_empty is None else until_empty
-        self._lease_seconds, self._lines_max = lease_seconds, lines_max
-        self._progress, self._on_step = progress, reached
+        self._lease_seconds = lease_seconds
+        self._lines_max = lines_max
+        self._progress = progress
+        self._on_step = reached
         self._spool = path.with_name(path.name + ".raftq-read.lines")
-        self._json_lines, self._has_warned = json_lines, False
+        self._json_lines = json_lines
+        self._has_warned = False
         self._spooler = Spooler(client, queue, self._spool, lease_seconds, json_lines=json_lines)
         self._stop = asyncio.Event()
 
@@ -175,7 +180,8 @@ class FileReader:
         """Finish the work of an earlier process that was interrupted: ack the lines that it had spooled, and append
         them to the file.
         """
-        state, spooled = self._state, self._state.spooled
+        state = self._state
+        spooled = self._state.spooled
         self._output.check(state.offset, sum(spooled.lengths) + len(spooled.lengths) if spooled else 0)
         if spooled is not None:
             if time.time() - state.saved_at > RESUME_SECONDS_MAX:

@@ -64,7 +64,8 @@ class Sidecar(Generic[State]):
             os.close(fd)
             raise
         os.close(self._fd)
-        self._fd, self.state = fd, state
+        self._fd = fd
+        self.state = state
 
     def close(self) -> None:
         os.close(self._fd)

@@ -35,8 +35,10 @@ from raftq.client.log import Log
 
 #: Formats and byte offsets for updating a single field of a lease's record in shared memory (`HELD`): the lease number,
 #: the expiry time, and the time after which the lease is no longer extended.
-_NUMBER, _TIME = Struct("<Q"), Struct("<d")
-_UNTIL_AT, _LIMIT_AT = 8, 16
+_NUMBER = Struct("<Q")
+_TIME = Struct("<d")
+_UNTIL_AT = 8
+_LIMIT_AT = 16
 
 
 class GuardSlot(NamedTuple):
@@ -244,7 +246,8 @@ class _NativeProcess:
     def __init__(self, command: list[str], file: int, monkey: Any) -> None:
         spawn, self._waitpid = monkey.get_original("os", ["posix_spawn", "waitpid"])
         reader, writer = os.pipe()
-        self.stdin, self._has_exited = FileIO(writer, "w"), False
+        self.stdin = FileIO(writer, "w")
+        self._has_exited = False
         inherited = max(reader, file, 2) + 1
         actions = [
             (os.POSIX_SPAWN_DUP2, file, inherited),

@@ -126,7 +126,9 @@ class Guard:
         #: whose messages this process has already released.
         self._gone: set[int] = set()
         #: The parts of the header `Rq-Attempt`, see `connection/attempt_ids.py`.
-        self._epoch, self._attempt_id, self._attempt_number = 0, os.urandom(8).hex(), 0
+        self._epoch = 0
+        self._attempt_id = os.urandom(8).hex()
+        self._attempt_number = 0
         #: The start of the parent's block at the last check, and the start of the last block that was reported.
         self._blocked_since: float | None = None
         self._reported_since: float | None = None
@@ -235,7 +237,8 @@ class Guard:
                 break
             self._epoch = json.loads(response_body).get("epoch", 0)
         if status == 200:
-            self._attempt_id, self._attempt_number = os.urandom(8).hex(), 0
+            self._attempt_id = os.urandom(8).hex()
+            self._attempt_number = 0
         return status, response_body
 
     def _post(self, url: str, path: str, body: str, seconds: float, headers: dict[str, str]) -> tuple[int, bytes]:
