@@ -78,7 +78,8 @@ def last_overload(owner: type, name: str) -> Any:
 
 def data_types(listed: list[Any]) -> list[type]:
     """Return the structs and typed dicts that the listed classes take or return, and that are not listed themselves."""
-    found, pending = set(), list(listed)
+    found = set()
+    pending = list(listed)
     while pending:
         owner = pending.pop()
         methods = [getattr(member, "fget", member) for member in members(owner).values()]
