@@ -44,8 +44,21 @@ class AttemptIds:
     def take(self, request_id: str | None = None) -> AttemptId:
         if request_id in self._reserved:
             return self._reserved.pop(request_id)
-        ids = self._abandoned or self._free
-        return ids.pop() if ids else AttemptId()
+        if self._abandoned:
+            return self._abandoned.pop()
+        return self.take_free()
+
+    def take_free(self) -> AttemptId:
+        """Return an id that revokes nothing. Any thread may take such an id, and give it back unchanged."""
+        try:
+            return self._free.pop()
+        except IndexError:
+            return AttemptId()
+
+    @property
+    def has_abandoned(self) -> bool:
+        """Whether the next write must revoke the attempts of a write that gave up."""
+        return bool(self._abandoned)
 
     def give_back(self, attempt: AttemptId, reserved_for: str | None = None) -> None:
         if not attempt.number:

@@ -198,7 +198,10 @@ class Discovery:
 
     @property
     def is_update_due(self) -> bool:
-        return asyncio.get_running_loop().time() >= self._refresh_at
+        return self.is_update_due_at(asyncio.get_running_loop().time())
+
+    def is_update_due_at(self, loop_time: float) -> bool:
+        return loop_time >= self._refresh_at
 
     async def update_members(self, seed_probe: Probe | None = None) -> None:
         """Update the node list by querying one node, and probe the unreachable nodes again.

@@ -48,7 +48,7 @@ ROUNDS_MAX = 20
 
 
 class Abandoned(Lost):
-    """The detector has ended an attempt, and has told `Discovery` where to send the next one."""
+    """The client itself has ended an attempt, and `Discovery` already knows where to send the next one."""
 
 
 @dataclass

@@ -5,14 +5,30 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from typing import NoReturn
+from collections.abc import Callable
+from typing import NoReturn, Protocol
 
 from raftq.client.connection.api_request import ApiRequest, AttemptFailure
+from raftq.client.connection.attempt_ids import AttemptId
+from raftq.client.connection.transport import Response
 from raftq.client.errors import OutcomeUnknown, Refused, Unavailable
 
 #: Time reserved for the response to the last attempt: this many seconds, or this fraction of a shorter timeout.
 _LAST_ATTEMPT_SECONDS = 1.0
 _LAST_ATTEMPT_FRACTION = 0.25
+
+
+class BegunAttempt(Protocol):
+    """A first attempt that a blocking caller has sent from its own thread. See `direct_attempt`."""
+
+    url: str
+    attempt_id: AttemptId
+    #: In wall time.
+    began_at: float
+
+    async def finish(self, seconds: float, on_unusual_response: Callable[[], None]) -> Response:
+        """Wait for the response. Raises Lost."""
+        ...
 
 
 class RetryState:
@@ -47,6 +63,8 @@ class RetryState:
         self.reason: str | None = None
         #: Timer that logs the warning about a slow operation.
         self.timer: asyncio.TimerHandle | None = None
+        #: The next attempt, if a blocking caller has already sent it.
+        self.begun: BegunAttempt | None = None
 
     def attempt_timeout(self) -> float:
         """Return the maximum duration of the next attempt, in seconds."""

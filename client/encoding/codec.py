@@ -98,9 +98,14 @@ class PayloadCodec:
 
     def encode(self, request: Any) -> bytes:
         """Encode a request or a message as msgpack. Raises TypeError or ValueError for values that cannot be sent."""
+        if self.has_codec_for(request) and not self.is_suspended:
+            request = self._with_encoded(request)
+        return body_encoding.encode(request)
+
+    def has_codec_for(self, request: Any) -> bool:
+        """Return whether this client, or the handler of a message in the request, has a codec."""
         found = recipients(request, sender_has_codec=self.codec is not None)
-        has_codec = self.codec is not None or any(recipient.codec is not None for recipient in found)
-        return body_encoding.encode(self._with_encoded(request) if has_codec and not self.is_suspended else request)
+        return self.codec is not None or any(recipient.codec is not None for recipient in found)
 
     def for_body(self, attributes: object) -> PayloadCodec:
         """Return the coding for the body of the message with these attributes."""

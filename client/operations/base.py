@@ -71,13 +71,21 @@ class BaseOperations(ABC):
         if isinstance(value, Mapping):
             check_fields(value)
         await self._check_recipients(value)
-        body = api_request.body if value is None else self._coding.encode(value)
-        api_request = api_request._replace(body=body)
+        if value is not None:
+            api_request = api_request._replace(body=self._coding.encode(value))
+        response = await self._caller.call(self._with_text_bodies(api_request))
+        return self._coding.decode(decode_response(response, kind))
+
+    def _with_text_bodies(self, api_request: ApiRequest) -> ApiRequest:
+        """Convert the bodies of new messages to JSON text, which spares the leader that work."""
         has_messages = api_request.path.endswith(("/messages", "/transactions")) and api_request.method == "POST"
         is_for_node = api_request.content_type == MSGPACK and not self._coding.is_suspended
-        if body and has_messages and is_for_node and (converted := with_text_bodies(body)):
-            api_request = api_request._replace(body=converted, fallback_body=body)
-        return self._coding.decode(decode_response(await self._caller.call(api_request), kind))
+        if not api_request.body or not has_messages or not is_for_node:
+            return api_request
+        converted = with_text_bodies(api_request.body)
+        if not converted:
+            return api_request
+        return api_request._replace(body=converted, fallback_body=api_request.body)
 
     async def _list(self, path: str, field: str, kind: type[T], consistency: Consistency, **query: Any) -> list[T]:
         """Fetch all pages of a listing and return their items. `field` is the key of the items in each page."""

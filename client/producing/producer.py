@@ -25,6 +25,8 @@ from raftq.client.validation import check_seconds
 #: Sends encoded messages to a queue in one request. The last argument is a deadline in event loop time. Raises Busy at
 #: once, without retrying, if a request with several messages does not fit into the queue.
 Send = Callable[[str, list[msgspec.Raw], float], Awaitable[list[EnqueuedMessage]]]
+#: Continues a request that was already sent, until a deadline in event loop time.
+Resume = Callable[[float], Awaitable[list[EnqueuedMessage]]]
 
 #: Messages share a request only if they were submitted within this many seconds of each other. A request has a single
 #: deadline, which must be close to the deadline of each call.
@@ -54,6 +56,30 @@ class _Call(PendingCall):
     message: msgspec.Raw
     #: Event loop time at which the call times out.
     deadline: float
+    #: Set for an adopted `DirectCall`, whose request is already on its way.
+    resume: Resume | None = None
+
+
+class DirectCall(msgspec.Struct, eq=False):
+    """An enqueue whose first attempt a blocking caller sends from its own thread."""
+
+    queue: str
+    #: Event loop time at which the call times out.
+    deadline: float
+    #: Gets the result, if the event loop adopts the call.
+    future: asyncio.Future[EnqueuedMessage]
+    resume: Resume
+    #: Called in the event loop when the caller no longer waits on its socket.
+    on_handover: Callable[[], None]
+
+    async def result(self) -> EnqueuedMessage:
+        return await self.future
+
+    def ignore_result(self) -> None:
+        """Keep asyncio from logging an error that no caller waits for."""
+        self.future.cancel()
+        if not self.future.cancelled():
+            self.future.exception()
 
 
 class Producer:
@@ -64,19 +90,29 @@ class Producer:
     ) -> None:
         self._timeout_seconds, self._encode = timeout_seconds, encode
         self._is_closed = False
+        self._loop = asyncio.get_running_loop()
+        self._lingers = batching.linger_seconds > 0
+        #: The announced calls. Removal is atomic, and decides whether the caller or the event loop completes a call.
+        self._direct_calls: dict[DirectCall, bool] = {}
         #: Queue name -> its coalescer.
         self._coalescers: Coalescers[str, _Call] = Coalescers(lambda queue: _QueueCoalescer(queue, send, batching))
 
-    def enqueue(self, queue: str, message: NewMessage) -> asyncio.Future[EnqueuedMessage]:
-        """Add the message to its queue's next request.
+    def enqueue(
+        self, queue: str, message: NewMessage, encoded: msgspec.Raw | None = None
+    ) -> asyncio.Future[EnqueuedMessage]:
+        """Add the message to its queue's next request. Pass `encoded` if the message is already serialized.
 
         Raises TypeError for a body that cannot be sent, and RuntimeError after `close`. The returned future raises the
         errors of `AsyncClient.enqueue`.
         """
         if self._is_closed:
             raise RuntimeError(CLOSED)
-        encoded = msgspec.Raw(self._encode(message))
+        if encoded is None:
+            encoded = msgspec.Raw(self._encode(message))
         coalescer = self._coalescers[queue]
+        for earlier in self._direct_calls.copy():
+            if earlier.queue == queue:
+                self._adopt(earlier)
         future: asyncio.Future[EnqueuedMessage] = coalescer.loop.create_future()
         if message.batch is not None and message.dedup_id is not None:
             future.add_done_callback(partial(on_part_enqueued, queue, message))
@@ -89,7 +125,38 @@ class Producer:
     async def close(self) -> None:
         """Stop accepting messages, and wait until all pending calls have completed."""
         self._is_closed = True
+        for call in self._direct_calls.copy():
+            self._adopt(call)
         await self._coalescers.flush()
+
+    def would_send_at_once(self, queue: str) -> bool:
+        """In any thread: return whether a message for this queue would have nothing to wait for."""
+        return not (self._is_closed or self._lingers or queue in self._coalescers)
+
+    def create_direct_call(self, queue: str, resume: Resume, on_handover: Callable[[], None]) -> DirectCall:
+        deadline = self._loop.time() + self._timeout_seconds
+        return DirectCall(queue, deadline, self._loop.create_future(), resume, on_handover)
+
+    def announce(self, call: DirectCall) -> bool:
+        """In the calling thread: make later messages and `close` wait for the call. Return whether it may be sent."""
+        # Each side writes before it reads, so either this thread sees the event loop's work, or the loop sees the call.
+        self._direct_calls[call] = True
+        if self.would_send_at_once(call.queue):
+            return True
+        return not self.withdraw(call)  # an adopted call already has its turn
+
+    def withdraw(self, call: DirectCall) -> bool:
+        """In any thread: take back an announced call. Return False if the event loop has adopted it."""
+        return self._direct_calls.pop(call, False)
+
+    def take_over(self, call: DirectCall) -> None:
+        """Continue a call whose caller no longer waits on its socket. This may be repeated."""
+        self._adopt(call)
+        call.on_handover()
+
+    def _adopt(self, call: DirectCall) -> None:
+        if self.withdraw(call):
+            self._coalescers[call.queue].waiting.append(_Call(call.future, msgspec.Raw(), call.deadline, call.resume))
 
 
 class _QueueCoalescer(Coalescer[_Call]):
@@ -101,25 +168,31 @@ class _QueueCoalescer(Coalescer[_Call]):
         self._last_error: Unavailable | None = None
 
     def next_calls(self) -> list[_Call]:
+        if self.waiting[0].resume is not None:
+            return [self.waiting.popleft()]
         calls: list[_Call] = []
         size = 0
         latest = self.waiting[0].deadline + _AGE_SECONDS_MAX
         while self.waiting and len(calls) < self._calls_max and self.waiting[0].deadline <= latest:
             size += len(self.waiting[0].message)
-            if calls and size > self._bytes_max:
+            needs_next_request = size > self._bytes_max or self.waiting[0].resume is not None
+            if calls and needs_next_request:
                 break
             calls.append(self.waiting.popleft())
         return calls
 
     async def send(self, calls: list[_Call]) -> None:
-        now = self.loop.time()
-        too_late = self._last_error or Unavailable("the timeout ended before the message could be sent")
-        fail_calls([call for call in calls if call.deadline <= now], too_late)
-        calls = [call for call in calls if not call.future.done()]
+        resume = calls[0].resume
+        if resume is None:  # a request that is on its way needs an outcome, even if its call has ended
+            calls = self._drop_ended(calls)
         if not calls:
             return
         try:
-            self.set_results(calls, await self._send(self._queue, [call.message for call in calls], calls[-1].deadline))
+            if resume is None:
+                results = await self._send(self._queue, [call.message for call in calls], calls[-1].deadline)
+            else:
+                results = await resume(calls[0].deadline)
+            self.set_results(calls, results)
             self._last_error = None
         except Exception as error:
             self._last_error = first_error = error if isinstance(error, Unavailable) else None
@@ -133,6 +206,13 @@ class _QueueCoalescer(Coalescer[_Call]):
             self.deliver(len(self._undelivered))
             self._last_error = self._last_error or first_error
             await self.send(calls[middle:])
+
+    def _drop_ended(self, calls: list[_Call]) -> list[_Call]:
+        """Fail the calls that have timed out, and return the calls that still wait."""
+        now = self.loop.time()
+        too_late = self._last_error or Unavailable("the timeout ended before the message could be sent")
+        fail_calls([call for call in calls if call.deadline <= now], too_late)
+        return [call for call in calls if not call.future.done()]
 
 
 def _may_succeed_in_parts(error: Exception) -> bool:

@@ -1,5 +1,6 @@
 """The program that runs in each host. It enqueues at import, in a request, after a fork, from a logging handler and at
-exit. The file `calls` in the working directory gets a line for each call that has returned or raised.
+exit. The file `calls` in the working directory gets a line for each call that has returned or raised, and the
+file `direct` for each of them that its own thread has sent.
 """
 
 import asyncio
@@ -8,12 +9,15 @@ import logging
 import os
 import queue
 import threading
+import time
 import uuid
 from pathlib import Path
 
 from raftq import Client, Worker
+from raftq.client.connection.direct_attempt import DirectAttempt
 
 CALLS = Path("calls").absolute()
+DIRECT = Path("direct").absolute()
 worker, client = Worker(), Client()
 
 
@@ -25,8 +29,34 @@ def plain_job(body: str) -> None: ...
 async def async_job(body: str) -> None: ...
 
 
-def note(line):
-    with CALLS.open("a") as calls:
+@worker.handler("connect")
+def connect_job(body: str) -> None: ...
+
+
+def send_directly(attempt, send=DirectAttempt.send):
+    direct_requests.append(attempt.request.body)
+    return send(attempt)
+
+
+direct_requests = []
+DirectAttempt.send = send_directly
+
+
+def is_direct(body):
+    return any(body.encode() in request for request in direct_requests)
+
+
+def connect():
+    """Enqueue until both clients send from the calling thread, if the host allows that."""
+    for enqueue in connect_job.enqueue, client.queue("connect").enqueue:
+        body = uuid.uuid4().hex
+        while os.environ["SENDS_DIRECTLY"] and not is_direct(body):
+            enqueue(body)
+            time.sleep(0.01)
+
+
+def note(line, file=CALLS):
+    with file.open("a") as calls:
         calls.write(f"{line}\n")
 
 
@@ -39,6 +69,8 @@ def send(moment):
             note(f"raised {moment}: {error!r}")
         else:
             note(body)
+            if is_direct(body):
+                note(moment, DIRECT)
 
 
 class Alerts(logging.Handler):
@@ -55,6 +87,8 @@ def fork():
     if pid := os.fork():
         os.waitpid(pid, 0)
     else:
+        send("fork")
+        connect()
         send("fork")
         os._exit(0)
 
@@ -79,6 +113,8 @@ def drain_at_exit():
 
 
 def request():
+    send("request")
+    connect()
     send("request")
     log.warning("the order is late")
     fork()

@@ -54,10 +54,12 @@ LIBRARIES = {
     "Sentry": ("sentry_sdk", "-m libraries beside_sentry"),
     "OpenTelemetry": ("opentelemetry.instrumentation", "-m libraries beside_opentelemetry"),
 }
+#: The event loop sends all enqueues under gevent, if aiohttp is traced, and in a process that was uWSGI's master.
+INDIRECT = ("gunicorn gevent", "gevent", "Sentry", "OpenTelemetry", "uWSGI without a master")
 
 
 @pytest.fixture
-def host(raftq_server, tmp_path):
+def host(raftq_server, tmp_path, name):
     @contextmanager
     def running(needed, command):
         if not (shutil.which(needed) or importlib.util.find_spec(needed)):
@@ -65,6 +67,8 @@ def host(raftq_server, tmp_path):
         # Variables of the caller could make Sentry or OpenTelemetry send to a real service.
         environment = {name: os.environ[name] for name in ("PATH", "DEFECTS_OF_RAFTQ") if name in os.environ}
         environment |= {"RAFTQ_URL": raftq_server.url, "PYTHONPATH": str(Path(__file__).parent), "HOME": str(tmp_path)}
+        environment["SENDS_DIRECTLY"] = "" if name in INDIRECT else "yes"
+        (tmp_path / "direct").touch()
         with (tmp_path / "log").open("w") as log:
             streams = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
             process = subprocess.Popen(command.split(), cwd=tmp_path, env=environment, process_group=0, **streams)
@@ -77,6 +81,11 @@ def host(raftq_server, tmp_path):
             process.wait()
             print((tmp_path / "log").read_text())
         check_calls(raftq_server.url, (tmp_path / "calls").read_text().splitlines())
+        direct_moments = set((tmp_path / "direct").read_text().split())
+        if name in INDIRECT:
+            assert "request" not in direct_moments
+        else:
+            assert direct_moments >= {"request", "logging", "fork"}
 
     return running
 

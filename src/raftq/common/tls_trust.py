@@ -73,12 +73,18 @@ class TrustStore:
         if self._file is None:
             return _system_context(ssl.SSLContext)
         if (found := file_stamp(self._file)) != self._file_stamp:
-            self._file_stamp = found
             try:
                 self._context = create_context(self._file)
             except ValueError as error:
                 _log.warning("the previous CA certificates are still in use: %s", error)
+            self._file_stamp = found  # last, for `is_current`
         return self._context
+
+    def is_current(self, context: ssl.SSLContext) -> bool:
+        """Return whether new connections would use this context. Any thread may ask."""
+        if self._file is None:
+            return context is _system_context(ssl.SSLContext)
+        return file_stamp(self._file) == self._file_stamp and context is self._context
 
 
 def create_context(ca_file: str | Path | None) -> ssl.SSLContext:
@@ -141,7 +147,9 @@ def file_stamp(path: Path) -> tuple[int, ...] | None:
     """
     try:
         found = path.stat()
-    except OSError:
+    except OSError as error:
+        if error.errno is None:  # a signal handler has raised it, such as a TimeoutError
+            raise
         return None
     return found.st_dev, found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns
 

@@ -1,0 +1,113 @@
+"""The first attempt of a request, which a blocking caller sends from its own thread.
+
+The caller accepts only a prompt and plain success. Otherwise `RequestSender` adopts the attempt, and reads its response
+in the event loop. So this module decides nothing about retries or failover, and never sends a request twice.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+from collections.abc import Callable
+from urllib.parse import urlsplit
+
+from raftq.client.connection import plain_http
+from raftq.client.connection.api_request import ApiRequest
+from raftq.client.connection.direct_connection import DirectConnection
+from raftq.client.connection.failure_detector import Abandoned
+from raftq.client.connection.request_retries import LEADER_HEADER, RequestSender
+from raftq.client.connection.transport import Lost, Response
+
+#: How long the caller waits by itself. The failure detector starts that much later.
+WAIT_SECONDS = 0.05
+#: How long the event loop waits for the caller, which may be stuck in a signal handler.
+HANDOVER_SECONDS = 0.5
+
+
+class DirectAttempt:
+    """Implements `BegunAttempt`. It owns the locked connection until `end` or `finish`."""
+
+    def __init__(self, sender: RequestSender, connection: DirectConnection, request: ApiRequest) -> None:
+        self.request = request
+        self.attempt_id, self._headers = sender.begin_direct()
+        self.url = connection.url
+        self.began_at = time.time()
+        #: Set in the event loop once the caller no longer waits on the socket.
+        self.handed_over = asyncio.Event()
+        self._sender = sender
+        self._connection = connection
+        #: Held by the caller while it writes or reads, and forever if it is interrupted there, since bytes may be lost.
+        #: The event loop takes the lock to adopt the connection. Nobody waits for it.
+        self._io_lock = threading.Lock()
+        self._io_lock.acquire()
+
+    def send(self) -> bytes | None:
+        """In the calling thread: return the body of a plain success, or None if the event loop must continue."""
+        connection = self._connection
+        url = urlsplit(self.url + self.request.path)
+        body = self.request.body or b""
+        connection.write(plain_http.request_head(self.request.method, url, self._headers, body) + body)
+        deadline = time.monotonic() + WAIT_SECONDS
+        response = None
+        while response is None and connection.awaits_response:
+            seconds = deadline - time.monotonic()
+            if seconds <= 0:
+                break
+            self._io_lock.release()
+            connection.wait_for_data(seconds)
+            if not self._io_lock.acquire(blocking=False):
+                return None
+            connection.read_available()
+            try:
+                response = connection.peek_response()
+            except plain_http.UnusualResponse:
+                break
+        self._io_lock.release()
+        if response is None or not self._is_plain_success(response):
+            return None
+        return response.body
+
+    def _is_plain_success(self, response: plain_http.PlainResponse) -> bool:
+        """Return whether the client has nothing to learn from the response, apart from its body."""
+        headers = response.headers
+        names_other_leader = LEADER_HEADER in headers and headers[LEADER_HEADER] != self.url
+        is_plain = response.is_reusable and not names_other_leader and "Set-Cookie" not in headers
+        return is_plain and response.status in (200, 201)
+
+    def end(self) -> None:
+        """In the calling thread, once the event loop can no longer adopt the attempt."""
+        self._sender.end_direct(self.attempt_id)
+        self._connection.buffer.clear()
+        self._connection.release()
+
+    async def finish(self, seconds: float, on_unusual_response: Callable[[], None]) -> Response:
+        """In the event loop: return the response. Raises Lost."""
+        try:
+            async with asyncio.timeout(seconds):
+                await self._take_over()
+                return await self._read_response(on_unusual_response)
+        except OSError as error:
+            raise Lost(str(error) or type(error).__name__) from error
+
+    async def _take_over(self) -> None:
+        timer = asyncio.get_running_loop().call_later(HANDOVER_SECONDS, self.handed_over.set)
+        try:
+            await self.handed_over.wait()
+        finally:
+            timer.cancel()
+        if not self._io_lock.acquire(blocking=False):
+            self._connection.expire()
+            raise Abandoned("the calling thread was interrupted")
+
+    async def _read_response(self, on_unusual_response: Callable[[], None]) -> Response:
+        is_reusable = False
+        try:
+            response = await self._connection.read_response(on_unusual_response)
+            is_reusable = response.is_reusable
+            return Response(response.status, response.headers, response.body)
+        finally:
+            if is_reusable:
+                self._connection.release()
+            else:
+                self._connection.close()

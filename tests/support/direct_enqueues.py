@@ -1,0 +1,34 @@
+"""Makes a single blocking enqueue take the path that a program reaches only after a few of them."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from unittest import mock
+
+from raftq import AsyncClient, Client
+from raftq.client.blocking.direct_enqueue import DirectEnqueues
+from raftq.client.connection.direct_attempt import DirectAttempt
+from raftq.node.local.polling import wait_until
+
+
+async def _connect(client: AsyncClient) -> bool:
+    sender = client._caller
+    if sender.discovery.leader is None:
+        await sender.discovery.refresh()
+    sender.open_direct_soon()
+    connection = sender.take_direct()
+    if connection is not None:
+        connection.release()
+    return connection is not None
+
+
+@contextmanager
+def expecting_direct_enqueue(client: Client) -> Iterator[None]:
+    """Fail unless the block sends an enqueue from the calling thread. The client must have sent a request before."""
+    client._loop._enqueues = DirectEnqueues(client._wrapped, client._loop._background)
+    with (
+        mock.patch.object(client._wrapped._caller.discovery, "is_update_due_at", return_value=False),
+        mock.patch.object(DirectAttempt, "send", autospec=True, side_effect=DirectAttempt.send) as send,
+    ):
+        wait_until(lambda: client._call(_connect), 90, "a direct connection")
+        yield
+    assert send.called, "the event loop has sent the enqueue"
