@@ -40,6 +40,8 @@ class AckWithLease:
         self.results: list[Settled] = []
         #: A node has failed or redirected the request without reporting on the ack, which may have committed.
         self._is_ack_in_doubt = False
+        #: The response to the combined request was lost, before an older node refused its retry.
+        self._is_lease_in_doubt = False
 
     async def send(
         self,
@@ -48,42 +50,55 @@ class AckWithLease:
         lease: Callable[[], Awaitable[Leased]],
     ) -> Leased:
         """Send the combined request, or else its two halves. An error gets the confirmed results as `acked`."""
-        is_lease_in_doubt = False
         try:
             if self._support.is_likely:
-                try:
-                    leased = await both()
-                except (Refused, OutcomeUnknown) as error:
-                    refusal = error if isinstance(error, Refused) else error.__cause__
-                    if not isinstance(refusal, Refused):
-                        raise
-                    self._confirm(msgspec.convert(refusal.fields.get("acked", []), list[Settled]))
-                    if unknown_field(refusal) != "ack":
-                        raise
-                    self._support.record_refusal()
-                    is_lease_in_doubt = refusal is not error
-                else:
-                    self._confirm(leased.acked)
+                leased = await self._send_combined(both)
+                if leased is not None:
                     return leased
             if not self.results:
-                results = await ack()
-                if is_lease_in_doubt and any(result.status != "done" for result in results):
-                    raise OutcomeUnknown("it may have happened or not: an answer was lost, then the lease was gone")
-                self._confirm(results)
+                await self._send_ack_alone(ack)
             return await lease()
         except RaftqError as error:
             error.acked = self.results
-            is_ack_in_doubt = self._is_ack_in_doubt and not self.results and isinstance(error, Unavailable)
-            if isinstance(error, NotApplied) and (is_lease_in_doubt or is_ack_in_doubt):
+            may_have_acked = self._is_ack_in_doubt and not self.results and isinstance(error, Unavailable)
+            is_in_doubt = self._is_lease_in_doubt or may_have_acked
+            if isinstance(error, NotApplied) and is_in_doubt:
                 unknown = OutcomeUnknown(f"it may have happened or not: {error}")
                 unknown.acked = self.results
                 raise unknown from error
             raise
 
+    async def _send_combined(self, both: Callable[[], Awaitable[Leased]]) -> Leased | None:
+        """Return None if a node has refused the field `ack`."""
+        try:
+            leased = await both()
+        except (Refused, OutcomeUnknown) as error:
+            follows_lost_response = not isinstance(error, Refused)
+            refusal = error.__cause__ if follows_lost_response else error
+            if not isinstance(refusal, Refused):
+                raise
+            self._confirm(msgspec.convert(refusal.fields.get("acked", []), list[Settled]))
+            if unknown_field(refusal) != "ack":
+                raise
+            self._support.record_refusal()
+            self._is_lease_in_doubt = follows_lost_response
+            return None
+        self._confirm(leased.acked)
+        return leased
+
+    async def _send_ack_alone(self, ack: Callable[[], Awaitable[list[Settled]]]) -> None:
+        results = await ack()
+        are_all_done = all(result.status == "done" for result in results)
+        if self._is_lease_in_doubt and not are_all_done:
+            raise OutcomeUnknown("it may have happened or not: an answer was lost, then the lease was gone")
+        self._confirm(results)
+
     def on_failure(self, failure: AttemptFailure) -> None:
         """Called after each attempt of the combined request that may be retried."""
         self._confirm(msgspec.convert(failure.acked, list[Settled]))
-        self._is_ack_in_doubt |= failure.from_node or failure.leader is not None
+        is_redirect = failure.leader is not None
+        if failure.from_node or is_redirect:
+            self._is_ack_in_doubt = True
 
     def _confirm(self, results: list[Settled]) -> None:
         if results and not self.results:

@@ -75,8 +75,12 @@ class AttemptIds:
 
     def finish(self, attempt: AttemptId | None, refused: Refused | None = None) -> None:
         """Record that a node has decided the write. After a revocation, the number 0 of its id is invalid."""
-        if attempt is not None and attempt.number and (refused is None or refused.status in _REVOKING_STATUSES):
-            attempt.id, attempt.number = _new_id(), 0
+        if attempt is None or not attempt.number:
+            return
+        has_revoked = refused is None or refused.status in _REVOKING_STATUSES
+        if has_revoked:
+            attempt.id = _new_id()
+            attempt.number = 0
 
     def renew_if_stale(self, attempt: AttemptId, refused: Refused) -> bool:
         """Return whether the node has refused only the header. If so, correct it for the next attempt."""

@@ -83,9 +83,9 @@ class Discovery:
             return self._next(self._reached)
         if spread and self._known and self._can_spread:
             candidates = [url for url in self._known if url not in self._unreachable]
-            return self._next(
-                [url for url in candidates if url != self.leader] if len(candidates) >= MANY_NODES else candidates
-            )
+            if len(candidates) >= MANY_NODES:
+                candidates = [url for url in candidates if url != self.leader]
+            return self._next(candidates)
         return self.leader or self._next(self._reached)
 
     @property

@@ -75,7 +75,7 @@ class Coalescer(ABC, Generic[C]):
                 if self._undelivered:
                     self.loop.call_soon(self.loop.call_soon, self.deliver, len(self._undelivered))
                 await self.send(calls)
-                while self._undelivered and len(self.waiting) < max(len(self._undelivered), CALLERS_PER_STEP):
+                while self._undelivered and not self._has_enough_calls():
                     self.deliver(CALLERS_PER_STEP)
                     await self._linger()
         except Exception as error:
@@ -86,10 +86,17 @@ class Coalescer(ABC, Generic[C]):
             for call in (*calls, *self.waiting):
                 call.future.cancel()
 
+    def _has_enough_calls(self) -> bool:
+        """Return whether the next request is worth sending before the remaining callers have resumed."""
+        return len(self.waiting) >= max(len(self._undelivered), CALLERS_PER_STEP)
+
     async def _linger(self) -> None:
         """Give other tasks time to add calls: at least one iteration of the event loop."""
         is_full = len(self.waiting) >= self._calls_max
-        await asyncio.sleep(0 if self._undelivered or is_full else self._linger_seconds)
+        if self._undelivered or is_full:
+            await asyncio.sleep(0)
+        else:
+            await asyncio.sleep(self._linger_seconds)
 
     def deliver(self, count: int) -> None:
         """Resolve the futures of up to `count` completed calls."""

@@ -50,8 +50,12 @@ def request_fields(request_id: RequestId = FRESH, request_seconds: float | None 
     if request_id is None:
         return {}
     check_seconds(request_seconds=request_seconds)
-    fields: dict[str, Any] = {"request_id": unique_id() if request_id is FRESH else request_id}
-    return fields if request_seconds is None else {**fields, "request_seconds": request_seconds}
+    if request_id is FRESH:
+        request_id = unique_id()
+    fields: dict[str, Any] = {"request_id": request_id}
+    if request_seconds is not None:
+        fields["request_seconds"] = request_seconds
+    return fields
 
 
 def reply_cache_seconds(body: Mapping[str, Any]) -> float:

@@ -11,7 +11,7 @@ from typing import NoReturn, Protocol
 from raftq.client.connection.api_request import ApiRequest, AttemptFailure
 from raftq.client.connection.attempt_ids import AttemptId
 from raftq.client.connection.transport import Response
-from raftq.client.errors import OutcomeUnknown, Refused, Unavailable
+from raftq.client.errors import Busy, OutcomeUnknown, Refused, Unavailable
 
 #: Time reserved for the response to the last attempt: this many seconds, or this fraction of a shorter timeout.
 _LAST_ATTEMPT_SECONDS = 1.0
@@ -83,14 +83,19 @@ class RetryState:
 
     def record_failure(self, failure: AttemptFailure, began_at: float) -> None:
         """Record the failure of an attempt that began at wall time `began_at`."""
-        if failure.maybe_applied and self._in_doubt_since is None and not self._request.is_read:
+        may_have_written = failure.maybe_applied and not self._request.is_read
+        if may_have_written and self._in_doubt_since is None:
             self._in_doubt_since = began_at
-        if self._last_failure is None or failure.leader is None:
+        is_redirect = failure.leader is not None
+        if self._last_failure is None or not is_redirect:
             self._last_failure = failure
         if self.reason is None or failure.from_node:
             self.reason = failure.reason
         self.abandoned += failure.abandoned
-        self._untrusted_count = self._untrusted_count + 1 if failure.untrusted else 0
+        if failure.untrusted:
+            self._untrusted_count += 1
+        else:
+            self._untrusted_count = 0
 
     def forget_failure(self) -> None:
         self._last_failure = None
@@ -99,14 +104,18 @@ class RetryState:
         """Raise the operation's final error if no further attempt is allowed. `nodes` is the number of known nodes."""
         self.raise_if_unsafe()
         assert self._last_failure is not None
-        busy, is_refused = self._last_failure.busy, False
-        if busy is not None and self._in_doubt_since is None:
-            if self._waits_for_queue:
-                is_refused = busy.is_queue_full and not self._request.waits_if_full
-            else:
-                is_refused = busy.is_queue_full or busy.type.endswith("/quarantined")
-        if is_refused or loop_time() >= self.last_start or self._untrusted_count > nodes:
+        is_out_of_time = loop_time() >= self.last_start
+        trusts_no_node = self._untrusted_count > nodes
+        if is_out_of_time or trusts_no_node or self._is_raised_at_once(self._last_failure.busy):
             self.give_up(self._last_failure)
+
+    def _is_raised_at_once(self, busy: Busy | None) -> bool:
+        """Return whether the caller wants this refusal, instead of waiting until the queue accepts messages again."""
+        if busy is None or self._in_doubt_since is not None:
+            return False
+        if self._waits_for_queue:
+            return busy.is_queue_full and not self._request.waits_if_full
+        return busy.is_queue_full or busy.type.endswith("/quarantined")
 
     def raise_if_unsafe(self) -> None:
         """Raise OutcomeUnknown if another attempt could apply the operation twice."""

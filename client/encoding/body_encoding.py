@@ -204,7 +204,9 @@ def prepare_messages(messages: Sequence[NewMessage]) -> Sequence[NewMessage]:
         now = time.time()  # read once, because nodes store messages together only if their delays are equal
         messages = [_eta_to_delay(message, now) for message in messages]
     trace = outgoing_attributes()
-    return [_with_trace(message, trace) for message in messages] if trace else messages
+    if not trace:
+        return messages
+    return [_with_trace(message, trace) for message in messages]
 
 
 def _eta_to_delay(message: NewMessage, now: float) -> NewMessage:
@@ -231,7 +233,9 @@ def _with_trace(message: M, trace: Mapping[str, str]) -> M:
     attributes = addressed({**trace, **message.attributes}, recipient_of(message.attributes))
     if not _within_attribute_limits(attributes) and "baggage" not in message.attributes:
         attributes.pop("baggage", None)
-    return structs.replace(message, attributes=attributes) if _within_attribute_limits(attributes) else message
+    if not _within_attribute_limits(attributes):
+        return message
+    return structs.replace(message, attributes=attributes)
 
 
 def _within_attribute_limits(attributes: Mapping[str, Any]) -> bool:

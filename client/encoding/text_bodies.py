@@ -32,7 +32,9 @@ def with_text_bodies(request: bytes) -> bytes | None:
         converted = _convert(Raw(request))
     except (msgspec.MsgspecError, TypeError, ValueError, RecursionError):
         return None
-    return converted if converted and len(converted) <= _REQUEST_BYTES_MAX else None
+    if not converted or len(converted) > _REQUEST_BYTES_MAX:
+        return None
+    return converted
 
 
 def _convert(part: Raw) -> bytes | None:
@@ -50,7 +52,8 @@ def _convert(part: Raw) -> bytes | None:
         name: Raw(new) for name in _PATH_FIELDS if name in fields and (new := _convert(fields[name]))
     }
     body = fields.get("body", b"")
-    if len(body) >= TEXT_BODY_BYTES_MIN and "encoding" not in fields and memoryview(body)[0] in _ARRAYS + _MAPS:
+    is_large_container = len(body) >= TEXT_BODY_BYTES_MIN and memoryview(body)[0] in _ARRAYS + _MAPS
+    if is_large_container and "encoding" not in fields:
         changed |= {"body": as_msgpack_string(_json_text(bytes(body))), "encoding": "json"}
     return as_msgpack(fields | changed) if changed else None
 

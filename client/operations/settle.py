@@ -121,6 +121,7 @@ class SettleOperations(ABC):
         options: Mapping[str, Any] | None = None,
         **request: Unpack[RequestOptions],
     ) -> list[Settled]:
+        """Send the settlement. If an older node refuses one of its fields, send it again in a form that node knows."""
         check_list("receipts", receipts, "[message.receipt]")
         fields = {name: value for name, value in (options or {}).items() if value is not None}
         while True:
@@ -130,7 +131,8 @@ class SettleOperations(ABC):
                 field = unsupported_field(error)
                 if field is None or field not in fields:
                     raise
-                if "pause_group" in fields and field.startswith("pause_"):
+                loses_group_pause = "pause_group" in fields and field.startswith("pause_")
+                if loses_group_pause:
                     warn_of_unpaused_group(queue, "a node has a version before 0.6.0")
                 fields = fields_for_older_node(fields, field)
             else:

@@ -17,7 +17,7 @@ from urllib.parse import quote
 
 from msgspec import structs
 
-from raftq.client.connection.api_request import ApiRequest
+from raftq.client.connection.api_request import ApiRequest, PollRequest
 from raftq.client.encoding.codec import PayloadCodec, require_decoded
 from raftq.client.encoding.recipients import recipients
 from raftq.client.encoding.tracing import outgoing_attributes
@@ -233,8 +233,8 @@ async def long_poll(exchange: SendRequest, path: str, kind: type[E], wait: float
     `query` has further parameters, each with a leading `&`.
     """
 
-    def build_request(wait_seconds: float) -> tuple[str, None]:
-        return f"{path}?wait={wait_seconds:.3f}{query}", None
+    def build_request(wait_seconds: float) -> PollRequest:
+        return PollRequest(f"{path}?wait={wait_seconds:.3f}{query}", None)
 
     request = ApiRequest("GET", *build_request(wait), idempotent=True, wait_seconds=wait, for_retry=build_request)
     return await exchange(request, kind)
@@ -255,8 +255,8 @@ async def wait_for_jobs(exchange: SendRequest, path: str, ids: Sequence[str], wa
     check_seconds(wait_seconds=wait_seconds)
     deadline, found, pending = monotonic() + wait_seconds, dict[str, Job](), list(dict.fromkeys(ids))
 
-    def build_request(wait_seconds: float) -> tuple[str, None]:
-        return f"{path}?ids={quote(','.join(pending[:IDS_MAX]), safe=',')}&wait={wait_seconds:.3f}", None
+    def build_request(wait_seconds: float) -> PollRequest:
+        return PollRequest(f"{path}?ids={quote(','.join(pending[:IDS_MAX]), safe=',')}&wait={wait_seconds:.3f}", None)
 
     while pending:
         wait = min(max(deadline - monotonic(), 0.0), WAIT_SECONDS)

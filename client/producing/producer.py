@@ -114,7 +114,8 @@ class Producer:
             if earlier.queue == queue:
                 self._adopt(earlier)
         future: asyncio.Future[EnqueuedMessage] = coalescer.loop.create_future()
-        if message.batch is not None and message.dedup_id is not None:
+        may_be_duplicate_part = message.batch is not None and message.dedup_id is not None
+        if may_be_duplicate_part:
             future.add_done_callback(partial(on_part_enqueued, queue, message))
         # A timeout of 0 means a single attempt, so the call gets no deadline: it must not expire while it waits behind
         # earlier requests.
@@ -195,17 +196,21 @@ class _QueueCoalescer(Coalescer[_Call]):
             self.set_results(calls, results)
             self._last_error = None
         except Exception as error:
-            self._last_error = first_error = error if isinstance(error, Unavailable) else None
-            if len(calls) == 1 or not _may_succeed_in_parts(error):
+            self._last_error = error if isinstance(error, Unavailable) else None
+            if len(calls) > 1 and _may_succeed_in_parts(error):
+                await self._send_halves(calls)
+            else:
                 fail_calls(calls, error)
-                return
-            middle = len(calls) // 2
-            await self.send(calls[:middle])
-            # Give the callers of the first half their results now, since sending the second half may block on a full
-            # queue.
-            self.deliver(len(self._undelivered))
-            self._last_error = self._last_error or first_error
-            await self.send(calls[middle:])
+
+    async def _send_halves(self, calls: list[_Call]) -> None:
+        error_of_whole = self._last_error
+        middle = len(calls) // 2
+        await self.send(calls[:middle])
+        # Give the callers of the first half their results now, since sending the second half may block on a full queue.
+        self.deliver(len(self._undelivered))
+        if self._last_error is None:
+            self._last_error = error_of_whole
+        await self.send(calls[middle:])
 
     def _drop_ended(self, calls: list[_Call]) -> list[_Call]:
         """Fail the calls that have timed out, and return the calls that still wait."""
