@@ -251,10 +251,11 @@ def call_with_interruption(call, position, interrupt):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("step", [7, pytest.param(1, marks=pytest.mark.extended)])
+@pytest.mark.parametrize("wait_seconds", [0.1, 0], ids=["prompt", "adopted"])
+@pytest.mark.parametrize("step", [11, pytest.param(1, marks=pytest.mark.extended)])
 @pytest.mark.parametrize("action", ["Ctrl-C", "alarm", "enqueue", "close"])
-def test_an_interruption_at_any_line_loses_and_repeats_nothing(site, monkeypatch, action, step):
-    monkeypatch.setattr(direct_attempt, "WAIT_SECONDS", 0.1)
+def test_an_interruption_at_any_line_loses_and_repeats_nothing(site, monkeypatch, action, step, wait_seconds):
+    monkeypatch.setattr(direct_attempt, "WAIT_SECONDS", wait_seconds)
     errors = {"Ctrl-C": KeyboardInterrupt, "alarm": TimeoutError}
     interrupted = []
 
