@@ -12,6 +12,6 @@ MUTED_KEY: Final = "raftq.muted"
 
 
 def muted_types(view: View, key: str) -> list[CauseType]:
-    """Return the cause types that are muted for a queue, under its own name or that of its partitioned queue."""
+    """Return the cause types that are muted for a queue. A partition inherits the muted types of its queue."""
     muted = [kind for name in view.names(key) for kind in view.metadata(name).get(MUTED_KEY, "").split()]
     return [kind for kind in TEMPLATES if kind in muted] if muted else []

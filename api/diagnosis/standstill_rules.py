@@ -143,7 +143,7 @@ class StandstillWatch:
         return ready
 
     async def _explained(self, findings: Sequence[Finding]) -> dict[str, str]:
-        """Return the key of a whole queue -> the type of a specific cause, preferably that of a hanging job."""
+        """Map each queue's key to the type of a specific cause. A hanging job takes precedence over other causes."""
         explained: dict[str, str] = {}
 
         def collect(chunk: Sequence[Finding]) -> Sequence[None]:

@@ -40,7 +40,7 @@ def _key(ctx: RequestContext) -> str:
 
 
 async def create(ctx: RequestContext) -> Response:
-    """PUT /v1/batches/{batch}: Create a batch, or get the one that was created with the same definition.
+    """PUT /v1/batches/{batch}: Create a batch, or return the existing batch if its definition is the same.
 
     Its name can be reused a day after it completes, or after a longer `result_seconds`. This needs `produce` on each
     queue of `then`, too.

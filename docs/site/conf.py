@@ -16,91 +16,99 @@ sys.path.append(str(Path(__file__).parent))
 
 import python_api  # noqa: E402 - it is next to this file
 
-#: The reader's questions, and the pages that answer them. A page that does not exist is left out.
+#: The parts of the manual, and their pages in reading order. A page that does not exist is left out.
 MENU = {
-    "Where do I start?": ("docs/README", "docs/getting-started/concepts"),
-    "How do I write a program?": (
+    "Getting started": (
+        "docs/README",
+        "docs/getting-started/concepts",
         "docs/getting-started/install",
         "docs/getting-started/tutorial",
+        "docs/getting-started/non-goals",
+        "docs/getting-started/proof",
+    ),
+    "Writing jobs": (
         "docs/writing-jobs/workers",
         "docs/writing-jobs/bodies",
+        "docs/writing-jobs/client",
+        "docs/writing-jobs/bulk-handlers",
         "docs/writing-jobs/retries",
-        "docs/writing-jobs/results",
-        "docs/writing-jobs/schedules",
         "docs/writing-jobs/idempotency",
-        "docs/writing-jobs/transactions",
-        "docs/integrations/outbox",
+        "docs/writing-jobs/checkpoints",
+        "docs/writing-jobs/schedules",
         "docs/writing-jobs/queues",
         "docs/writing-jobs/groups",
+        "docs/writing-jobs/results",
         "docs/writing-jobs/workflows",
         "docs/writing-jobs/signals",
-        "docs/writing-jobs/bulk-handlers",
-        "docs/writing-jobs/checkpoints",
         "docs/writing-jobs/topics",
-        "docs/writing-jobs/encryption",
-        "docs/writing-jobs/worker-monitoring",
         "docs/writing-jobs/testing",
-        "docs/integrations/django",
-        "docs/writing-jobs/client",
-        "docs/integrations/hosts",
-        "docs/integrations/webhooks",
+        "docs/writing-jobs/deploy",
+        "docs/writing-jobs/apply",
+        "docs/writing-jobs/worker-monitoring",
+        "docs/writing-jobs/encryption",
         "examples/recipes",
         "examples/README",
     ),
-    "How do I deploy my program?": ("docs/writing-jobs/deploy", "docs/writing-jobs/apply"),
-    "How do I move to it?": (
+    "Integrations": (
+        "docs/integrations/django",
+        "docs/integrations/outbox",
+        "docs/integrations/hosts",
+        "docs/integrations/webhooks",
         "docs/integrations/celery",
         "docs/integrations/celery-equivalents",
-        "docs/integrations/rabbitmq",
         "docs/integrations/sqs",
         "docs/integrations/sns",
+        "docs/integrations/rabbitmq",
     ),
-    "How do I run it?": (
+    "Operating": (
         "docs/operating/one-node",
         "docs/operating/machines",
         "docs/operating/docker",
         "docs/operating/kubernetes",
         "docs/operating/kubernetes-recovery",
         "docs/operating/by-hand",
-        "docs/operating/growth",
-    ),
-    "How do I keep it running?": (
-        "docs/operating/operations",
-        "docs/reference/upgrading",
+        "docs/operating/security",
+        "docs/operating/proxies",
+        "docs/operating/erasure",
         "docs/operating/monitoring",
-        "docs/operating/grafana",
-        "docs/runbooks",
+        "docs/operating/dashboard",
+        "docs/operating/operations",
+        "docs/operating/growth",
+        "docs/operating/problems",
+        "docs/operating/halts",
+        "docs/operating/archive",
+        "docs/operating/backups",
         "docs/operating/disaster-recovery",
         "docs/operating/standby",
         "docs/operating/old-site",
-        "docs/operating/archive",
-        "docs/operating/security",
-        "docs/operating/single-sign-on",
-        "docs/operating/erasure",
-        "docs/operating/halts",
+        "docs/runbooks",
     ),
-    "Why does my message not arrive?": ("docs/operating/problems", "docs/operating/dashboard"),
-    "Is it safe, and fast?": (
+    "Reference": (
         "docs/reference/semantics",
-        "docs/getting-started/proof",
+        "docs/reference/limits",
         "docs/reference/benchmarks",
-        "docs/reference/stability",
-        "docs/getting-started/non-goals",
-    ),
-    "Where do I look up ...?": (
         "docs/reference/words",
         "docs/reference/python-api",
+        "docs/reference/python-rules",
+        "docs/reference/celery-transport",
         "docs/reference/api",
         "docs/reference/api-queues",
         "docs/reference/api-stream",
         "docs/reference/api-cluster",
         "docs/reference/cli",
         "docs/reference/configuration",
-        "docs/reference/limits",
+        "docs/reference/setup",
+        "docs/reference/metrics",
+        "docs/reference/access",
+        "docs/reference/causes",
         "docs/reference/exit-codes",
+        "docs/reference/repairs",
+        "docs/reference/data-folders",
+        "docs/reference/stability",
+        "docs/reference/upgrading",
         "CHANGELOG",
     ),
-    "How does it work?": (
+    "Internals": (
         "docs/internals/architecture",
         "docs/internals/internals",
         "CONTRIBUTING",
@@ -159,9 +167,9 @@ def prepare(_app: Any, page: str, source: list[str]) -> None:
     if page == "docs/reference/python-api":
         source[0] = python_api.expand(source[0])
     if page == root_doc:
-        for question, pages in MENU.items():
+        for part, pages in MENU.items():
             found = "\n".join(page for page in pages if (ROOT / f"{page}.md").exists())
-            source[0] += f"\n```{{toctree}}\n:hidden:\n:caption: {question}\n\n{found}\n```\n"
+            source[0] += f"\n```{{toctree}}\n:hidden:\n:caption: {part}\n\n{found}\n```\n"
 
 
 def setup(app: Any) -> None:

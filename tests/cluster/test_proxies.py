@@ -1,4 +1,4 @@
-"""The proxies of docs/operating/security.md in front of three nodes with TLS."""
+"""The proxies of docs/operating/proxies.md in front of three nodes with TLS."""
 
 from __future__ import annotations
 

@@ -124,7 +124,7 @@ def test_the_manual_sets_up_a_secure_cluster_and_maintains_it(computer: Computer
     assert "revoked" in computer.run_as_client(f"! RAFTQ_TOKEN={first} raftq cluster 2>&1")
 
     assert "n4 votes" in computer.run_without_deploy(block("raftq setup add orders n4"))
-    computer.run_without_deploy(block("dr1=10.9.0.1 --standby"))
+    computer.run_without_deploy(block("dr1=10.9.0.1 --standby", "operating/standby.md"))
     assert re.search(r"dr1 .*standby", computer.run_as_client("raftq cluster"))
     secrets = computer.run_as_client("raftq secret status orders/secret --wait 1m")
     assert re.search(r"dr1 +single", secrets), "a rotation of the secret must wait for the standby"

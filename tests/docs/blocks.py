@@ -49,7 +49,6 @@ PROGRAM_PAGES = (
     "docs/writing-jobs/signals.md",
     "docs/writing-jobs/testing.md",
     "docs/writing-jobs/topics.md",
-    "docs/writing-jobs/transactions.md",
     "docs/writing-jobs/worker-monitoring.md",
     "docs/writing-jobs/workers.md",
     "docs/writing-jobs/workflows.md",
@@ -74,7 +73,7 @@ RUN_BY = {
     "docs/operating/monitoring.md": "tests/docker/test_machines.py",
     "docs/getting-started/proof.md": "tests/chaos/test_porcupine_export.py",
     "docs/operating/security.md": "tests/cluster/test_secret_rotation.py",
-    "docs/operating/single-sign-on.md": "tests/docs/test_single_sign_on.py",
+    "docs/operating/proxies.md": "tests/docs/test_single_sign_on.py",
     "docs/integrations/sns.md": "tests/api/sqs/sns/test_subscriptions.py",
     "docs/integrations/sqs.md": "tests/cluster/test_sqs.py",
     "docs/getting-started/tutorial.md": "tests/cluster/test_tutorial.py",
@@ -83,6 +82,7 @@ RUN_BY = {
 #: Pages whose commands need an incident, Docker or systemd. tests/docs/test_runbooks.py parses them instead.
 PARSED = (
     "docs/operating/archive.md",
+    "docs/operating/backups.md",
     "docs/getting-started/concepts.md",
     "docs/writing-jobs/deploy.md",
     "docs/operating/disaster-recovery.md",
@@ -93,11 +93,15 @@ PARSED = (
     "docs/operating/one-node.md",
     "docs/operating/operations.md",
     "docs/operating/problems.md",
+    "docs/reference/data-folders.md",
+    "docs/reference/repairs.md",
     "docs/runbooks.md",
     "docs/operating/standby.md",
 )
 #: Name of a block -> what runs the same, or why nothing does.
 NOT_RUN = {
+    "docs/operating/security.md: limit_req_zone $binary_remote_": "tests/cluster/test_proxies.py",
+    "docs/reference/celery-transport.md: [core]": "needs Airflow",
     "README.md: make run": "tests/cluster/test_up.py runs its tour",
     "README.md: make test": "this test suite",
     "README.md: pip install '/path/to/raftq[se": "tests/release",
@@ -116,9 +120,6 @@ NOT_RUN = {
         "needs a fixed port. See tests/client/worker"
     ),
     "docs/operating/machines.md: sudo python3 -m venv /opt/raft": "the image is built like this: tests/docker",
-    "docs/operating/machines.md: age-keygen -o backup.key": "make drill",
-    'docs/operating/machines.md: file=$(ssh 10.0.0.1 "sudo find': "make drill",
-    "docs/operating/machines.md: umask 077": "make drill",
     "docs/operating/machines.md: raftq setup sync orders --from": "make drill",
     "docs/getting-started/proof.md: export RAFTQ_TOKEN=$(cat admin": (
         "needs machines; see tests/chaos/clusters/test_remote.py"
@@ -144,8 +145,8 @@ NOT_RUN = {
     "docs/operating/by-hand.md: raftq tokens first new-token.j": (
         "needs Kubernetes. See tests/cluster/test_secret_rotation.py"
     ),
-    "docs/operating/security.md: limit_req_zone $binary_remote_": "tests/hostile/test_nginx.py",
-    'docs/operating/single-sign-on.md: provider = "oidc"': "needs oauth2-proxy and an identity provider",
+    "docs/operating/proxies.md: limit_req_zone $binary_remote_": "tests/hostile/test_nginx.py",
+    'docs/operating/proxies.md: provider = "oidc"': "needs oauth2-proxy and an identity provider",
     "docs/integrations/sqs.md: docker run -p 127.0.0.1:7701:7": "tests/docker/test_trial.py",
     "docs/integrations/sqs.md: from testcontainers.core.conta": "needs testcontainers. See tests/docker/test_trial.py",
     "docs/integrations/sqs.md: pip install '/path/to/raftq[se": "tests/cluster/test_trial.py",

@@ -25,7 +25,6 @@ from tests.docs.programs import Program, is_continuation, module_name, programs_
 FAILING = {
     "Retries, dead letters and outages",
     "Fail single messages",
-    "When a bulk handler raises",
     "When a step fails",
     "Long jobs and checkpoints",
     "Stop a slow job",

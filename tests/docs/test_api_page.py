@@ -24,7 +24,7 @@ def test_the_json_examples_are_valid_json() -> None:
 def test_every_route_is_described_outside_the_table_of_scopes() -> None:
     text = "".join(page.read_text(encoding="utf-8") for page in (ROOT / "docs/reference").glob("api*.md"))
     text = re.sub(r"<!-- scopes.*end of scopes -->", "", text, flags=re.DOTALL)
-    # archive.md describes the routes of the archive.
+    # The table of the archive's routes abbreviates their paths.
     routes = [route for route in ROUTES if route.pattern.startswith(("/v1/", "/q/")) and route.tag != "archive"]
     assert {f"{route.method} {route.pattern}" for route in routes} <= set(re.findall(r"`([A-Z]+ /[^`?]*)", text))
 

@@ -97,6 +97,7 @@ def calls(page: str) -> Iterator[tuple[str, bool]]:
         "docs/operating/kubernetes.md",
         "docs/operating/machines.md",
         "docs/operating/monitoring.md",
+        "docs/reference/setup.md",
     ],
 )
 def test_raftq_accepts_the_commands_of_the_page(page: str) -> None:

@@ -1,4 +1,4 @@
-"""The recipe of docs/operating/single-sign-on.md, with nginx and a node. Only addresses and files differ from the page.
+"""The single sign-on of proxies.md, with nginx and a node. Only addresses and files differ from the page.
 
 A stand-in for oauth2-proxy responds to `/oauth2/auth` as the real one does: 202 with a session, and 401 without.
 """
@@ -26,7 +26,8 @@ from tests.api.token_helpers import ALL, made
 from tests.docs.blocks import ROOT, of
 from tests.hostile.nginx_helpers import nginx
 
-BLOCKS = {block.language: block.text for block in of(ROOT / "docs/operating/single-sign-on.md")}
+#: The last block in each language: single sign-on is the last section of the page.
+BLOCKS = {block.language: block.text for block in of(ROOT / "docs/operating/proxies.md")}
 SIGNED_IN = {"Cookie": "_oauth2_proxy=ada"}
 FROM_DASHBOARD = {"Sec-Fetch-Site": "same-origin"}
 

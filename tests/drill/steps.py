@@ -22,11 +22,11 @@ class Step(ManualBlock):
     SET_UP = "operating/machines.md", "raftq setup create"
     REPLACE_FIRST_TOKEN = "operating/machines.md", "raftq tokens revoke"
     CREATE_QUEUE = "operating/machines.md", "raftq queues create"
-    ADD_STANDBY = "operating/machines.md", "dr1=10.9.0.1 --standby"
-    SCHEDULE_BACKUPS = "operating/machines.md", "--nightly-backups"
-    CREATE_BACKUP_KEY = "operating/machines.md", "age-keygen"
-    COPY_BACKUP = "operating/machines.md", "age --encrypt"
-    DECRYPT_BACKUP = "operating/machines.md", "age --decrypt"
+    ADD_STANDBY = "operating/standby.md", "dr1=10.9.0.1 --standby"
+    SCHEDULE_BACKUPS = "operating/backups.md", "--nightly-backups"
+    CREATE_BACKUP_KEY = "operating/backups.md", "age-keygen"
+    COPY_BACKUP = "operating/backups.md", "age --encrypt"
+    DECRYPT_BACKUP = "operating/backups.md", "age --decrypt"
     RENEW_CERTIFICATES = "operating/machines.md", "raftq setup renew"
     ROTATE_SECRET = "operating/security.md", "raftq setup rotate-secret"
     TRUST_NEW_CA = "operating/security.md", "raftq setup create new-ca"
@@ -36,7 +36,7 @@ class Step(ManualBlock):
     END_REHEARSAL = "operating/standby.md", "--replace dr1"
     GROW_BACK = "operating/machines.md", "--from dr1"
     FAIL_BACK = "operating/standby.md", "n3=10.0.0.3 --standby"
-    RESTORE = "operating/disaster-recovery.md", "raftq setup create orders-2"
+    RESTORE = "operating/backups.md", "raftq setup create orders-2"
 
 
 class KubernetesStep(ManualBlock):

@@ -1,4 +1,4 @@
-"""nginx in front of nodes: the reverse proxy of docs/operating/security.md, and a cache."""
+"""nginx in front of nodes: the reverse proxy of docs/operating/proxies.md, and a cache."""
 
 from __future__ import annotations
 
@@ -72,9 +72,7 @@ def proxy(nodes: tuple[LocalNode, LocalNode], authority: CertificateAuthority, t
 @contextmanager
 def documented_proxy(upstreams: list[int], authority: CertificateAuthority, tmp_path: Path) -> Iterator[str]:
     """Start nginx with the documented configuration, and return its URL. Its nodes have no TLS."""
-    [site] = [
-        block.text for block in blocks.of(blocks.ROOT / "docs/operating/security.md") if block.language == "nginx"
-    ]
+    [site] = [block.text for block in blocks.of(blocks.ROOT / "docs/operating/proxies.md") if "limit_req" in block.text]
     port = free_port()
     for documented, here in {
         "server 10.0.0.1:7701 fail_timeout=3s;": "".join(f"server 127.0.0.1:{each};" for each in upstreams),

@@ -15,7 +15,7 @@ from unittest import mock
 import pytest
 
 import raftq
-from raftq import Ack, Batching, NewMessage, Patience, testing
+from raftq import Ack, Batching, NewMessage, Patience, moved_modules, testing
 from raftq.client.connection import request_retries
 from raftq.client.connection.request_ids import FRESH
 from raftq.client.operations.archive import ArchiveForgotten
@@ -26,6 +26,11 @@ RELEASED = json.loads(Path(__file__).with_name("client_paths.json").read_text())
 def test_every_path_that_a_released_manual_or_example_names_can_be_imported() -> None:
     for name in Path(__file__).with_name("documented_imports.txt").read_text().split():
         pkgutil.resolve_name(name)
+
+
+def test_every_alias_of_a_moved_module_can_be_imported() -> None:
+    for old, new in moved_modules._NEW_NAMES.items():
+        assert import_module(old) is import_module(new)
 
 
 def test_released_modules_can_be_imported() -> None:
