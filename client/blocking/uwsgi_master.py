@@ -35,7 +35,8 @@ class LoopPause:
     """
 
     def __init__(self, call_soon: Callable[[Callable[[], object]], None], timeout_seconds: float) -> None:
-        self._call_soon, self._timeout_seconds = call_soon, min(timeout_seconds, threading.TIMEOUT_MAX)
+        self._call_soon = call_soon
+        self._timeout_seconds = min(timeout_seconds, threading.TIMEOUT_MAX)
         self._calls: set[object] = set()
         #: The queue on which the paused loop waits.
         self._wakeups: SimpleQueue[None] | None = None

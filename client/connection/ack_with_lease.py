@@ -36,7 +36,8 @@ class AckWithLease:
     """
 
     def __init__(self, support: AckFieldSupport, on_acked: Callable[[list[Settled]], None] | None) -> None:
-        self._support, self._on_acked = support, on_acked
+        self._support = support
+        self._on_acked = on_acked
         self.results: list[Settled] = []
         #: A node has failed or redirected the request without reporting on the ack, which may have committed.
         self._is_ack_in_doubt = False

@@ -169,7 +169,8 @@ class Discovery:
         if leader in self._unreachable:
             self.leader = None
         else:
-            self.leader, self._failed_leader = leader, None
+            self.leader = leader
+            self._failed_leader = None
         return True
 
     def record_response(self, url: str, leader: str | None, *, leads: bool) -> None:
@@ -184,9 +185,11 @@ class Discovery:
                 self.leader = url
         elif leader in self._unreachable:
             if self._forwarded_to != leader:
-                self._forwarded_to, self._refresh_at = leader, 0.0
+                self._forwarded_to = leader
+                self._refresh_at = 0.0
         elif leader in self.nodes():
-            self.leader, self._failed_leader = leader, None
+            self.leader = leader
+            self._failed_leader = None
         elif self._is_allowed(leader):
             self._refresh_at = 0.0
         if url in self._unreachable:
@@ -237,7 +240,8 @@ class Discovery:
         if not connected:
             self._unreachable.add(url)
         if self.leader == url:
-            self.leader, self._failed_leader = None, url
+            self.leader = None
+            self._failed_leader = url
 
     def update_soon(self) -> None:
         """Have the next operation look up the leader in the background."""
@@ -263,7 +267,8 @@ class Discovery:
         leader = self._update_nodes(cluster).get(cluster.leader or "")
         if leader is None or leader == self._failed_leader or leader in self._unreachable:
             return False
-        self.leader, self._failed_leader = leader, None
+        self.leader = leader
+        self._failed_leader = None
         return True
 
     def _update_nodes(self, cluster: Cluster) -> dict[str, str]:

@@ -82,7 +82,9 @@ class FailureDetector:
         ask_witness: Probe,
         interval_seconds: float,
     ) -> None:
-        self._discovery, self._probe, self._ask_witness = discovery, probe, ask_witness
+        self._discovery = discovery
+        self._probe = probe
+        self._ask_witness = ask_witness
         self._interval_seconds = max(interval_seconds, INTERVAL_SECONDS_MIN)
         self._nodes: dict[str, _Node] = {}
 
@@ -171,8 +173,10 @@ class FailureDetector:
 
     async def _investigate(self, node: _Node, witnesses: list[str], silent_rounds: int) -> None:
         """Return when the node has proved to work, when its attempts are abandoned, or when no attempt is left."""
-        now, round_seconds = asyncio.get_running_loop().time, self._interval_seconds / ROUNDS_PER_INTERVAL
-        quiet_since, responses = node.quiet_since, node.responses
+        now = asyncio.get_running_loop().time
+        round_seconds = self._interval_seconds / ROUNDS_PER_INTERVAL
+        quiet_since = node.quiet_since
+        responses = node.responses
         probe = asyncio.ensure_future(self._probe(node.url, ROUNDS_MAX * round_seconds))
         questions: dict[str, asyncio.Future[Cluster | None]] = {}
         last_replies: dict[str, Cluster | None] = {}
@@ -188,11 +192,13 @@ class FailureDetector:
                     await asyncio.wait([questions[witness]], timeout=round_seconds)
                 own_view = _result(probe)
                 if can_serve(own_view):
-                    node.term, node.has_passed_as_leader = own_view.term, not _leads_elsewhere(own_view, node.url)
+                    node.has_passed_as_leader = not _leads_elsewhere(own_view, node.url)
+                    node.term = own_view.term
                     return
                 if node.quiet_since != quiet_since or (number > ROUNDS_MAX and not node.attempts):
                     return
-                silent_rounds, responses = silent_rounds + 1 if node.responses == responses else 0, node.responses
+                silent_rounds = silent_rounds + 1 if node.responses == responses else 0
+                responses = node.responses
                 replies = {url: questions.pop(url).result() for url in list(questions) if questions[url].done()}
                 last_replies |= replies
                 if (view := _newest_view(replies.values())) is not None:
@@ -226,7 +232,9 @@ class WatchedSocket:
     """A `Socket` whose `receive` raises Abandoned when its node has failed."""
 
     def __init__(self, socket: Socket, url: str, detector: FailureDetector) -> None:
-        self._socket, self._url, self._detector = socket, url, detector
+        self._socket = socket
+        self._url = url
+        self._detector = detector
 
     async def send(self, frame: bytes) -> None:
         await self._socket.send(frame)

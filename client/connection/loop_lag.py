@@ -30,21 +30,26 @@ class LoopLag:
         """Return the time to add to the timeout of a request that starts now, and measure the lag again."""
         loop = asyncio.get_running_loop()
         if loop is not self._loop:
-            self._loop, self._is_sampling, self._held_until = loop, False, 0.0
+            self._loop = loop
+            self._is_sampling = False
+            self._held_until = 0.0
         if not self._is_sampling:
             self._sample(loop, 0.0)
         return self._allowance_seconds if loop.time() < self._held_until else 0.0
 
     def _sample(self, loop: asyncio.AbstractEventLoop, previous_lag: float) -> None:
-        self._is_sampling, due = True, loop.time() + SAMPLE_SECONDS
+        self._is_sampling = True
+        due = loop.time() + SAMPLE_SECONDS
         loop.call_at(due, self._on_timer, loop, due, previous_lag, context=Context())
 
     def _on_timer(self, loop: asyncio.AbstractEventLoop, due: float, previous_lag: float) -> None:
-        self._is_sampling, now = False, loop.time()
+        self._is_sampling = False
+        now = loop.time()
         if (lag := now - due) < LAG_SECONDS_MIN:
             return
         self._sample(loop, lag)
         allowance = min(_ITERATIONS * max(lag, previous_lag), ALLOWANCE_SECONDS_MAX)
         # One late timer is only a blocking call.
         if previous_lag and (allowance >= self._allowance_seconds or now >= self._held_until):
-            self._allowance_seconds, self._held_until = allowance, now + HOLD_SECONDS
+            self._allowance_seconds = allowance
+            self._held_until = now + HOLD_SECONDS

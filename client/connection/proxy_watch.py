@@ -31,7 +31,9 @@ T = TypeVar("T")
 
 #: These times are fractions of the interval: between two probes while none has a response, by how much a probe must
 #: lag behind another to count as unanswered, and how long it is awaited after that.
-_ROUND, _LAG, _AFTER_LAG = 0.25, 1.125, 0.5
+_ROUND = 0.25
+_LAG = 1.125
+_AFTER_LAG = 0.5
 #: A proxy is expected to skip a member that has been silent for this long. If it does not, probes stay unanswered.
 _NOTICE_SECONDS = 4.0
 #: An election counts as recent if the previous probe is at most this old. A busy client probes every 30 seconds.
@@ -59,13 +61,15 @@ class ProxyWatch:
         self._evidence_at = self._election_at = -math.inf
         self._observed_at = -math.inf
         #: The highest term and the number of voters that probes have shown.
-        self._term, self._voters = 0, 3
+        self._term = 0
+        self._voters = 3
 
     async def watch(
         self, attempt: Awaitable[T], *, is_long_poll: bool = False, intervals: int = 1, last_retry_at: float = math.inf
     ) -> T:
         """Await an attempt that is safe to repeat. Raises Abandoned if it may be waiting for a silent node."""
-        now, timeout = _now(), asyncio.Timeout(None)
+        now = _now()
+        timeout = asyncio.Timeout(None)
         try:
             async with timeout:
                 suspect_at = now + intervals * self.interval_seconds
@@ -93,10 +97,12 @@ class ProxyWatch:
             if now - self._observed_at <= _RECENT_SECONDS:
                 self._evidence_at = now
         self._observed_at = now
-        self._term, self._voters = max(self._term, view.term), sum(node.voter for node in view.nodes)
+        self._term = max(self._term, view.term)
+        self._voters = sum(node.voter for node in view.nodes)
 
     async def close(self) -> None:
-        check, self._check = self._check, None
+        check = self._check
+        self._check = None
         if check is not None:
             check.cancel()
         if isinstance(check, asyncio.Task):
@@ -173,8 +179,10 @@ class ProxiedSocket:
     """A `Socket` that pings its node when it is quiet, so that an idle stream is not taken for a silent node."""
 
     def __init__(self, socket: PingableSocket, watch: ProxyWatch) -> None:
-        self._socket, self._watch = socket, watch
-        self.send, self.close = socket.send, socket.close
+        self._socket = socket
+        self._watch = watch
+        self.send = socket.send
+        self.close = socket.close
         self._ping: asyncio.Future[None] | None = None
 
     async def receive(self) -> bytes:

@@ -46,7 +46,8 @@ class Coalescer(ABC, Generic[C]):
         self.waiting: deque[C] = deque()
         #: Completed calls with their results, which have not been passed to the callers' futures yet.
         self._undelivered: deque[tuple[C, Any]] = deque()
-        self._calls_max, self._linger_seconds = calls_max, linger_seconds
+        self._calls_max = calls_max
+        self._linger_seconds = linger_seconds
 
     @abstractmethod
     async def send(self, calls: list[C]) -> None:

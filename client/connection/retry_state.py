@@ -41,7 +41,8 @@ class RetryState:
 
     def __init__(self, request: ApiRequest, timeout: float, *, waits_for_queue: bool = True) -> None:
         """`timeout` is the number of seconds for all attempts, not counting the waiting time of a long poll."""
-        self._request, self._waits_for_queue = request, waits_for_queue
+        self._request = request
+        self._waits_for_queue = waits_for_queue
         last_attempt_seconds = min(_LAST_ATTEMPT_SECONDS, timeout * _LAST_ATTEMPT_FRACTION)
         #: In event loop time: when the long poll ends, and the latest time at which an attempt may start.
         self._polls_until = loop_time() + request.wait_seconds

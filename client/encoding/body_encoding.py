@@ -27,7 +27,8 @@ M = TypeVar("M", bound=NewMessage)
 #: Maximum nesting depth of JSON that nodes accept.
 DEPTH_MAX = 64
 #: Maximum number of attributes per message that nodes accept, and their maximum total size as JSON.
-ATTRIBUTES_MAX, ATTRIBUTES_BYTES_MAX = 64, 8192
+ATTRIBUTES_MAX = 64
+ATTRIBUTES_BYTES_MAX = 8192
 #: Maximum number of follow-up messages in one `then` list that nodes accept.
 THEN_MAX = 10
 #: The placeholder that pydantic writes for the value of a `SecretStr`.

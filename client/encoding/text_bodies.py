@@ -18,7 +18,8 @@ _REQUEST_BYTES_MAX = 8 * 1024 * 1024
 #: The fields of a request that lead to messages.
 _PATH_FIELDS = ("messages", "operations", "enqueue", "publish", "then")
 #: The first bytes of arrays and of maps in msgpack.
-_ARRAYS, _MAPS = bytes([*range(0x90, 0xA0), 0xDC, 0xDD]), bytes([*range(0x80, 0x90), 0xDE, 0xDF])
+_ARRAYS = bytes([*range(0x90, 0xA0), 0xDC, 0xDD])
+_MAPS = bytes([*range(0x80, 0x90), 0xDE, 0xDF])
 _decode_array = msgspec.msgpack.Decoder(list[Raw]).decode
 _decode_map = msgspec.msgpack.Decoder(dict[str, Raw]).decode
 

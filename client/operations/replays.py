@@ -254,7 +254,9 @@ class ReplayOperations(ArchiveOperations):
             page = await self._step(path, body | fixed, ReplayProgress)
             if page.done:  # another program has finished the replay
                 return page
-            total.left, total.skipped, total.cursor = total.left + page.left, total.skipped + page.skipped, page.cursor
+            total.left = total.left + page.left
+            total.skipped = total.skipped + page.skipped
+            total.cursor = page.cursor
             total.warnings = list(dict.fromkeys(total.warnings + page.warnings))
             for kind in page.left_out.keys() & {"body", "copy"}:
                 found = page.left_out[kind]

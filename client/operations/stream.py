@@ -61,7 +61,8 @@ class Subscription:
     """
 
     def __init__(self, stream: Stream, name: int) -> None:
-        self._stream, self._name = stream, name
+        self._stream = stream
+        self._name = name
         self._pushed: asyncio.Queue[LeasedMessage | RaftqError | None] = asyncio.Queue()
 
     def __aiter__(self) -> AsyncIterator[LeasedMessage]:
@@ -119,7 +120,9 @@ class Stream(SettleOperations):
     ) -> None:
         # Release 0.1 refuses bodies as JSON text, and a second attempt without text would change the order of messages.
         self._sends_text = bool(releases) and not any(release.startswith("0.1.") for release in releases)
-        self._socket, self._coding, self._check_recipients = socket, coding, check_recipients
+        self._socket = socket
+        self._coding = coding
+        self._check_recipients = check_recipients
         self._loop = asyncio.get_running_loop()
         self._last_id = 0
         #: Keeps later enqueues behind one whose check has to ask a node.

@@ -65,7 +65,9 @@ class Batch:
 
     def __init__(self, exchange: SendRequest, name: str, given: Mapping[str, Any], coding: PayloadCodec) -> None:
         self.name = queue_name(name)
-        self._exchange, self._definition, self._coding = exchange, given, coding
+        self._exchange = exchange
+        self._definition = given
+        self._coding = coding
         self._path = f"/v1/batches/{self.name}"
 
     def __repr__(self) -> str:
@@ -253,7 +255,9 @@ async def wait_for_completion(exchange: SendRequest, path: str, kind: type[E], w
 async def wait_for_jobs(exchange: SendRequest, path: str, ids: Sequence[str], wait_seconds: float) -> list[Job]:
     """Long-poll many messages until all have completed or `wait_seconds` have passed, and return their states."""
     check_seconds(wait_seconds=wait_seconds)
-    deadline, found, pending = monotonic() + wait_seconds, dict[str, Job](), list(dict.fromkeys(ids))
+    deadline = monotonic() + wait_seconds
+    found = dict[str, Job]()
+    pending = list(dict.fromkeys(ids))
 
     def build_request(wait_seconds: float) -> PollRequest:
         return PollRequest(f"{path}?ids={quote(','.join(pending[:IDS_MAX]), safe=',')}&wait={wait_seconds:.3f}", None)

@@ -26,9 +26,11 @@ async def enqueue_in_chunks(
     sizes = [len(encode(message)) for message in messages]  # a body that cannot be sent raises before any request
     enqueued: list[EnqueuedMessage] = []
     count = count_max = limits.messages_max
-    index, has_own_id = 0, isinstance(request_id, str)
+    index = 0
+    has_own_id = isinstance(request_id, str)
     while (start := len(enqueued)) < len(messages):
-        end, size = start + 1, sizes[start]
+        end = start + 1
+        size = sizes[start]
         while end < min(len(messages), start + count) and (size := size + sizes[end]) <= limits.bytes_max:
             end += 1
         # The program's own request id must give each request the same id when the call is repeated.
@@ -48,5 +50,6 @@ async def enqueue_in_chunks(
             error.add_note(f"The first {start:,} of {len(messages):,} messages were enqueued by earlier requests.")
             raise
         enqueued += response.messages
-        count, index = min(2 * count, count_max), response.index
+        count = min(2 * count, count_max)
+        index = response.index
     return Enqueued(messages=enqueued, index=index)

@@ -88,7 +88,8 @@ class Producer:
     def __init__(
         self, send: Send, batching: Batching, timeout_seconds: float, encode: Callable[[NewMessage], bytes] = encode
     ) -> None:
-        self._timeout_seconds, self._encode = timeout_seconds, encode
+        self._timeout_seconds = timeout_seconds
+        self._encode = encode
         self._is_closed = False
         self._loop = asyncio.get_running_loop()
         self._lingers = batching.linger_seconds > 0
@@ -163,7 +164,9 @@ class Producer:
 class _QueueCoalescer(Coalescer[_Call]):
     def __init__(self, queue: str, send: Send, batching: Batching) -> None:
         super().__init__(batching.messages_max, batching.linger_seconds)
-        self._queue, self._send, self._bytes_max = queue, send, batching.bytes_max
+        self._queue = queue
+        self._send = send
+        self._bytes_max = batching.bytes_max
         #: The previous request's error, if the cluster was unavailable. Calls that timed out while they waited behind
         #: that request fail with this error.
         self._last_error: Unavailable | None = None

@@ -44,7 +44,9 @@ class Watch(Generic[E]):
 
     def _accept(self, state: E) -> bool:
         """Remember the state, and return whether it has changed."""
-        last, self._last, self._has_ended = self._last, _summary(state), state.has_ended
+        last = self._last
+        self._last = _summary(state)
+        self._has_ended = state.has_ended
         return self._last != last
 
 
