@@ -45,7 +45,8 @@ async def create(ctx: RequestContext) -> Response:
     Its name can be reused a day after it completes, or after a longer `result_seconds`. This needs `produce` on each
     queue of `then`, too.
     """
-    key, payload = _key(ctx), await ctx.decode(request_schemas.BATCH)
+    key = _key(ctx)
+    payload = await ctx.decode(request_schemas.BATCH)
     message_options.check_follow_up_count([payload.then])
     await message_options.confirm_version_for(ctx, payload.then)
     if milliseconds(payload.result_seconds) > RESULTS_MS_DEFAULT:
@@ -213,9 +214,11 @@ async def list_all(ctx: RequestContext) -> Response:
 
     With `undone=true`, list only batches that are running or have failed.
     """
-    prefix, cursor = name_parameter(ctx, "prefix"), name_parameter(ctx, "cursor")
+    prefix = name_parameter(ctx, "prefix")
+    cursor = name_parameter(ctx, "cursor")
     limit = int_parameter(ctx, "limit", 100, minimum=1, maximum=PAGE_MAX)
-    replica, undone = ctx.node.replica, bool_parameter(ctx, "undone")
+    replica = ctx.node.replica
+    undone = bool_parameter(ctx, "undone")
 
     def read_page(count: int, cursor: str | None) -> tuple[list[response_schemas.Batch], str | None]:
         view = replica.stale()
