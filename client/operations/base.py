@@ -16,6 +16,7 @@ from raftq.client.connection.request_retries import RequestSender
 from raftq.client.encoding.codec import PayloadCodec
 from raftq.client.encoding.text_bodies import with_text_bodies
 from raftq.client.errors import NotFound, OutcomeUnknown, Refused, is_missing
+from raftq.client.older_errors import needs_release
 from raftq.client.validation import check_fields, check_message_id, queue_name
 
 T = TypeVar("T")
@@ -123,11 +124,11 @@ def decode_response(data: bytes, kind: type[T]) -> T:
 
 @contextmanager
 def needing_release(feature: str, release: str) -> Iterator[None]:
-    """Name the upgrade if a node does not have the route. `feature` is a plural."""
+    """Name the upgrade if a node does not have the route. For the arguments, see `needs_release`."""
     try:
         yield
     except NotFound as error:
         if not error.type.endswith("/not-found"):
             raise
-        detail = f"{feature} need raftq {release}: upgrade every node."
+        detail = needs_release(feature, release)
         raise Refused(409, {"detail": detail, "reason": "version"}) from None

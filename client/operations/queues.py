@@ -14,6 +14,7 @@ from raftq.client.connection.request_ids import RequestOptions, request_fields
 from raftq.client.errors import Refused, unknown_field
 from raftq.client.log import Log
 from raftq.client.models import MoveStep, Purged, Redrive
+from raftq.client.older_errors import needs_release
 from raftq.client.operations.base import BaseOperations, Consistency, queue_path
 from raftq.client.settings import Filter, QueueSettings, QueueState
 from raftq.client.validation import check_fields, check_seconds
@@ -144,7 +145,7 @@ class QueueOperations(BaseOperations):
         except Refused as error:
             if unknown_field(error) != "group":
                 raise
-            detail = "Pausing or resuming a group needs raftq 0.6.0: upgrade every node."
+            detail = needs_release("Pausing or resuming a group", "0.6.0")
             raise Refused(409, {"detail": detail, "reason": "version"}) from error
 
     async def redrive(

@@ -46,7 +46,7 @@ class SignalOperations(BaseOperations):
         more = request_fields(FRESH if request_id is None else request_id) | (
             {} if keep_seconds is None else {"keep_seconds": keep_seconds}
         )
-        with needing_release("Signals", "0.8.0"):
+        with needing_release("Using signals", "0.8.0"):
             response = await self._post(queue_path(queue, "/signals"), body | more, dict[str, Any])
         return cast("SignalOutcome", response["outcome"])
 
@@ -54,12 +54,12 @@ class SignalOperations(BaseOperations):
         self, queue: str, *, prefix: str = "", consistency: Consistency = "linearizable"
     ) -> list[StoredSignal]:
         """Return the stored signals of a `queue` whose names begin with `prefix`, sorted by name."""
-        with needing_release("Signals", "0.8.0"):
+        with needing_release("Using signals", "0.8.0"):
             return await self._list(queue_path(queue, "/signals"), "signals", StoredSignal, consistency, prefix=prefix)
 
     async def delete_signal(self, queue: str, name: str) -> bool:
         """Delete the stored signal with this `name` from a `queue`. Return whether it existed."""
-        with needing_release("Signals", "0.8.0"):
+        with needing_release("Using signals", "0.8.0"):
             response = await self._post(queue_path(queue, "/signals/delete"), {"name": name}, dict[str, Any])
         return bool(response["existed"])
 
@@ -88,5 +88,5 @@ class SignalOperations(BaseOperations):
         """
         body = {"signals": list(signals), "shared_until_ms": shared_until_ms, "partial": partial, "source": source}
         request = ApiRequest("POST", queue_path(queue, "/signals/copies"), idempotent=True)
-        with needing_release("Copies of signals", "0.9.0"):
+        with needing_release("Copying signals", "0.9.0"):
             return await self._exchange(request, dict[str, Any], body)

@@ -32,6 +32,7 @@ from raftq.client.models import (
     PendingParts,
     following,
 )
+from raftq.client.older_errors import needs_release
 from raftq.client.producing.watch import E, Watch
 from raftq.client.validation import check_seconds, queue_name
 
@@ -45,7 +46,7 @@ WAIT_SECONDS = 20.0
 PAGE_SIZE = 500
 #: Maximum number of message ids per request. Nodes refuse longer URLs.
 IDS_MAX = 150
-_OLDER_NODE = "Cancelling a batch needs raftq 0.6.0: upgrade every node."
+_OLDER_NODE = needs_release("Cancelling a batch", "0.6.0")
 
 
 class SendRequest(Protocol):

@@ -242,7 +242,7 @@ async def test_a_node_without_the_group_filter_deletes_nothing(raftq: Raftq, mon
     monkeypatch.setattr(RequestContext, "parse_query", lambda ctx, names, schema: parse(ctx, names - {"group"}, schema))
     ended = await raftq("messages", "delete", "dead", "--group=a", "--yes")
     assert ended.code == Exit.REFUSED
-    assert "cannot filter by group: upgrade the cluster" in ended.error
+    assert "Filtering by group needs raftq 0.6.0: upgrade every node" in ended.error
     assert len(await ready(raftq, "dead")) == 4
 
 

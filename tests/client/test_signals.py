@@ -124,7 +124,7 @@ def test_a_handler_that_cannot_see_the_outcome_still_runs_with_warnings(is_bulk:
 async def test_a_node_without_signals_is_reported_as_too_old(monkeypatch) -> None:
     monkeypatch.setattr("raftq.client.operations.signals.queue_path", lambda *_: "/v1/unknown-route")
     async with running() as node, AsyncClient(node.url) as client:
-        with pytest.raises(Refused, match=r"Signals need raftq 0\.8\.0: upgrade"):
+        with pytest.raises(Refused, match=r"Using signals needs raftq 0\.8\.0: upgrade"):
             await client.signal("refunds", "a")
 
 
