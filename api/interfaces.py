@@ -21,8 +21,10 @@ from raftq.replication.replica import Replica
 class Limits(msgspec.Struct, frozen=True, kw_only=True):
     """Limits on requests and clients. A request that exceeds a limit gets an error response that names the limit."""
 
-    #: Maximum size of one message body, as stored.
+    #: Maximum size of one message body, before compression.
     body_bytes: int = 1024 * 1024
+    #: Whether this node compresses the large bodies that it receives.
+    compress_bodies: bool = True
     #: Maximum number of messages in one bulk enqueue, and maximum size of such a request.
     batch_messages: int = 1000
     batch_bytes: int = 8 * 1024 * 1024

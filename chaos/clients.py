@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import random
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -160,7 +161,7 @@ async def _lease(actor: Client, op: Op) -> OperationResponse:
     leased = await actor.client.lease(op.queue, **{"request_id": None, **op.given})
     messages = [msgspec.to_builtins(message) for message in leased]
     for message in messages:
-        message["key"] = message.pop("body").rstrip()
+        message["key"] = message.pop("body").partition("  ")[0]
     return OperationResponse({"messages": messages} | ({"acked": leased.acked} if leased.acked else {}))
 
 
@@ -279,13 +280,13 @@ _OPERATIONS: Final[dict[str, Callable[[Client, Op], Awaitable[OperationResponse]
 def _build_messages(messages: Sequence[Mapping[str, Any]]) -> list[NewMessage]:
     """Build the messages of an enqueue from their descriptions in the workload.
 
-    Each body is the description's unique "key", padded with spaces to the length in "bytes", if that is given.
+    Each body is the description's unique "key", padded to the length in "bytes", if that is given.
     """
     return [
         NewMessage(
-            body=given["key"].ljust(given.get("bytes", 0)),
+            body=_body(given),
             then=[NextMessage(queue=one["queue"], body=one["key"], when=one["when"]) for one in given.get("then", ())],
-            **{name: value for name, value in given.items() if name not in ("key", "bytes", "then")},
+            **{name: value for name, value in given.items() if name not in ("key", "bytes", "is_random", "then")},
         )
         for given in messages
     ]
@@ -327,3 +328,12 @@ class FollowerTransport:
 
     async def close(self) -> None:
         await self._real.close()
+
+
+def _body(given: Mapping[str, Any]) -> str:
+    """Return the key and its padding. The nodes compress a padding of spaces, but not one that "is_random"."""
+    key: str = given["key"]
+    if "bytes" not in given:
+        return key
+    padding = random.Random(key).randbytes(given["bytes"] // 2).hex() if given.get("is_random") else ""
+    return f"{key}  {padding}".ljust(given["bytes"])[: given["bytes"]]

@@ -80,7 +80,7 @@ class DryRun:
 
     def __init__(self, wall_ms: Callable[[], int]) -> None:
         self.replica = self
-        self.limits = Limits()
+        self.limits = Limits(compress_bodies=False)
         self._simulated_ms = wall_ms
         self._lock = threading.Lock()  # each blocking client has its own thread
         self._machine = Machine(MemoryTxn())
@@ -92,7 +92,7 @@ class DryRun:
         """Return how a node with default settings treats the request. `body` is msgpack."""
         with self._lock:
             self._request_tag = None
-            self.limits = Limits(batch_messages=batch_messages)
+            self.limits = Limits(batch_messages=batch_messages, compress_bodies=False)
             context = Context()
             steps = self._handle(method, target, body, namespace)
             # The handlers suspend only to let other tasks run, so they need no event loop.

@@ -241,6 +241,7 @@ def _limits(config: Config, files_max: int) -> Limits:
     """
     return Limits(
         body_bytes=int(config.body_bytes_max),
+        compress_bodies=config.compress_bodies,
         batch_messages=config.batch_messages_max,
         batch_bytes=int(config.batch_bytes_max),
         wait_seconds=config.wait_seconds_max,

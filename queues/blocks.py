@@ -26,7 +26,6 @@ needs the queue.
 from __future__ import annotations
 
 import struct
-import sys
 from array import array
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator
@@ -89,42 +88,61 @@ def encode_block(enqueued_at_ms: int, blob: bytes) -> bytes:
 
 
 class Block:
-    """An immutable stored block of messages, decoded lazily."""
+    """An immutable stored block of messages, decoded lazily. Its sizes count plain bytes."""
 
-    __slots__ = ("_end_offsets", "_groups", "bytes", "count", "enqueued_at_ms", "value")
+    __slots__ = (
+        "_end_offsets",
+        "_groups",
+        "_has_compressed",
+        "_plain_ends",
+        "bytes",
+        "count",
+        "enqueued_at_ms",
+        "value",
+    )
 
     def __init__(self, value: bytes) -> None:
         self.value = value
         self.enqueued_at_ms: int
         self.count: int
         self.enqueued_at_ms, self.count = _BLOCK_HEADER.unpack_from(value)
-        self.bytes = len(value) - BLOB_OFFSET - 4 - 4 * self.count
         self._end_offsets: array[int] | None = None
+        self._plain_ends: array[int] | None = None
         self._groups: list[bytes] | None = None
+        self._has_compressed = message_format.has_compressed(value, BLOB_OFFSET)
+        if self._has_compressed:
+            self.bytes = self._decode_plain_ends()[-1]
+        else:
+            self.bytes = len(value) - BLOB_OFFSET - 4 - 4 * self.count
 
     def _decode_end_offsets(self) -> array[int]:
-        """Return the byte offset at which each message ends."""
-        end_offsets = self._end_offsets = array("I")
-        end_offsets.frombytes(self.value[BLOB_OFFSET + 4 : BLOB_OFFSET + 4 + 4 * self.count])
-        if sys.byteorder == "big":
-            end_offsets.byteswap()
-        return end_offsets
+        """Return the byte offset at which each stored message ends."""
+        self._end_offsets = message_format.end_offsets(self.value, BLOB_OFFSET)
+        return self._end_offsets
+
+    def _decode_plain_ends(self) -> array[int]:
+        """Return the byte offset at which each message would end without compression."""
+        if self._has_compressed:
+            self._plain_ends = message_format.end_offsets(self.value, BLOB_OFFSET, plain=True)
+        else:
+            self._plain_ends = self._end_offsets or self._decode_end_offsets()
+        return self._plain_ends
 
     def size(self, start: int, count: int) -> int:
         """Return the total size of `count` messages, starting at index `start` of the block."""
         if count == self.count:
             return self.bytes
-        end_offsets = self._end_offsets or self._decode_end_offsets()
+        end_offsets = self._plain_ends or self._decode_plain_ends()
         return end_offsets[start + count - 1] - (end_offsets[start - 1] if start else 0)
 
     def sizes(self, start: int, count: int) -> Iterator[int]:
         """Yield the size of each of `count` messages, starting at index `start`, without holding the block."""
-        ends = self._end_offsets or self._decode_end_offsets()
+        ends = self._plain_ends or self._decode_plain_ends()
         return (ends[offset] - (ends[offset - 1] if offset else 0) for offset in range(start, start + count))
 
     def count_fitting(self, start: int, count: int, bytes_max: int) -> int:
         """Return how many of `count` messages, starting at index `start`, fit into `bytes_max`."""
-        end_offsets = self._end_offsets or self._decode_end_offsets()
+        end_offsets = self._plain_ends or self._decode_plain_ends()
         limit = bytes_max + (end_offsets[start - 1] if start else 0)
         return bisect_right(end_offsets, limit, start, start + count) - start
 
@@ -153,8 +171,14 @@ class Block:
     def memory_bytes(self) -> int:
         return len(self.value)
 
+    def value_bytes(self) -> int:
+        """Return the size that `value` has without compression."""
+        return BLOB_OFFSET + 4 + 4 * self.count + self.bytes
+
     def part(self, start: int, count: int) -> bytes:
         """Return the value of a block with only `count` messages, starting at index `start` of this block."""
+        if self._has_compressed:
+            return encode_block(self.enqueued_at_ms, message_format.pack(self.messages(start, count)))
         end_offsets, first = self._end_offsets or self._decode_end_offsets(), BLOB_OFFSET + 4 + 4 * self.count
         begin = end_offsets[start - 1] if start else 0
         data = self.value[first + begin : first + end_offsets[start + count - 1]]
@@ -194,7 +218,9 @@ class LargeBlock(Block):
     def __init__(self, outline: bytes, read: Callable[[], bytes]) -> None:
         self.enqueued_at_ms, self.count, self.bytes = _SINGLE_HEADER.unpack_from(outline)
         self._header, self._read = outline[_SINGLE_HEADER.size :], read
-        self._end_offsets, self._groups = array("I", [self.bytes]), [message_format.group_of(self._header)]
+        self._end_offsets = None
+        self._plain_ends = array("I", [self.bytes])
+        self._groups = [message_format.group_of(self._header)]
 
     @property
     def value(self) -> bytes:  # type: ignore[override]
@@ -203,6 +229,10 @@ class LargeBlock(Block):
     @override
     def headers(self, start: int, count: int) -> list[bytes]:
         return [self._header][start : start + count]
+
+    @override
+    def part(self, start: int, count: int) -> bytes:
+        return self.loaded().part(start, count)
 
     @override
     def loaded(self) -> Block:
@@ -218,11 +248,17 @@ class LargeBlock(Block):
 
 
 def outline_of(value: bytes) -> bytes | None:
-    """Return the outline of a stored block, or None unless it consists of one large message."""
-    size = len(value) - _SINGLE_HEADER.size
-    if size <= OUTLINED_BYTES or _SINGLE_HEADER.unpack_from(value)[1:] != (1, size):
+    """Return the outline of a stored block, or None unless it consists of one large message.
+
+    Compression does not change an outline.
+    """
+    enqueued_at_ms, count = _BLOCK_HEADER.unpack_from(value)
+    if count != 1:
         return None
-    return value[: message_format.body_offset(value, _SINGLE_HEADER.size)]
+    size = BLOB_OFFSET + message_format.plain_blob_size(value, BLOB_OFFSET) - _SINGLE_HEADER.size
+    if size <= OUTLINED_BYTES:
+        return None
+    return _SINGLE_HEADER.pack(enqueued_at_ms, 1, size) + message_format.plain_header(value, _SINGLE_HEADER.size)
 
 
 def outline_key(block_key: bytes) -> bytes:
@@ -287,17 +323,18 @@ class BlockStore:
         #: The values of the `LargeBlock`s that were read last, the oldest first, and their total size.
         self._bodies: dict[bytes, bytes] = {}
         self._bodies_bytes = 0
-        #: Total size of the blocks read from the tables so far.
+        #: Total plain size of the blocks read from the tables so far.
         self.read_bytes = 0
         #: Cached stats of large blocks, by key.
         self._stats_cache: dict[bytes, BlockStats] = {}
 
-    def append(self, queue: int, priority: int, first: int, count: int, blob: bytes, enqueued_at_ms: int) -> None:
+    def append(
+        self, queue: int, priority: int, first: int, count: int, blob: bytes, size: int, enqueued_at_ms: int
+    ) -> None:
         """Append new ready messages to the table BLOCK, which leases read in order for each priority.
 
-        Small enqueues are coalesced with the preceding messages.
+        `size` is the blob's plain size. Small enqueues are coalesced with the preceding messages.
         """
-        size = len(blob)
         if size > COALESCE_BYTES_MAX:
             self.store(keys.BLOCK, queue, priority, first, blob, enqueued_at_ms)
             return
@@ -317,11 +354,7 @@ class BlockStore:
     def store(self, table: bytes, queue: int, priority: int, first: int, blob: bytes, enqueued_at_ms: int) -> None:
         key, value = keys.position_key(table, queue, priority, first), encode_block(enqueued_at_ms, blob)
         self._txn.put(key, value)
-        if (
-            len(value) > OUTLINED_BYTES
-            and self._cluster.version >= versions.OUTLINES
-            and (outline := outline_of(value))
-        ):
+        if self._cluster.version >= versions.OUTLINES and (outline := outline_of(value)):
             self._txn.put(outline_key(key), outline)
         elif len(value) > _LARGE_BYTES:
             self._compute_stats(key, Block(value))
@@ -339,7 +372,8 @@ class BlockStore:
         block = self.open.pop(queue, None)
         if block is not None:
             blob = message_format.join(block.blobs)
-            self.store(keys.BLOCK, queue, block.priority, block.first, blob, block.enqueued_at_ms)
+            key = keys.position_key(keys.BLOCK, queue, block.priority, block.first)
+            self._txn.put(key, encode_block(block.enqueued_at_ms, blob))  # its messages are too small for an outline
 
     def flush(self) -> None:
         """Write all buffered blocks and bitmaps to the tables."""
@@ -438,19 +472,30 @@ class BlockStore:
         block = self._cache.get(key)
         if block is not None:
             return block
-        outline = self._txn.get(outline_key(key))
-        value = outline or self._txn.get(key)
-        if value is None:
+        block = self._load(key)
+        if block is None:
             return None
-        if outline is None and len(value) > OUTLINED_BYTES and (outline := outline_of(value)):
-            self._cache_body(key, value)
         if self._cache_bytes > _CACHE_BYTES_MAX:
             self._cache.clear()
-            self._cache_bytes, self._last_block = 0, None
-        block = Block(value) if outline is None else LargeBlock(outline, partial(self._read_large, key))
+            self._cache_bytes = 0
+            self._last_block = None
         self._cache[key] = block
         self._cache_bytes += block.memory_bytes()
-        self.read_bytes += len(value)
+        return block
+
+    def _load(self, key: bytes) -> Block | None:
+        outline = self._txn.get(outline_key(key))
+        if outline is not None:
+            self.read_bytes += len(outline)
+            return LargeBlock(outline, partial(self._read_large, key))
+        value = self._txn.get(key)
+        if value is None:
+            return None
+        block = Block(value)
+        self.read_bytes += block.value_bytes()
+        if block.bytes > OUTLINED_BYTES and (outline := outline_of(value)):
+            self._cache_body(key, value)
+            return LargeBlock(outline, partial(self._read_large, key))
         return block
 
     def _read_large(self, key: bytes) -> bytes:
@@ -459,7 +504,7 @@ class BlockStore:
             if value is None:
                 raise_invariant_broken(f"outline {key.hex()} has no block")
             self._cache_body(key, value)
-            self.read_bytes += len(value)
+            self.read_bytes += Block(value).value_bytes()
         return self._bodies[key]
 
     def _cache_body(self, key: bytes, value: bytes) -> None:
@@ -623,7 +668,8 @@ class BlockStore:
 
     def rewrite(self, queue: int, message_range: MessageRange, data: bytes) -> int:
         """Replace a message that has a block of its own in SIDE_BLOCK. Update its range, and return the added size."""
-        enqueued_at_ms, added = self.block_of(queue, message_range).enqueued_at_ms, len(data) - message_range.bytes
+        enqueued_at_ms = self.block_of(queue, message_range).enqueued_at_ms
+        added = message_format.plain_size(data) - message_range.bytes
         self._delete(queue, message_range)
         blob = message_format.pack([data])
         self.store(keys.SIDE_BLOCK, queue, message_range.priority, message_range.block, blob, enqueued_at_ms)
@@ -713,4 +759,4 @@ class BlockStore:
             if len(blob) < len(block.value) - BLOB_OFFSET:
                 self._txn.put(table + key[1:], encode_block(block.enqueued_at_ms, blob))
                 self._evict(table + key[1:])
-        return 1 + len(block.value) // COMPACTION_BYTES_PER_UNIT
+        return 1 + block.value_bytes() // COMPACTION_BYTES_PER_UNIT

@@ -167,7 +167,7 @@ def check_limits(
         dedup_ids = dedup.effective_ids(state, queue, part.dedup_ids)
         if dedup_ids is None:
             new_count += parts_count
-            new_bytes += len(part.blob) - 4 - 4 * parts_count
+            new_bytes += message_format.plain_blob_size(part.blob) - 4 - 4 * parts_count
             continue
         for dedup_id, message in zip(dedup_ids, message_format.unpack(part.blob), strict=True):
             if dedup_id is not None:
@@ -175,7 +175,7 @@ def check_limits(
                     continue
                 seen.add(dedup_id)
             new_count += 1
-            new_bytes += len(message)
+            new_bytes += message_format.plain_size(message)
     for name, current, new, maximum in (
         ("max_messages", count, new_count, settings.max_messages),
         ("max_bytes", queue.bytes, new_bytes, settings.max_bytes),
@@ -247,13 +247,14 @@ def _put(
     they go to SIDE_BLOCK, which that scan skips.
     """
     first = queue.next_number
-    size = len(blob) - 4 - 4 * count
+    blob_size = message_format.plain_blob_size(blob)
+    size = blob_size - 4 - 4 * count
     queue.next_number = first + count
     queue.enqueued += count
     queue.bytes += size
     delay_ms = queue.settings.delay_ms if part.delay_ms is None else part.delay_ms
     if delay_ms <= 0 and not in_side_table:
-        state.blocks.append(queue.number, part.priority, first, count, blob, meta.wall_ms)
+        state.blocks.append(queue.number, part.priority, first, count, blob, blob_size, meta.wall_ms)
         state.waiting.ready.add_new(queue, part.priority, first, count)
         if queue.settings.retention_ms is not None:
             state.waiting.bring_retention_forward(queue, meta.wall_ms)

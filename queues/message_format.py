@@ -6,6 +6,10 @@ A message is `u8 kind, u8 group_bytes, u16 attributes_bytes, group, attributes, 
 object, or empty. A body of kind JSON is JSON text, and a body of kind BINARY is raw bytes. Integers are little-endian.
 If bit 7 of `kind` is set, an `Extension` precedes the body: `u16 bytes`, then a msgpack array of its fields.
 
+If bit 6 of `kind` is set, the body is compressed (`compressed_body.py`). A blob with such a message ends with a second
+table of `count` times `u32 end`, which has the offsets that the plain messages would have. Limits and statistics count
+plain bytes, so measure with `plain_size` and `plain_blob_size` instead of `len`.
+
 Only this module changes packed messages. Everything that a function does not change is preserved byte for byte,
 including fields that a newer version added.
 """
@@ -15,20 +19,24 @@ from __future__ import annotations
 import struct
 import sys
 from array import array
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from itertools import accumulate
 from typing import NamedTuple
 
 import msgspec
 
+from raftq.queues import compressed_body
+
 #: Values of a message's `kind` byte: the body is JSON text, or raw bytes.
 JSON = 0
 BINARY = 1
 #: Flag in the `kind` byte: the message has an `Extension` before its body.
 EXTENDED = 0x80
+#: Flag in the `kind` byte: the body is compressed. No client controls this byte.
+_COMPRESSED = 0x40
 
-#: Maximum size of a blob of several messages. A single message may be larger.
+#: Maximum plain size of a blob of several messages. A single message may be larger.
 BLOB_BYTES_MAX = 64 * 1024
 
 #: Header of a message that has a JSON body and no group, attributes or extension. Nearly every message starts like
@@ -121,8 +129,16 @@ class UnpackedMessage(NamedTuple):
     group: str
     #: The attributes as the text of a JSON object, or b"".
     attributes: bytes
-    body: bytes
+    stored_body: bytes
     extension: Extension = Extension()
+    is_compressed: bool = False
+
+    @property
+    def body(self) -> bytes:
+        """The plain body. Each use expands a compressed one. Raises DamagedBody."""
+        if self.is_compressed:
+            return bytes(compressed_body.expand(self.stored_body))
+        return self.stored_body
 
 
 _NO_EXTENSION = Extension()
@@ -195,7 +211,7 @@ def _with_field(data: bytes, name: str, value: object) -> bytes:
 
 
 def plain_prefix(data: bytes) -> bytes | None:
-    """Return the bytes before the body if the message has only a JSON body and perhaps a sender, else None."""
+    """Return the bytes before the body if the message has only a plain JSON body and perhaps a sender, else None."""
     if data.startswith(PLAIN_JSON):
         return PLAIN_JSON
     if data.startswith(_SENDER_HEADER) and data.startswith(_SENDER_FIELDS, _SENDER_FIELDS_OFFSET):
@@ -204,10 +220,62 @@ def plain_prefix(data: bytes) -> bytes | None:
 
 
 def unpack_message(data: bytes) -> UnpackedMessage:
-    kind, group, attributes, extension, body = _split_fields(data)
-    return UnpackedMessage(
-        kind, group.decode(), attributes, body, _decode_extension(extension) if extension else _NO_EXTENSION
-    )
+    kind, group, attributes, fields, body = _split_fields(data)
+    extension = _decode_extension(fields) if fields else _NO_EXTENSION
+    return UnpackedMessage(kind & ~_COMPRESSED, group.decode(), attributes, body, extension, kind >= _COMPRESSED)
+
+
+def plain_size(data: bytes) -> int:
+    """Return the size that a packed message has without compression."""
+    if not data or not data[0] & _COMPRESSED:
+        return len(data)
+    offset = body_offset(data, 0)
+    return offset + compressed_body.plain_size(data, offset)
+
+
+def total_plain_size(messages: Iterable[bytes]) -> int:
+    """Return the sum of `plain_size`, without a call for each small message."""
+    total = 0
+    for data in messages:
+        total += plain_size(data) if data[0] & _COMPRESSED else len(data)
+    return total
+
+
+def plain_header(data: bytes, start: int = 0) -> bytes:
+    """Return the bytes before the body of the message at `start`, as they are without compression."""
+    return bytes([data[start] & ~_COMPRESSED]) + data[start + 1 : body_offset(data, start)]
+
+
+def expand(data: bytes) -> bytes:
+    """Return the packed message with a plain body. Raises DamagedBody."""
+    if not data[0] & _COMPRESSED:
+        return data
+    header = plain_header(data)
+    return header + compressed_body.expand(memoryview(data)[len(header) :])
+
+
+def compress(data: bytes) -> bytes:
+    """Return a plain packed message with a compressed body, if that gains enough. Not for the state machine."""
+    return _try_compress(data, 0, len(data)) or data
+
+
+def compress_blob(blob: bytes) -> bytes:
+    """Apply `compress` to each message of a plain blob."""
+    bounds = list(_bounds(blob, 0))
+    results = [_try_compress(blob, start, stop) for start, stop in bounds]
+    if not any(results):
+        return blob
+    messages = [result or blob[start:stop] for result, (start, stop) in zip(results, bounds, strict=True)]
+    plain_table = blob[4 : 4 + 4 * len(messages)]
+    return pack_plain(messages) + plain_table
+
+
+def _try_compress(data: bytes, start: int, stop: int) -> bytes | None:
+    offset = body_offset(data, start)
+    body = compressed_body.compress(memoryview(data)[offset:stop])
+    if body is None:
+        return None
+    return bytes([data[start] | _COMPRESSED]) + data[start + 1 : offset] + body
 
 
 def _join_fields(kind: int, group: bytes, attributes: bytes, extension: bytes, body: bytes) -> bytes:
@@ -285,12 +353,9 @@ def with_more_attributes(blob: bytes, more: bytes) -> bytes:
 
     `more` is the text of a JSON object without its braces.
     """
-    kind, group_bytes, attributes_bytes = _HEADER.unpack_from(blob, _SINGLE.size)
-    begin = _SINGLE.size + _HEADER.size + group_bytes
-    end = begin + attributes_bytes
-    existing = blob[begin : end - 1] + b"," if attributes_bytes > len(b"{}") else b"{"
-    head = _HEADER.pack(kind, group_bytes, len(existing) + len(more) + 1)
-    return pack([b"".join((head, blob[begin - group_bytes : begin], existing, more, b"}", blob[end:]))])
+    kind, group, attributes, extension, body = _split_fields(unpack(blob)[0])
+    existing = attributes[:-1] + b"," if len(attributes) > len(b"{}") else b"{"
+    return pack([_join_fields(kind, group, existing + more + b"}", extension, body)])
 
 
 def with_json_body(blob: bytes, body: bytes) -> bytes:
@@ -301,12 +366,49 @@ def with_json_body(blob: bytes, body: bytes) -> bytes:
 
 def pack(messages: Sequence[bytes]) -> bytes:
     """Combine packed messages into a blob."""
+    blob = pack_plain(messages)
+    for data in messages:
+        if data and data[0] & _COMPRESSED:
+            return blob + _encode_table(map(plain_size, messages))
+    return blob
+
+
+def pack_plain(messages: Sequence[bytes]) -> bytes:
+    """Like `pack`, for new messages, none of which can be compressed yet."""
     if len(messages) == 1:
         return _SINGLE.pack(1, len(messages[0])) + messages[0]
-    end_offsets = array("I", accumulate(map(len, messages)))
+    return b"".join((_COUNT.pack(len(messages)), _encode_table(map(len, messages)), *messages))
+
+
+def _encode_table(sizes: Iterable[int]) -> bytes:
+    ends = array("I", accumulate(sizes))
     if not _LITTLE:
-        end_offsets.byteswap()
-    return b"".join((_COUNT.pack(len(messages)), end_offsets.tobytes(), *messages))
+        ends.byteswap()
+    return ends.tobytes()
+
+
+def end_offsets(blob: bytes, offset: int = 0, *, plain: bool = False) -> array[int]:
+    """Return where each message of the blob at `offset` ends in its data, or would end if all were `plain`."""
+    table_bytes = 4 * _COUNT.unpack_from(blob, offset)[0]
+    start = len(blob) - table_bytes if plain and has_compressed(blob, offset) else offset + 4
+    ends = array("I", blob[start : start + table_bytes])
+    if not _LITTLE:
+        ends.byteswap()
+    return ends
+
+
+def has_compressed(blob: bytes, offset: int = 0) -> bool:
+    """Return whether the blob at `offset` has a compressed message, and thus a table after its data."""
+    last_end_at: int = offset + 4 * _COUNT.unpack_from(blob, offset)[0]
+    data_bytes: int = _COUNT.unpack_from(blob, last_end_at)[0]
+    return len(blob) > last_end_at + 4 + data_bytes
+
+
+def plain_blob_size(blob: bytes, offset: int = 0) -> int:
+    """Return the size that the blob at `offset` has without compression."""
+    if not has_compressed(blob, offset):
+        return len(blob) - offset
+    return 4 + 4 * count(blob, offset) + int.from_bytes(blob[-4:], "little")
 
 
 def count(blob: bytes | memoryview, offset: int = 0) -> int:
@@ -320,13 +422,14 @@ def is_single(blob: bytes) -> bool:
 
 def unpack(blob: bytes, offset: int = 0) -> list[bytes]:
     """Return the packed messages of the blob at `offset`."""
-    base = offset + 4 + 4 * count(blob, offset)
-    end_offsets = array("I")
-    end_offsets.frombytes(blob[offset + 4 : base])
-    if not _LITTLE:
-        end_offsets.byteswap()
-    stops = [base + end for end in end_offsets]
-    return [blob[begin:stop] for begin, stop in zip([base, *stops], stops, strict=False)]
+    return [blob[start:stop] for start, stop in _bounds(blob, offset)]
+
+
+def _bounds(blob: bytes, offset: int) -> Iterable[tuple[int, int]]:
+    ends = end_offsets(blob, offset)
+    base = offset + 4 + 4 * len(ends)
+    stops = [base + end for end in ends]
+    return zip([base, *stops], stops, strict=False)
 
 
 def without_removed(blob: bytes, removed: int, offset: int = 0) -> bytes:
@@ -345,30 +448,34 @@ def count_valid(blob: bytes) -> int:
     if size < 8:
         return 0
     number = int(_COUNT.unpack_from(blob)[0])
-    if not 0 < number <= (size - 4) // 4 or int(_COUNT.unpack_from(blob, 4 * number)[0]) != size - 4 - 4 * number:
+    if not 0 < number <= (size - 4) // 4:
         return 0
-    return number
+    table_bytes = 4 * number
+    bytes_after_data = size - 4 - table_bytes - _COUNT.unpack_from(blob, table_bytes)[0]
+    return number if bytes_after_data in (0, table_bytes) else 0
 
 
 def join_singles(blobs: Sequence[bytes]) -> bytes:
     """Like `join`, but faster, for blobs that have one message each."""
     start = _SINGLE.size
-    return pack([blob[start:] for blob in blobs])
+    return pack([blob[start:-4] if blob[start] & _COMPRESSED else blob[start:] for blob in blobs])
 
 
 def join(blobs: Sequence[bytes]) -> bytes:
     """Join several blobs into one."""
     if len(blobs) == 1:
         return blobs[0]
-    end_offsets: list[int] = []
+    if any(map(has_compressed, blobs)):
+        return pack([data for blob in blobs for data in unpack(blob)])
+    ends: list[int] = []
     chunks: list[bytes] = []
     base = 0
     for blob in blobs:
         number = count(blob)
         chunks.append(blob[4 + 4 * number :])
         if number == 1:
-            end_offsets.append(base + len(blob) - 8)
+            ends.append(base + len(blob) - 8)
         else:
-            end_offsets += [base + end for end in struct.unpack_from(f"<{number}I", blob, 4)]
-        base = end_offsets[-1]
-    return b"".join((struct.pack(f"<I{len(end_offsets)}I", len(end_offsets), *end_offsets), *chunks))
+            ends += [base + end for end in struct.unpack_from(f"<{number}I", blob, 4)]
+        base = ends[-1]
+    return b"".join((struct.pack(f"<I{len(ends)}I", len(ends), *ends), *chunks))

@@ -116,7 +116,7 @@ class Committed(msgspec.Struct, gc=False):
     details: list[Any] | None = None
     #: Wall time of the entry in milliseconds.
     wall_ms: int = 0
-    #: Size of `details` in bytes. If another node has sent them, this includes their encoding.
+    #: See `StateMachine.details_size`.
     size: int = 0
 
 

@@ -121,6 +121,11 @@ class StateMachine(Generic[View]):
     reply_type: Any = Any
     details_type: Any = Any
 
+    @staticmethod
+    def details_size(details: list[Any]) -> int:
+        """Return the bytes that the details of a reply take in the response to a client."""
+        return len(msgspec.msgpack.encode(details))
+
     @property
     def version(self) -> int:
         """The state machine version whose rules apply now, see `commands.SetVersion`."""

@@ -12,6 +12,7 @@ from raftq.api.http.problems import Problem
 from raftq.api.request.context import RequestContext
 from raftq.api.request.proposals import confirm_version, propose, read_before_change
 from raftq.api.request.reads import linearizable_view
+from raftq.queues import message_format
 from raftq.queues.enqueue import count_per_part
 from raftq.queues.features.topics import filters, publishing
 from raftq.queues.features.topics.publishing import Publish, Published, PublishMatched
@@ -43,7 +44,7 @@ async def propose_publish(ctx: RequestContext, command: Publish) -> tuple[Publis
 
 
 def _size(command: Publish) -> int:
-    return sum(len(part.blob) for part in command.parts)
+    return sum(message_format.plain_blob_size(part.blob) for part in command.parts)
 
 
 async def _match(ctx: RequestContext, command: Publish, texts: list[bytes]) -> dict[bytes, bytes]:
@@ -72,7 +73,8 @@ def _match_in_steps(command: Publish, matches: dict[bytes, bytearray]) -> Iterat
     """Append to the matches of each filter, and yield True after each step."""
     parsed_filters = [(cached_filter(text), found) for text, found in matches.items()]
     step_bytes = 0
-    for attributes, body in publishing.filter_inputs(command):
+    for attributes, message in publishing.filter_inputs(command):
+        body = message.body
         parsed_body = filters.parse_body(body)
         for message_filter, found in parsed_filters:
             found.append(message_filter.matches_parsed(attributes, parsed_body))

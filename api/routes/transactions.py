@@ -18,6 +18,7 @@ from raftq.api.request.proposals import confirm_version, downgrade_command, prop
 from raftq.api.request.reads import catch_up_for_targets, up_to_date_view
 from raftq.api.routes.messages import (
     batch_access,
+    body_compression,
     enqueue,
     message_content,
     message_options,
@@ -77,6 +78,8 @@ async def transact(ctx: RequestContext) -> Response:
         await batch_access.authorize(ctx, messages)
     request = _request_key(ctx, payload)
     planned = [item for plan in plans for item in plan.commands]
+    parts = [part for item in planned if isinstance(item, commands.Enqueue) for part in item.parts]
+    await body_compression.compress_in_steps(ctx, parts)
     await confirm_version(ctx, max([item.since for item in planned], default=1))
     operations = [downgrade_command(ctx, item) for item in planned]
     command = commands.Transact(identifiers.namespace(), operations, request)

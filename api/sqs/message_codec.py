@@ -140,6 +140,7 @@ def decode(data: bytes) -> SqsMessage:
 
     A native body that is not a string is returned as JSON text, or as base64 if it is binary.
     """
+    data = message_format.expand(data)
     if data.startswith(message_format.PLAIN_JSON + b'"'):
         return SqsMessage(msgspec.json.decode(data[4:]), "", "", "", {}, None)
     message = message_format.unpack_message(data)

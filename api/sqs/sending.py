@@ -9,7 +9,7 @@ from raftq.api.http import identifiers
 from raftq.api.http.request_schemas import MessageRequest
 from raftq.api.request.proposals import propose
 from raftq.api.request.reads import up_to_date_view
-from raftq.api.routes.messages.enqueue_blobs import sender_name, split_into_parts
+from raftq.api.routes.messages.enqueue_blobs import compressed_parts
 from raftq.api.sqs import aws_identifiers, message_codec, shapes
 from raftq.api.sqs.batch_entries import check_entries, error_entries, prepare_entries
 from raftq.api.sqs.errors import SqsError, invalid, missing
@@ -97,9 +97,7 @@ def _dedup_id(params: SendInput, metadata: Metadata) -> str:
 
 async def _enqueue(request: SqsRequest, key: str, prepared: Sequence[_PreparedMessage]) -> list[tuple[str, str | None]]:
     """Enqueue the messages. Return each message's id and, in a FIFO queue, its sequence number."""
-    parts = split_into_parts(
-        [entry.options for entry in prepared], [entry.packed for entry in prepared], sender_name(request.ctx)
-    )
+    parts = compressed_parts(request.ctx, [entry.options for entry in prepared], [entry.packed for entry in prepared])
     command = commands.Enqueue(key, parts, request.idempotency_key(), auto_create=False)
     reply, committed = await propose(request.ctx, command, replies.Enqueued, key)
     if reply.count != len(prepared):  # the reply to another call with this id, from before `versions.SDK_REQUESTS`

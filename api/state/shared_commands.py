@@ -38,13 +38,10 @@ class Kind(NamedTuple):
 
 def _describe_enqueue(command: Enqueue) -> tuple[Hashable, int] | None:
     part = command.parts[0]
-    size = len(part.blob)
-    if (
-        len(command.parts) > 1
-        or size > _MESSAGE_BYTES_MAX
-        or part.replace_keys
-        or not message_format.is_single(part.blob)
-    ):
+    if len(command.parts) > 1 or part.replace_keys or not message_format.is_single(part.blob):
+        return None
+    size = message_format.plain_blob_size(part.blob)
+    if size > _MESSAGE_BYTES_MAX:
         return None
     return (part.priority, part.delay_ms, part.dedup_ids is None), size
 
@@ -93,7 +90,7 @@ def _split_leases(shared: Committed, count: int) -> list[Committed]:
     position = shared.position
     wall_ms = shared.wall_ms
     outcomes = [
-        Committed(index, position, reply, [message], wall_ms, len(message.data))
+        Committed(index, position, reply, [message], wall_ms, message_format.plain_size(message.data))
         for reply, message in zip(whole.replies, shared.details or (), strict=True)
     ]
     empty = range(0 if whole.has_more else count - len(outcomes))

@@ -21,11 +21,11 @@ from raftq.api.http import identifiers
 from raftq.api.http.request_schemas import MessageRequest
 from raftq.api.request.proposals import downgrade_command, record_producer, request_key
 from raftq.api.routes.messages import batch_access, enqueue, message_options, pause_access, settlements
-from raftq.api.routes.messages.enqueue_blobs import sender_name, split_into_parts
+from raftq.api.routes.messages.enqueue_blobs import compressed_parts
 from raftq.api.streams import frames
 from raftq.api.streams.frames import Enqueue, FrameFormat, InvalidOperation, Operation, Settlement
 from raftq.api.streams.operation_context import OperationContext
-from raftq.queues import commands, replies, versions
+from raftq.queues import commands, message_format, replies, versions
 from raftq.replication.replica import Committed
 
 _FACTORY_BUILDERS = {kind: settlements.FACTORY_BUILDERS[kind.__struct_config__.tag] for kind in get_args(Settlement)}
@@ -97,13 +97,13 @@ class CoalescedEnqueue:
         # `message_content.pack_plain` checks the nesting depth by counting the brackets in `ctx.body`, and expects one
         # `{` for each message, as in an HTTP request.
         ctx.body = b"{".join([b"", *(item.body for item in messages)])
-        parts = split_into_parts(messages, enqueue.pack_messages(ctx, messages, first), sender_name(ctx))
+        parts = compressed_parts(ctx, messages, enqueue.pack_messages(ctx, messages, first))
         request = request_key(first.request_id, first.request_seconds)
         self.command = downgrade_command(
             ctx, message_options.enqueue_command(ctx, ctx.queue, messages, parts, request, first.auto_create)
         )
         self.bytes = len(ctx.body)
-        self.count, self.stored_bytes = len(messages), sum([len(part.blob) for part in parts])
+        self.count, self.plain_bytes = len(messages), sum([message_format.plain_blob_size(part.blob) for part in parts])
         self.operations = operations
         self._ctx = ctx
 
@@ -119,7 +119,7 @@ class CoalescedEnqueue:
         # Each partition has the whole limit, and all messages may go to the fullest one.
         used_count, used_bytes = view.fullest_partition(queue)
         count = used_count + unapplied_count + self.count
-        size = used_bytes + unapplied_bytes + self.stored_bytes
+        size = used_bytes + unapplied_bytes + self.plain_bytes
         limits = (count, settings.max_messages), (size, settings.max_bytes)
         return any(limit is not None and amount > _NEARLY_FULL * limit for amount, limit in limits)
 

@@ -238,7 +238,7 @@ class Stream(StreamWriter):
         self._proposed_bytes += sign * coalesced.bytes
         if isinstance(coalesced, CoalescedEnqueue):
             self._unapplied_count += sign * coalesced.count
-            self._unapplied_bytes += sign * coalesced.stored_bytes
+            self._unapplied_bytes += sign * coalesced.plain_bytes
 
     def _on_committed(self, coalesced: CoalescedCommand, number: int, done: asyncio.Future[Committed]) -> None:
         """`number` is the value of `_enqueues` after the proposal."""

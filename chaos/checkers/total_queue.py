@@ -27,6 +27,8 @@ def produce(client: str, rng: random.Random, queue: str = QUEUE) -> Steps:
     names = unique_keys(client)
     while True:
         messages: list[dict[str, Any]] = [{"key": next(names)} for _ in range(rng.choice((1, 1, 1, 5, 20)))]
+        for message in messages[1::4]:
+            message["bytes"] = 2_000  # so that blocks mix plain and compressed bodies
         if rng.random() < 0.1:
             messages[0]["priority"] = rng.randrange(10)
         if rng.random() < 0.05:
@@ -83,7 +85,7 @@ UNIQUE: Final = Workload(
 def _produce_large(client: str, rng: random.Random) -> Steps:
     names = unique_keys(client)
     while True:
-        messages = [{"key": next(names), "bytes": 1_000_000} for _ in range(rng.choice((1, 2, 6)))]
+        messages = [{"key": next(names), "bytes": 1_000_000, "is_random": True} for _ in range(rng.choice((1, 2, 6)))]
         yield Op("enqueue", _LARGE, {"messages": messages})
         yield Sleep(rng.uniform(0, 0.5))
 

@@ -187,6 +187,8 @@ class Clients:
         self.stopped = False
         #: Whether receipts carry a check, as they do once the cluster has reached `versions.RECEIPT_CHECKS`.
         self.checks_receipts = False
+        #: Whether the large bodies of random enqueues are compressed.
+        self.compresses = False
         self._running_sessions = 0
         pause = clients * _OPS_PER_SESSION / rate
         self._clients = [
@@ -386,6 +388,8 @@ class SimClient:
             group = rng.choice(_GROUPS).encode() if has_group else b""
             bodies = [b'"%s%d%s"' % (body, index, b"." * size) for index in range(number)]
             messages = [message_format.pack_message(text, attributes=attributes, group=group) for text in bodies]
+            if self._clients.compresses:
+                messages = [message_format.compress(data) for data in messages]
             has_dedup_id = queue in (IDS, PARTITIONED) and rng.random() < 0.8
             keyed = queue == SCRATCH and rng.random() < 0.4
             parts.append(

@@ -31,6 +31,8 @@ SATURATION_BYTES: Final = 80_000
 #: `MIXED` names the default fault profile, which mixes many kinds of fault. `STORM_SHARE` is the share of seeds that
 #: get a "storm" instead: a profile from FAULT_PROFILES, with frequent faults of only a few kinds.
 MIXED: Final = "mixed"
+#: The default mix of faults, with clients whose large bodies are compressed.
+COMPRESSED: Final = "compressed"
 STORM_SHARE: Final = 0.2
 
 

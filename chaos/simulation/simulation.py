@@ -32,6 +32,7 @@ from raftq.chaos.simulation.containment_nemesis import ContainmentNemesis
 from raftq.chaos.simulation.disk import folder_in_memory
 from raftq.chaos.simulation.event_loop import Clock, NodeLoop, Scheduler
 from raftq.chaos.simulation.faults import (
+    COMPRESSED,
     FAULT_PROFILES,
     MIXED,
     SATURATION_BYTES,
@@ -134,6 +135,7 @@ class Simulation:
         self.folder = folder
         self._is_short = options.weather in containment_faults.WEATHERS
         self._has_standbys = options.weather == containment_faults.STANDBYS
+        self._compresses = options.weather == COMPRESSED
         self._is_ageing = options.weather == containment_faults.AGEING
         has_procedures = options.weather == containment_faults.PROCEDURES
         has_copies = options.weather == containment_faults.COPIES
@@ -456,6 +458,8 @@ class Simulation:
                 self.run_check(self.checkers.standbys.check_recovery_point, node, point, now)
             if self._contained is not None and not self.workload.checks_receipts and node.has_tables:
                 self.workload.checks_receipts = node.view().version >= versions.RECEIPT_CHECKS
+            if self._compresses and not self.workload.compresses and node.has_tables:
+                self.workload.compresses = node.view().version >= versions.COMPRESSED_BODIES
 
     def sent(self, node: SimNode, target: str, message: dict[str, Any]) -> None:
         self.run_check(self.checkers.sent, node.id, target, message)
@@ -559,7 +563,7 @@ class _ClientCluster:
 def _choose_profile(scheduler: Scheduler, options: Options) -> FaultProfile | None:
     """Return the profile that restricts this run to a few kinds of fault, or None for the default mix of faults."""
     name = options.weather or choose_profile(scheduler.rng_for("weather"))
-    return None if name == MIXED or name in containment_faults.WEATHERS else FAULT_PROFILES[name]
+    return None if name in (MIXED, COMPRESSED, *containment_faults.WEATHERS) else FAULT_PROFILES[name]
 
 
 def _choose_limits(scheduler: Scheduler, profile: FaultProfile | None) -> dict[str, Any]:

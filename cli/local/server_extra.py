@@ -7,7 +7,7 @@ from importlib.util import find_spec
 from raftq.node.exit_codes import Exit, Fatal
 
 #: The modules without which a node does not start.
-_MODULES = ("cronsim", "cryptography", "lmdb", "prometheus_client", "pysyncobj", "structlog", "xxhash")
+_MODULES = ("cramjam", "cronsim", "cryptography", "lmdb", "prometheus_client", "pysyncobj", "structlog", "xxhash")
 
 
 def require_server_extra() -> None:

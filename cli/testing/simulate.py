@@ -14,7 +14,7 @@ import click
 import msgspec
 
 from raftq.chaos.simulation.containment_faults import WEATHERS
-from raftq.chaos.simulation.faults import FAULT_PROFILES, MIXED
+from raftq.chaos.simulation.faults import COMPRESSED, FAULT_PROFILES, MIXED
 from raftq.chaos.simulation.run_results import OPERATIONS_MIN, SECONDS_MIN, Options, Result
 from raftq.cli.common.option_types import Duration, Number
 from raftq.cli.common.output import echo
@@ -42,7 +42,7 @@ _PROGRESS_SECONDS = 30.0
 @click.option("--operations", type=int, default=OPERATIONS_MIN, show_default=True, help="Minimum number of operations.")
 @click.option(
     "--weather",
-    type=click.Choice([MIXED, *FAULT_PROFILES, *WEATHERS]),
+    type=click.Choice([MIXED, COMPRESSED, *FAULT_PROFILES, *WEATHERS]),
     help="Kind of faults to inject. The last six choices give short runs.  [default: by seed]",
 )
 @click.option("--keep", help="Keep only these faults of the schedule: numbers such as 0,3,17, or `none`.")

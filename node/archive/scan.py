@@ -19,6 +19,7 @@ import msgspec
 from raftq.node.archive.segment import Chunk, Segment
 from raftq.node.archive.store import Store, stream_of
 from raftq.node.archive.summaries import Summary
+from raftq.queues import message_format
 from raftq.queues.archive import queries
 from raftq.queues.archive.queries import AFTER_ENTRY, Item, Position, Query, Result, position_number
 from raftq.queues.archive.records import (
@@ -33,6 +34,8 @@ from raftq.queues.archive.records import (
     Record,
     Series,
 )
+from raftq.queues.blocks import BLOB_OFFSET, Block
+from raftq.queues.compressed_body import DamagedBody
 from raftq.queues.views.text_search import search_for
 
 #: A query ends with a cursor after this much work, counted in bytes read, or when its items have `_RESULT_BYTES`.
@@ -72,7 +75,7 @@ class Scanner:
         self.work = 0
         try:
             result = self._collect(query)
-        except _Unreadable:
+        except (_Unreadable, DamagedBody):
             return Result(is_unreadable=True)
         # Check the coverage last, because the writer may remove files at any time.
         has_holes = any(queries.missing(query.entries, self._store.coverage(stream)) for stream in query.streams)
@@ -109,8 +112,9 @@ class Scanner:
                     yield first if query.newest_first else last, None
                 continue
             for chunk, payload in self._payloads(query, series, segment, step):
-                if not query.texts or search_for(query.texts).is_in(payload):
-                    yield from self._matches(query, series.kind, payload, step)
+                records = _DECODERS[series.kind](payload)
+                if not query.texts or any(map(_hides_text, records)) or search_for(query.texts).is_in(payload):
+                    yield from self._matches(query, series.kind, records, step)
                 yield (chunk.first_index, 0) if query.newest_first else (chunk.last_index, AFTER_ENTRY - 1), None
 
     def _payloads(self, query: Query, series: Series, segment: Segment, step: int) -> Iterator[tuple[Chunk, bytes]]:
@@ -140,10 +144,10 @@ class Scanner:
             cached.append((segment, count))
         return chunks
 
-    def _matches(self, query: Query, kind: int, payload: bytes, step: int) -> Iterator[tuple[Position, Item]]:
-        numbered = [
-            item for _, entry in groupby(_DECODERS[kind](payload), attrgetter("index")) for item in enumerate(entry)
-        ]
+    def _matches(
+        self, query: Query, kind: int, records: Sequence[Record], step: int
+    ) -> Iterator[tuple[Position, Item | None]]:
+        numbered = [item for _, entry in groupby(records, attrgetter("index")) for item in enumerate(entry)]
         for number, record in numbered[::step]:
             if (
                 not query.since_ms <= record.at_ms <= query.until_ms
@@ -160,9 +164,19 @@ class Scanner:
             end = min(query.high[1] - first, record.count) if record.index == query.high[0] else record.count
             tests_each = query.texts or query.timed_out or (query.moved_from and record.histories)
             self.work += _MESSAGE_WORK * (max(end - start, 0) if tests_each else 1)
-            for offset, message in queries.matching(query, record, range(start, end)[::step]):
+            offsets = range(start, end)[::step]
+            for offset, message in queries.matching(query, record, offsets):
                 position = record.index, first + offset
                 yield position, Item(position, kind, _encode(message))
+            if query.texts and offsets and _hides_text(record):
+                # A chunk may expand to many times the work of a query, so the query can end within it.
+                self.work += _SEARCH_WORK * Block(record.block).bytes
+                yield (record.index, first + offsets[-1]), None
+
+
+def _hides_text(record: Record) -> bool:
+    """Return whether a search of the record's stored bytes can miss a text."""
+    return isinstance(record, Messages) and message_format.has_compressed(record.block, BLOB_OFFSET)
 
 
 def _may_match(query: Query, ranges: Summary | Chunk) -> bool:

@@ -289,6 +289,13 @@ class Config(Struct, frozen=True, kw_only=True):
     archive_purge_bytes: Annotated[
         Size, about("Maximum disk space that the archive uses for purged and deleted queues.")
     ] = ByteCount(1 << 30)
+    compress_bodies: Annotated[
+        Switch,
+        about(
+            "Compress the bodies of 1KiB or more that this node receives, if that saves a quarter. Every node reads "
+            "compressed bodies, whatever its setting."
+        ),
+    ] = True
     body_bytes_max: Annotated[Size, about("Maximum size of a message body.")] = ByteCount(1 << 20)
     batch_messages_max: Annotated[
         int,

@@ -110,6 +110,6 @@ def without_group_keys(value: bytes) -> bytes:
 def mode_of(data: bytes) -> ArchiveMode:
     """Return the mode that has made this archived message a placeholder, or "on" if it is none."""
     message = message_format.unpack_message(data)
-    if message.body or message.kind != message_format.JSON:
+    if message.stored_body or message.kind != message_format.JSON:
         return "on"
     return "off" if message.extension.dead is None else "no-bodies"

@@ -86,7 +86,11 @@ def edit(state: State, meta: Meta, command: EditMessage) -> tuple[MessageEdited 
     target = _target(state, command.target, part)
     if target is None:
         return Refused("unknown_queue", f"there is no queue {command.target}", command.target), []
-    if (refusal := _check_limits(target, len(copy.message.data), original if target is queue else None)) is not None:
+    if (
+        refusal := _check_limits(
+            target, message_format.plain_size(copy.message.data), original if target is queue else None
+        )
+    ) is not None:
         return refusal, []
     leasable = {changed.key: (changed, changed.leasable) for changed in (queue, target)}
     moved = _take(state, meta, queue, original, drops_progress=command.drops_progress)
@@ -131,7 +135,7 @@ def _target(state: State, key: str, part: EnqueuePart) -> QueueRecord | None:
 
 def _check_limits(target: QueueRecord, size: int, replaced: PeekedMessage | None) -> Refused | None:
     """Return a refusal if the copy does not fit. `replaced` is the original, if it makes room in the same queue."""
-    new_count, new_bytes = (1, size) if replaced is None else (0, size - len(replaced.data))
+    new_count, new_bytes = (1, size) if replaced is None else (0, size - message_format.plain_size(replaced.data))
     for name, current, new, maximum in (
         ("max_messages", target.ready + target.leased + target.delayed, new_count, target.settings.max_messages),
         ("max_bytes", target.bytes, new_bytes, target.settings.max_bytes),

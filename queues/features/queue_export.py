@@ -188,7 +188,7 @@ class CopyReads(Reads):
         try:
             stored = self._state.blocks.block_of(queue.number, block)
             [data] = stored.messages(number - block.first, 1)
-            message_format.unpack_message(data)
+            message_format.unpack_message(message_format.expand(data))
             message = PeekedMessage(block.priority, number, 0, 0, stored.enqueued_at_ms, data, "ready")
             found = self._range_at(keys.DELAYED, queue, message)
             if found is not None and found[0] < (delayed := records.decode_delayed(found[1])).message_range.count:

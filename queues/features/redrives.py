@@ -267,7 +267,7 @@ class RedriveStep:
         moves_max = self._moves_max()
         ready = Reads(self._state).ready_below(self._queue, record.priority, record.number, record.number_max)
         for message in ready:
-            size = len(message.data)
+            size = message_format.plain_size(message.data)
             if self.scanned >= scanned_max or len(self._moves) >= moves_max:
                 return False
             if self.scanned and self.bytes + size > SCANNED_BYTES_MAX:
@@ -293,7 +293,7 @@ class RedriveStep:
         extension = unpacked.extension
         if requested.redrives_max is not None and extension.redriven >= requested.redrives_max:
             return None
-        if not topics.cached_filter(requested.filter).matches(unpacked.attributes, unpacked.body):
+        if not topics.cached_filter(requested.filter).matches_message(unpacked):
             return None
         target = target_of(self._state, self._queue, extension.dead, requested.target)
         if target is None:

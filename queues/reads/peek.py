@@ -11,7 +11,7 @@ from itertools import islice
 from operator import itemgetter
 from typing import Literal
 
-from raftq.queues import keys
+from raftq.queues import keys, message_format
 from raftq.queues.reads import peeked_message
 from raftq.queues.reads.base import PAGE_BYTES_MAX
 from raftq.queues.reads.deliveries import read_delivery
@@ -168,7 +168,7 @@ class PeekReads(WaitingReads, LeaseReads):
             queue_number, number = _parse_cursor(cursor, (0, 0))
             for message in self._live_messages(queue, number if queue_number == queue.number else 0):
                 found.append(message)
-                size += len(message.data)
+                size += message_format.plain_size(message.data)
                 # stop without reading the next message, which may be large
                 if len(found) >= limit or size >= bytes_max:
                     return found, f"{queue.number}-{message.number + 1}"

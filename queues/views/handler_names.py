@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
 
+from raftq.queues.compressed_body import DamagedBody
 from raftq.queues.message_format import JSON, UnpackedMessage
 
 HANDLER_CHARACTERS_MAX: Final = 200
@@ -33,6 +35,7 @@ def handler_of(message: UnpackedMessage) -> str | None:
     for name in (names.kind, names.task):
         if isinstance(name, str):
             return name[:HANDLER_CHARACTERS_MAX]
-    if message.kind == JSON and (task := _DJANGO_TASK.match(message.body)):
-        return task[1].decode(errors="replace")
+    with suppress(DamagedBody):  # monitoring must not stop the state machine
+        if message.kind == JSON and (task := _DJANGO_TASK.match(message.body)):
+            return task[1].decode(errors="replace")
     return None

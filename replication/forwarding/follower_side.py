@@ -67,6 +67,7 @@ class Forwarder:
         """`clock` returns monotonic seconds, and `rand` random numbers in [0, 1)."""
         self._decode_reply = msgspec.msgpack.Decoder(machine.reply_type).decode
         self._decode_details = msgspec.msgpack.Decoder(machine.details_type).decode
+        self._details_size = machine.details_size
         self._config = config
         self._raft = raft
         self._members = members
@@ -209,8 +210,9 @@ class Forwarder:
         for number, kind, text in message["refused"]:
             self._fail(number, error_codec.decode_error(kind, text))
         for number, index, position, wall_ms, reply, details in message["replies"]:
-            decoded = self._decode_reply(reply), self._decode_details(details)
-            self.resolve(number, Committed(index, position, *decoded, wall_ms, len(details)))
+            decoded = self._decode_details(details)
+            size = self._details_size(decoded) if decoded else 0
+            self.resolve(number, Committed(index, position, self._decode_reply(reply), decoded, wall_ms, size))
 
     def _fail(self, number: int, error: ReplicaError) -> None:
         if (pending := self._pending.pop(number, None)) is not None and not pending.future.done():

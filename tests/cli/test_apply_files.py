@@ -162,7 +162,7 @@ def test_an_error_names_the_file_that_has_the_value(tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_the_commands_need_none_of_the_packages_of_a_node() -> None:
-    packages = "cronsim cryptography lmdb prometheus_client pysyncobj structlog uvloop xxhash"
+    packages = "cramjam cronsim cryptography lmdb prometheus_client pysyncobj structlog uvloop xxhash"
     program = f"""import sys
 sys.modules.update(dict.fromkeys({packages!r}.split()))
 import raftq.cli.apply.commands, raftq.cli.apply.export, raftq.cli.apply.plan"""

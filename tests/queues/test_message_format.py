@@ -21,7 +21,8 @@ DEAD = DeadLetter("default/jobs", 1, 9, 7, "retention", 0, 2, 10, 20)
 )
 def test_a_message_is_unpacked_as_it_was_packed(given: UnpackedMessage) -> None:
     fields = given._asdict() | {"group": given.group.encode()}
-    data = message_format.pack_message(**fields)
+    del fields["is_compressed"]
+    data = message_format.pack_message(fields.pop("stored_body"), **fields)
     assert message_format.unpack_message(data) == given
     assert message_format.extension_of(data) == given.extension
 

@@ -36,7 +36,7 @@ from raftq import Client
 with Client(sys.argv[1].split(",")) as client:
     count = 0
     while not select.select([sys.stdin], [], [], 0.02)[0]:
-        client.queue("jobs").enqueue(count)
+        client.queue("jobs").enqueue(str(count).ljust(2_000 * (count % 2)))  # every second body is compressible
         client.cluster()
         count += 1
 print(count)
@@ -103,12 +103,12 @@ def test_the_upgrade_of_the_manual_works_as_printed(old: Installation, nodes: No
     versions = {node["version"] for node in json.loads(new.run("raftq cluster --json", everyone))["nodes"]}
     assert len(versions) == 1
     assert not versions & RELEASES.keys()
-    bodies: list[int] = []
+    bodies: list[str] = []
     with Client(list(nodes.urls.values())) as client:
         while leased := client.lease("jobs", max=1000, lease_seconds=3600):
             bodies += [message.body for message in leased]
         assert client.stats("single")["totals"]["acked"] == len(refused) - 1
     assert count > 0
-    assert bodies == list(range(count))
+    assert bodies == [str(number).ljust(2_000 * (number % 2)) for number in range(count)]
     new.run("raftq cluster verify", everyone)
     assert nodes.alarms() == []

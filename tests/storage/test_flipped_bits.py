@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from raftq.queues import message_format
 from raftq.storage import digest
 from raftq.storage.checksums import add_checksum
 from raftq.storage.data_folder_reader import FolderReader
@@ -127,3 +128,19 @@ def test_a_log_of_format_1_does_not_end_early_at_a_damaged_key(tmp_path: Path) -
     [offset] = offsets(tmp_path, u64(3) + u64(1) + b"entry 3")
     with flipped(tmp_path, offset + 7, 0), pytest.raises(EnvironmentDamaged, match="table 'log' is damaged"):
         FolderReader(tmp_path)
+
+
+def test_no_flipped_bit_of_a_compressed_block_goes_unnoticed(tmp_path: Path) -> None:
+    """LZ4's blocks have no checksum of their own."""
+    blob = message_format.compress_blob(message_format.pack([message_format.pack_message(b"work and play " * 100)]))
+    with closing(Database(tmp_path)) as database:
+        save(database, [(b"block", blob)], applied=7)
+    [start] = offsets(tmp_path, blob)
+    for offset in range(start, start + len(blob)):
+        with (
+            flipped(tmp_path, offset, offset % 8),
+            closing(Database(tmp_path, read_only=True)) as database,
+            closing(database.tables_reader()) as reader,
+            pytest.raises(EnvironmentDamaged),
+        ):
+            reader.get(b"block")

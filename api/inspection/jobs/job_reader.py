@@ -18,6 +18,7 @@ from raftq.api.request.context import RequestContext
 from raftq.api.request.peer_client import query_peers
 from raftq.api.state.consumer_records import HANDLERS_CALL, KINDS_CALL
 from raftq.api.state.incremental_scans import RECORDS_PER_STEP
+from raftq.queues import message_format
 from raftq.queues.archive.queries import Position, Query
 from raftq.queues.archive.records import FINISHED
 from raftq.queues.commands import Scope
@@ -144,5 +145,5 @@ def dead_letter_keys(view: View, key: str) -> list[str]:
 
 def records_of(messages: list[PeekedMessage]) -> int:
     """Return as how many records of a scan the reading of these messages counts."""
-    size = sum([len(message.data) for message in messages])
+    size = sum([message_format.plain_size(message.data) for message in messages])
     return max(len(messages), min(RECORDS_PER_STEP, RECORDS_PER_STEP * size // PAGE_BYTES_MAX), 1)

@@ -18,7 +18,7 @@ from raftq.api.request.proposals import propose
 from raftq.api.request.reads import bool_parameter, seconds_parameter
 from raftq.api.request.routing import FETCH_SITE
 from raftq.api.routes.messages import message_content, value_conversion
-from raftq.api.routes.messages.enqueue_blobs import sender_name, split_into_parts
+from raftq.api.routes.messages.enqueue_blobs import compressed_parts
 from raftq.api.routes.messages.leases import acquire, remaining_wait_seconds
 from raftq.api.routes.messages.pending_lease import PendingLease
 from raftq.api.routes.messages.settlements import settle_one
@@ -46,7 +46,7 @@ async def put(ctx: RequestContext) -> Response:
     if media == JSON:
         body, kind = await run_in_steps(value_conversion.json_text(body)), message_format.JSON
         message_content.check_size(body, "body", ctx.node.limits)  # converting to UTF-8 may have enlarged the body
-    parts = split_into_parts([MessageRequest()], [message_format.pack_message(body, kind=kind)], sender_name(ctx))
+    parts = compressed_parts(ctx, [MessageRequest()], [message_format.pack_message(body, kind=kind)])
     reply, _ = await propose(ctx, commands.Enqueue(queue, parts), replies.Enqueued, queue)
     [(queue_number, priority, number, _)] = reply.messages()
     return Response(identifiers.message_id(queue_number, priority, number).encode() + b"\n", 201, TEXT)

@@ -22,7 +22,7 @@ from raftq.api.request.audit import activity_for_ids
 from raftq.api.request.context import RequestContext
 from raftq.api.request.proposals import check_version, propose, request_key
 from raftq.api.request.reads import linearizable_view, require_queue
-from raftq.api.routes.messages import job_status, message_content, value_conversion
+from raftq.api.routes.messages import body_compression, job_status, message_content, value_conversion
 from raftq.queues import commands, message_format, replies
 from raftq.queues.message_format import UnpackedMessage
 from raftq.queues.views.view import View
@@ -52,6 +52,8 @@ async def edit(ctx: RequestContext) -> Response:
         command.target = _target(ctx.node.replica.stale(), key, original, payload)
         auth.require(ctx, "produce", identifiers.queue_name(command.target))
         command.content = await _content(ctx, original, payload)
+        if body_compression.is_enabled(ctx):
+            command.content = message_format.compress(command.content)
         command.new_priority = position[1] if payload.priority is None else payload.priority
         if not payload.reorder:
             _check_order(ctx.node.replica.stale(), key, original)

@@ -12,6 +12,7 @@ from raftq.api.http import identifiers, problems
 from raftq.api.http.request_schemas import MessageRequest, milliseconds
 from raftq.api.request.context import RequestContext
 from raftq.api.request.proposals import read_before_change
+from raftq.api.routes.messages import body_compression
 from raftq.queues import message_format, versions
 from raftq.queues.commands import EnqueuePart
 from raftq.queues.features.unique_jobs import HELD_PREFIX, PREFIXES
@@ -35,6 +36,16 @@ def sender_name(ctx: RequestContext) -> str | None:
     return ctx.token.name if shared.version >= versions.MESSAGE_HISTORY else None
 
 
+def compressed_parts(
+    ctx: RequestContext, messages: Sequence[MessageRequest], packed: Sequence[bytes]
+) -> list[EnqueuePart]:
+    """Return `split_into_parts` for the request's sender, with large bodies compressed."""
+    parts = split_into_parts(messages, packed, sender_name(ctx))
+    for part in parts:
+        body_compression.compress(ctx, part)
+    return parts
+
+
 def split_into_parts(
     messages: Sequence[MessageRequest], packed: Sequence[bytes], sender: str | None
 ) -> list[EnqueuePart]:
@@ -53,14 +64,14 @@ def split_into_parts(
             if item.dedup_id is not None or item.replace_key is not None or item.wait_for is not None:
                 break
         else:
-            return [EnqueuePart(priority, _delay_ms(delay), message_format.pack(packed))]
+            return [EnqueuePart(priority, _delay_ms(delay), message_format.pack_plain(packed))]
     dedup_ids, replace_keys = _ids(messages, "dedup_id"), _ids(messages, "replace_key")
     blobs = [positions for group in _groups(messages) for positions in _split(group, packed)]
     return [
         EnqueuePart(
             messages[positions[0]].priority,
             _delay_ms(messages[positions[0]].delay_seconds),
-            message_format.pack([packed[position] for position in positions]),
+            message_format.pack_plain([packed[position] for position in positions]),
             None if len(blobs) == 1 else positions,
             _ids_at(positions, dedup_ids),
             _ids_at(positions, replace_keys),

@@ -17,7 +17,7 @@ from raftq.api.request.context import RequestContext
 from raftq.api.request.proposals import propose
 from raftq.api.request.reads import bool_parameter, linearizable_view, requested_view, require_queue, seconds_parameter
 from raftq.api.routes.messages import large_json, message_content, message_responses
-from raftq.queues import commands, replies
+from raftq.queues import commands, message_format, replies
 from raftq.queues.records import MessagePosition
 from raftq.queues.views.view import MessageOutcome, PeekedMessage, View
 
@@ -47,7 +47,7 @@ async def find(ctx: RequestContext, queue: str, position: MessagePosition) -> Pe
         message, lease_id = await ctx.shared.scanner.step(lambda: replica.stale().search(queue, *position[1:], below))  # noqa: B023
     if message is None:
         return None
-    ctx.hold_response_bytes(len(message.data))
+    ctx.hold_response_bytes(message_format.plain_size(message.data))
     if message.deadline_ms is not None:
         message = message._replace(deadline_ms=message.deadline_ms - replica.ahead_ms())
     return message

@@ -68,17 +68,18 @@ class BodyConverter:
         Return None if the message is small or needs no conversion. `message_content.content_fields` then builds these
         fields.
         """
-        self._bytes += len(data)
+        size = message_format.plain_size(data)
+        self._bytes += size
         if self._bytes > STEP_BYTES:
             self._bytes = 0
             await asyncio.sleep(0)
-        if self._keeps_text and len(data) >= TEXT_BODY_BYTES_MIN:
+        if self._keeps_text and size >= TEXT_BODY_BYTES_MIN:
             if prefix := message_format.plain_prefix(data):
                 return {"body": as_msgpack_string(data[len(prefix) :]), "encoding": "json"}
             message = message_format.unpack_message(data)
             if message.kind != message_format.BINARY:
                 return {"body": as_msgpack_string(message.body), "encoding": "json"}
-        return None if self._response_type is JSON or len(data) <= STEP_BYTES else await msgpack_body_fields(data)
+        return None if self._response_type is JSON or size <= STEP_BYTES else await msgpack_body_fields(data)
 
 
 async def msgpack_body_fields(data: bytes) -> dict[str, Any] | None:

@@ -157,9 +157,10 @@ def leased_json(reply: Leased, receipt_prefix: bytes, messages: Sequence[Deliver
             plain = template.replace(b"%b", _PLAIN_CONTENT)
         data = message.data
         if not data.startswith(head):
+            data = message_format.expand(data)
             head = message_format.plain_prefix(data) or _NO_HEAD
         if has_extra_fields or head is _NO_HEAD:
-            fragments.append(template % (message.number, slot, _content_json(message)))
+            fragments.append(template % (message.number, slot, _content_json(replace(message, data=data))))
         elif len(data) > _LARGE_BYTES:
             before, _, after = plain.partition(b"%b")
             fragments += before % (message.number, slot), memoryview(data)[len(head) :], after

@@ -160,7 +160,7 @@ async def run_scan(ctx: RequestContext, reads: Iterator[int]) -> None:
 
 
 def _size(hit: _Hit) -> int:
-    return len(hit.message.data)
+    return message_format.plain_size(hit.message.data)
 
 
 async def _describe_hits(ctx: RequestContext, hits: Iterable[_Hit]) -> list[response_schemas.PeekedMessage]:
@@ -257,7 +257,7 @@ class _Page:
             if self.matches_all or (yield from self._matcher.matches(number, message)):
                 hits.append(_Hit(number, message))  # noqa: PERF401 - a comprehension cannot yield
         if self._matcher.has_text:
-            self.charge(sum([len(message.data) for message in scanned]) // _TEXT_BYTES_PER_RECORD)
+            self.charge(sum([message_format.plain_size(message.data) for message in scanned]) // _TEXT_BYTES_PER_RECORD)
         size = sum(map(_size, hits))
         self._ctx.hold_response_bytes(size)
         self._messages_left -= len(hits)
@@ -313,7 +313,7 @@ class _NamespacePage(_Page):
             result.messages += hits
             seen += len(scanned)
             result.cursor = cursor if scanned and seen < count else None
-            size = sum([len(message.data) for message in scanned])
+            size = sum([message_format.plain_size(message.data) for message in scanned])
             yield self.charge(max(len(scanned), min(RECORDS_PER_STEP, RECORDS_PER_STEP * size // view.PAGE_BYTES_MAX)))
             if result.cursor is None:
                 return
@@ -369,7 +369,7 @@ class _Matcher:
         ):
             return False
         message = message_format.unpack_message(peeked.data)
-        if self._group not in (None, message.group) or not self._filter.matches(message.attributes, message.body):
+        if self._group not in (None, message.group) or not self._filter.matches_message(message):
             return False
         if self._batch is not None and self._batch != self._batch_of(queue_number, peeked):
             return False

@@ -20,7 +20,7 @@ from raftq.api.http.request_schemas import MessageRequest
 from raftq.api.request.proposals import check_version, confirm_version
 from raftq.api.request.publishes import propose_publish
 from raftq.api.request.reads import up_to_date_view
-from raftq.api.routes.messages.enqueue_blobs import sender_name, split_into_parts
+from raftq.api.routes.messages.enqueue_blobs import compressed_parts
 from raftq.api.sqs import aws_identifiers, message_codec
 from raftq.api.sqs.errors import SqsError, invalid_parameter
 from raftq.api.sqs.queue_attributes import FIFO_SUFFIX
@@ -169,7 +169,7 @@ async def _publish(request: SqsRequest, topic: str, messages: Sequence[_Message]
         if dedup_id and metadata.get(THROUGHPUT_SCOPE) == "MessageGroup":
             dedup_id = message_codec.group_dedup_id(item.MessageGroupId, dedup_id)
         options.append(MessageRequest(dedup_id=dedup_id))
-    parts = split_into_parts(options, packed, sender_name(request.ctx))
+    parts = compressed_parts(request.ctx, options, packed)
     command = commands.PublishStripped(
         topic, parts, idempotency_key, raw_delivery_key(topic), message_codec.NOTIFICATION_ATTRIBUTE
     )

@@ -265,7 +265,7 @@ class Message:
 
 
 def size_of(messages: list[Message]) -> int:
-    return sum(len(message.data) for message in messages)
+    return sum(message_format.plain_size(message.data) for message in messages)
 
 
 @dataclass(eq=False)

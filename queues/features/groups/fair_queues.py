@@ -147,7 +147,7 @@ class FairQueues(Feature):
             return [True] * count
         limit = MAIN_LIST_MAX
         if self._state.cluster.version >= versions.STEP_SIZES:
-            limit = min(limit, MAIN_LIST_BYTES * count // len(part.blob))
+            limit = min(limit, MAIN_LIST_BYTES * count // message_format.plain_blob_size(part.blob))
         if queue.ready + count > limit and _ungrouped_count(queue) + count > limit:
             self._overfull_queues.append((queue, limit))
             self._state.hooks.pending_flush.append(self)

@@ -37,6 +37,7 @@ import msgspec
 from raftq.queues import versions
 from raftq.queues.features.topics.body_index import Level
 from raftq.queues.features.topics.conditions import ABSENT, OPERANDS, Conditions
+from raftq.queues.message_format import UnpackedMessage
 
 ATTRIBUTES_MAX = 10
 #: Maximum number of values and conditions in one filter. Each value of an `anything_but` counts as one.
@@ -124,6 +125,10 @@ class Filter:
     def matches(self, attributes: bytes, body: bytes = b"") -> bool:
         """Return whether the filter matches a message. `attributes` is JSON text, or b"" for no attributes."""
         return self.matches_parsed(parse_attributes(attributes), parse_body(body) if self.reads_body else None)
+
+    def matches_message(self, message: UnpackedMessage) -> bool:
+        """Like `matches`. A compressed body is expanded only if the filter reads it."""
+        return self.matches(message.attributes, message.body if self.reads_body else b"")
 
     def matches_parsed(self, attributes: dict[str, Any], body: Level | None = None) -> bool:
         """Like `matches`, for a message that was already parsed with `parse_attributes` and `parse_body`."""

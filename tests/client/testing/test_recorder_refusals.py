@@ -277,7 +277,7 @@ def test_passes(raftq_recorder):
 
 @pytest.mark.long
 def test_a_passing_test_shows_its_refusals_without_the_packages_of_a_node(tmp_path: Path) -> None:
-    packages = "cronsim cryptography lmdb prometheus_client pysyncobj structlog uvloop xxhash"
+    packages = "cramjam cronsim cryptography lmdb prometheus_client pysyncobj structlog uvloop xxhash"
     for package in packages.split():
         (tmp_path / f"{package}.py").write_text(f"raise ModuleNotFoundError(name={package!r})")
     (tmp_path / "test_user.py").write_text(USERS_TEST)

@@ -74,6 +74,8 @@ def parts(draw: st.DrawFn) -> list[EnqueuePart]:
             message_format.pack_message(body, attributes=next(attributes), group=next(groups)) for body in bodies
         ]
         blob = message_format.pack(message_format.with_sender(messages, "shop") if draw(st.booleans()) else messages)
+        if count % 2:
+            blob = message_format.compress_blob(blob)
         ids = draw(st.one_of(st.none(), st.lists(st.one_of(st.none(), IDS), min_size=count, max_size=count)))
         keyed = st.lists(st.one_of(st.none(), IDS), min_size=count, max_size=count)
         replace_keys = draw(st.one_of(st.none(), st.none(), keyed))

@@ -139,6 +139,7 @@ def send_signal(load: Workload, kind: Any) -> Any:
     waits, extension = msgspec.Raw(c.encode(c.Waits())), message_format.Extension(wait_for=name)
     body = load.pick(b"1", b"1", b"1" * 3_000)
     data = message_format.pack_message(body, group=load.pick(b"", load.group().encode()), extension=extension)
+    data = messages.maybe_compressed(load, data)
     part = c.EnqueuePart(load.pick(0, 0, 5), load.pick(1, 300, 60_000), message_format.pack([data]))
     part.replace_keys = load.pick(None, None, None, ["k"])
     if load.pick(True, False, False, False):

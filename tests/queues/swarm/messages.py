@@ -7,7 +7,7 @@ from typing import get_args
 
 import msgspec
 
-from raftq.queues import commands, message_format
+from raftq.queues import commands, message_format, versions
 from raftq.queues.commands import AppliedOption, EnqueuePart, FollowUp, InBatch, MessageOption
 from raftq.queues.features.batches.follow_ups import FailureMessageAhead, SendCondition
 from raftq.queues.features.message_ttl import Expires
@@ -32,9 +32,15 @@ def part(load: Workload, count: int = 1) -> EnqueuePart:
 def _message(load: Workload) -> bytes:
     body = b'"%b"' % (b"x" * 3_000) if load.random.random() < 0.02 else b'{"n":%d}' % load.random.randrange(4)
     group = b"" if load.uses("no group") and load.pick(True, False) else load.group().encode()
-    return message_format.pack_message(
-        body, group=group, attributes=load.maybe("attributes", b'{"a":1}', b'{"a":2}') or b""
-    )
+    attributes = load.maybe("attributes", b'{"a":1}', b'{"a":2}') or b""
+    return maybe_compressed(load, message_format.pack_message(body, group=group, attributes=attributes))
+
+
+def maybe_compressed(load: Workload, data: bytes) -> bytes:
+    """One of three nodes has compression turned off."""
+    if load.view.version < versions.COMPRESSED_BODIES or load.view.index % 3 == 0:
+        return data
+    return message_format.compress(data)
 
 
 def parts(load: Workload, *, held_ids: bool = False) -> list[EnqueuePart]:

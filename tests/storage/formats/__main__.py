@@ -255,9 +255,16 @@ class Story:
         await self._matched_publish()
         await self._retried_deletions()
         await self._copies()
+        await self._compressed_bodies()
         await self._do(CreateBatch("default/monthly", [], MONTH_MS, MONTH_MS))
         await self._do(commands.CloseBatch("default/monthly"))
         await self._do(TakeDigest())
+
+    async def _compressed_bodies(self) -> None:
+        """A block with plain and compressed messages, and one with an outline."""
+        for part in _part("small", "large " * 200, "small", group=b"ada"), _part("outlined " * 3_700):
+            part.blob = message_format.compress_blob(part.blob)
+            await self._do(Enqueue("default/compressed", [part]))
 
     async def _copies(self) -> None:
         """Copies with each outcome, and a moved message that keeps its first enqueue time."""

@@ -34,7 +34,7 @@ def check_limits(model: ModelState, parts: list[EnqueuePart], queue: Queue) -> R
     for _, part in queue_state.split_into_singles(parts):
         dedup_id = part.dedup_ids[0] if part.dedup_ids else None
         if dedup_id is None or (dedup_id not in known and find_duplicate(model, queue, dedup_id) is None):
-            sizes.append(len(message_format.unpack(part.blob)[0]))
+            sizes.append(message_format.plain_size(message_format.unpack(part.blob)[0]))
         known |= {dedup_id} if dedup_id is not None and dedup_applies(queue, dedup_id) else set()
     most = settings.max_messages, settings.max_bytes
     has = len(queue.messages), size_of(queue.messages)

@@ -107,8 +107,8 @@ def _step(model: ModelState, meta: Meta, queue: Queue, named_target: str, target
             _copy(model, meta, queue, message, target)
             message.moved_to = named_target
             message.part = None
-            moved = moved + 1
-            size = size + len(message.data)
+            moved += 1
+            size += message_format.plain_size(message.data)
             if not is_quarantined:
                 queue.messages.remove(message)
     queue.counts["redriven"] += moved

@@ -52,11 +52,11 @@ def step_redrive(
         m for m in queue.in_state("ready") if m.sort_key >= redrive.cursor and m.number < redrive.number_max
     ]:
         more = scanned >= min(scanned_max, redrives.SCANNED_MAX) or moved >= moves_max
-        more = more or (scanned > 0 and size + len(message.data) > redrives.SCANNED_BYTES_MAX)
+        more = more or (scanned > 0 and size + message_format.plain_size(message.data) > redrives.SCANNED_BYTES_MAX)
         if more:
             break
         scanned += 1
-        size += len(message.data)
+        size += message_format.plain_size(message.data)
         redrive.cursor = (message.sort_key[0], message.sort_key[1] + 1)
         moved += redrive_one(model, meta, queue, command, message)
         if command.limit is not None and redrive.moved + moved >= command.limit:
