@@ -1,4 +1,4 @@
-"""Runs nginx or HAProxy in front of three nodes, with the configuration of docs/operating/security.md.
+"""Runs nginx or HAProxy in front of three nodes, with the configuration of docs/operating/proxies.md.
 
 Only addresses and file names differ from the manual.
 """
@@ -17,8 +17,8 @@ from typing import Final
 from raftq.bench.connection import BenchmarkError
 from raftq.common.node_process import RAFTQ
 
-_MANUAL: Final = Path(__file__).resolve().parents[1] / "docs/operating/security.md"
-_BLOCK_STARTS: Final = {"nginx": "```nginx\n", "haproxy": "```text\n(?=listen raftq)"}
+_MANUAL: Final = Path(__file__).resolve().parents[1] / "docs/operating/proxies.md"
+_BLOCK_STARTS: Final = {"nginx": "```nginx\n(?=limit_req)", "haproxy": "```text\n(?=listen raftq)"}
 _NGINX_FOLDERS: Final = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
 
 

@@ -100,7 +100,6 @@ PARSED = (
 )
 #: Name of a block -> what runs the same, or why nothing does.
 NOT_RUN = {
-    "docs/operating/security.md: limit_req_zone $binary_remote_": "tests/cluster/test_proxies.py",
     "docs/reference/celery-transport.md: [core]": "needs Airflow",
     "README.md: make run": "tests/cluster/test_up.py runs its tour",
     "README.md: make test": "this test suite",
