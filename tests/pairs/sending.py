@@ -7,7 +7,7 @@ import multiprocessing
 import sqlite3
 import warnings
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager, nullcontext
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 from typing import TYPE_CHECKING, Any, NamedTuple
 from unittest import mock
 
@@ -20,6 +20,7 @@ from raftq.outbox.schema import TABLE
 from raftq.testing import Recorder
 from tests.pairs import celery_tasks, services
 from tests.pairs.program import SECRET
+from tests.support.direct_enqueues import expecting_direct_enqueue
 
 if TYPE_CHECKING:
     from tests.pairs.scenario import Scenario
@@ -76,6 +77,19 @@ def _expect_direct_connection() -> Iterator[None]:
     assert send.called, "aiohttp has sent a lone enqueue"
 
 
+def _expect_fast_path(scenario: Scenario, body: Any, options: dict[str, Any]) -> AbstractContextManager[None]:
+    """The calling thread sends a small plain message, and the event loop sends any other without aiohttp."""
+    if Recorder.running:
+        return nullcontext()
+    try:
+        is_small_and_plain = len(msgspec.msgpack.encode(body)) < 60_000
+    except (TypeError, OverflowError):
+        is_small_and_plain = False
+    if is_small_and_plain and "then" not in options and scenario.sender_arguments.get("codec") is None:
+        return expecting_direct_enqueue(scenario.producer)
+    return _expect_direct_connection()
+
+
 def by_client(scenario: Scenario, numbers: list[int]) -> None:
     """A forked child sends the third message with the same client, and the parent continues after it."""
     queue = scenario.producer.queue(scenario.queue)
@@ -89,7 +103,7 @@ def by_client(scenario: Scenario, numbers: list[int]) -> None:
     for n in numbers[5:]:
         options = scenario.options(n)
         options.pop("encoding", None)  # only `NewMessage` has it
-        with nullcontext() if Recorder.running else _expect_direct_connection():
+        with _expect_fast_path(scenario, scenario.body(n), options):
             queue.enqueue(scenario.body(n), **options)
 
 
