@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 from typing import Annotated, Final, NamedTuple
 
+from raftq.bench import bodies
 from raftq.bench.broker_comparison import OTHER, SYSTEMS, Results, alternating_systems, busy_cores_table, ratios
 from raftq.bench.brokers import RunningSystem, run_load
 from raftq.bench.connection import Connection
@@ -25,6 +27,7 @@ class Scenario(NamedTuple):
     peers: tuple[str, ...] = _PEERS
     #: The systems that tell the worker when its ack is committed.
     confirming: str = "only raftq"
+    body: Callable[[int], object] = bodies.order
 
 
 _WORKERS: Final = ("-kind=workers", "-connections=32")
@@ -38,6 +41,10 @@ SCENARIOS: Final = (
     Scenario("20 KiB, enqueue, deliver, ack, 12 per request", ("-kind=cycle", "-bulk=12"), 0.75, json_kib=20),
     Scenario("250 KiB, enqueue, deliver, ack, 1 per request", ("-kind=cycle", "-bulk=1"), 0.75, json_kib=250),
     Scenario("250 KiB, raftq with `--archive no-bodies`", ("-kind=cycle", "-bulk=1", "-no-bodies"), 0.75, json_kib=250),
+    Scenario("20 KiB, varied JSON", ("-kind=cycle", "-bulk=12"), 0.75, json_kib=20, body=bodies.varied_order),
+    Scenario("250 KiB, varied JSON", ("-kind=cycle", "-bulk=1"), 0.75, json_kib=250, body=bodies.varied_order),
+    Scenario("20 KiB, incompressible", ("-kind=cycle", "-bulk=12"), 0.75, json_kib=20, body=bodies.ciphertext),
+    Scenario("250 KiB, incompressible", ("-kind=cycle", "-bulk=1"), 0.75, json_kib=250, body=bodies.ciphertext),
 )
 
 
@@ -63,7 +70,9 @@ def run(
             if scenario is _ONE_REQUEST and system in needs_two_requests:
                 result = results[_TWO_REQUESTS.name][system][-1]
             else:
-                result = run_load([*command, *scenario.load, "-ids"], f"jobs-{at}", json_kib=scenario.json_kib)
+                result = run_load(
+                    [*command, *scenario.load, "-ids"], f"jobs-{at}", json_kib=scenario.json_kib, body=scenario.body
+                )
             print_progress(f"  {scenario.name}: {result['rate']:,.0f} per second")
             results[scenario.name].setdefault(system, []).append(result)
 
@@ -112,8 +121,9 @@ def build_result(rounds: int, seconds: float, results: Results) -> BenchmarkResu
         "such response. With one request per job, raftq's worker sends the ack in its next lease request, and the "
         "response confirms the ack. RabbitMQ's worker has a prefetch of 1, and NATS's worker uses a pull consumer. "
         "Neither learns whether its ack was stored.",
-        "A large body is a shop's order with line items. raftq validates the JSON, and archives it except in the last "
-        "row. RabbitMQ and NATS treat it as bytes. "
+        "A large body is a shop's order with line items, which shrinks about seven times. The varied JSON shrinks "
+        "about four times, and the incompressible body is a random string. raftq validates, compresses and archives "
+        "the JSON. RabbitMQ and NATS treat it as bytes, but their users can compress in their clients. "
         "The load generator parses no bodies. Otherwise the method is the same as above, with "
         f"ids and measurements of {seconds:g} s. {describe_rounds(rounds)}",
     )

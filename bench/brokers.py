@@ -69,16 +69,17 @@ class Load(NamedTuple):
     in_python: bool = False
     #: Whether the load is meant for a system that runs under `with_slow_syncs`.
     slow_syncs: bool = False
+    body: Callable[[int], object] = bodies.order
 
     def run(self, command: Sequence[str], queue: str, checkout: Path = CHECKOUT) -> Result:
         """`command` comes from `warm_up`. raftq's Python client is imported from `checkout`."""
         if not self.in_python:
-            return run_load([*command, *self.arguments, "-ids"], queue, json_kib=self.json_kib)
+            return run_load([*command, *self.arguments, "-ids"], queue, json_kib=self.json_kib, body=self.body)
         variables = _python_variables(checkout)
         variables["PYTHONPATH"] += f":{_CLIENTS}"
         python = ["env", *map("=".join, variables.items()), str(_VENV / "bin" / "python"), "-P"]
         script = str(_LOAD.with_name("python_load.py"))
-        return run_load([*python, script, *command[1:], *self.arguments], queue, json_kib=self.json_kib)
+        return run_load([*python, script, *command[1:], *self.arguments], queue, json_kib=self.json_kib, body=self.body)
 
 
 def find_checkout(source: str) -> Path:
@@ -199,13 +200,15 @@ def with_slow_syncs(folder: Path) -> list[str]:
     return [str(program), str(SYNC_DELAY_MS * 1000)]
 
 
-def run_load(command: Sequence[str], queue: str, *, json_kib: int = 0) -> Result:
+def run_load(
+    command: Sequence[str], queue: str, *, json_kib: int = 0, body: Callable[[int], object] = bodies.order
+) -> Result:
     """Run the load generator, and retry if it fails: with so many processes, a machine with few cores may elect a new
-    leader. With `json_kib`, each body is a JSON object of that size.
+    leader. With `json_kib`, each message is a `body` of that size.
     """
     if json_kib:
         with tempfile.NamedTemporaryFile(buffering=0) as file:
-            file.write(msgspec.json.encode(bodies.order(json_kib * 1024)))
+            file.write(msgspec.json.encode(body(json_kib * 1024)))
             return run_load([*command, f"-json={file.name}"], queue)
     for attempt in range(_TRIES):
         done = subprocess.run([*command, f"-queue={queue}-{attempt}"], capture_output=True, text=True, check=False)

@@ -16,7 +16,7 @@ from itertools import product
 from pathlib import Path
 from typing import Annotated, Final
 
-from raftq.bench import broker_comparison, broker_comparison_clients, brokers
+from raftq.bench import bodies, broker_comparison, broker_comparison_clients, brokers, system_stats
 from raftq.bench.broker_comparison import Results, ratios
 from raftq.bench.brokers import Load
 from raftq.bench.report import BenchmarkResult, Row, Table, print_progress
@@ -26,6 +26,13 @@ from raftq.common.percentiles import percentile
 THIS: Final = "this checkout"
 _ROUNDS_PER_START: Final = 6
 _RESAMPLES: Final = 2000
+#: A key of the results -> the heading of its column.
+_RATIOS: Final = {
+    "rate": "rate",
+    "cpu_seconds": "CPU per message",
+    "leader_cpu_seconds": "leader's CPU per message",
+    "written_bytes": "bytes written per message",
+}
 
 
 LOADS: Final = {
@@ -34,6 +41,10 @@ LOADS: Final = {
     "workers": Load("32 workers, one job at a time", ("-kind=workers", "-connections=32")),
     "20": Load("JSON of 20 KiB", ("-kind=cycle", "-bulk=12"), json_kib=20),
     "250": Load("JSON of 250 KiB", ("-kind=cycle", "-bulk=1"), json_kib=250),
+    "varied-20": Load("Varied JSON of 20 KiB", ("-kind=cycle", "-bulk=12"), json_kib=20, body=bodies.varied_order),
+    "varied-250": Load("Varied JSON of 250 KiB", ("-kind=cycle", "-bulk=1"), json_kib=250, body=bodies.varied_order),
+    "random-20": Load("Incompressible 20 KiB", ("-kind=cycle", "-bulk=12"), json_kib=20, body=bodies.ciphertext),
+    "random-250": Load("Incompressible 250 KiB", ("-kind=cycle", "-bulk=1"), json_kib=250, body=bodies.ciphertext),
     "paced": Load("100 jobs a second", ("-kind=paced", "-connections=4", "-two-requests"), json_kib=2),
     "python-paced": Load("Python, 100 jobs a second", ("-kind=paced",), json_kib=2, in_python=True),
     **broker_comparison_clients.LOADS,
@@ -66,13 +77,19 @@ def run(
             for start, first in enumerate(range(0, rounds, _ROUNDS_PER_START)):
                 with ExitStack() as stack:
                     commands = {}
+                    pids = {}
                     for name in order(list(checkouts), start):
                         running = stack.enter_context(brokers.running_raftq(data, prefix, checkouts[name]))
                         commands[name] = brokers.warm_up(program, "raftq", running, seconds)
+                        pids[name] = running.pids
                     print_progress(f"from round {first + 1}: {'; '.join(load.name for load in chosen)}")
                     for load, number in product(chosen, range(first, min(first + _ROUNDS_PER_START, rounds))):
                         for name in order(list(commands), number):
-                            results[load.name][name].append(load.run(commands[name], "jobs", checkouts[name]))
+                            before = system_stats.written_bytes(pids[name])
+                            result = load.run(commands[name], "jobs", checkouts[name])
+                            written = system_stats.written_bytes(pids[name]) - before
+                            result["written_bytes"] = max(written, 1) / (result["rate"] * seconds)
+                            results[load.name][name].append(result)
     return build_result(rounds, seconds, results)
 
 
@@ -94,15 +111,16 @@ def with_interval(values: Sequence[float]) -> str:
 def build_result(rounds: int, seconds: float, results: Results) -> BenchmarkResult:
     def row(scenario: str, other: str) -> Row:
         by_checkout = results[scenario]
-        compared = (ratios(by_checkout, key, (THIS, other))[0] for key in ("rate", "cpu_seconds", "leader_cpu_seconds"))
+        compared = (ratios(by_checkout, key, (THIS, other))[0] for key in _RATIOS)
         cores = (broker_comparison.busy_cores(by_checkout[name]) for name in (THIS, other))
         return scenario, *map(with_interval, compared), *cores, median(each["rate"] for each in by_checkout[THIS])
 
     _, *others = next(iter(results.values()))
-    head = "rate", "CPU per message", "leader's CPU per message", "busy cores", "other's busy cores", "per second"
+    head = *_RATIOS.values(), "busy cores", "other's busy cores", "per second"
     tables = [Table((f"this / {other}", *head), [row(scenario, other) for scenario in results]) for other in others]
     method = (
         f"Each ratio is the geometric mean of {rounds} rounds of {seconds:g} s, with its 95 % confidence interval. "
-        "Busy cores count the three nodes, without the load generator."
+        "Busy cores count the three nodes, without the load generator. The bytes are those that the nodes write during "
+        "a round, without the file system's journal."
     )
     return BenchmarkResult([*tables, method], [], {"results": results})

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from raftq.bench import bodies
 from raftq.bench.connection import BenchmarkError, encode_request, frame_bounds
 
 #: Length of a message body. As JSON it has two more bytes.
@@ -43,7 +44,7 @@ def messages(count: int = 1, characters: int = BODY_CHARACTERS, groups: int = 0,
 
     `groups`: number of group keys, which are assigned round robin starting at `first`.
     """
-    one = {"body": "x" * characters}
+    one = {"body": bodies.ciphertext(characters + len('""'))}
     if groups:
         return {"messages": [one | {"group": f"group-{at % groups}"} for at in range(first, first + count)]}
     return one if count == 1 else {"messages": [one] * count}

@@ -121,6 +121,12 @@ def allocated_bytes(folder: Path) -> int:
     return sum(path.lstat().st_blocks for path in (folder, *folder.rglob("*"))) * 512
 
 
+def written_bytes(pids: Iterable[int]) -> int:
+    """Return the bytes that these processes have written to the page cache or a disk, in whole pages."""
+    lines = [line for pid in pids for line in Path(f"/proc/{pid}/io").read_text().splitlines()]
+    return sum(int(line.split()[1]) for line in lines if line.startswith("write_bytes:"))
+
+
 def device_writes(folder: Path) -> tuple[float, float]:
     """Return the write requests and the written bytes of the block device under `folder`, or NaN if there is none.
 

@@ -39,7 +39,8 @@ def run(
         f"its own, with a request id. {_WORKERS} Python workers lease and ack the jobs. The writes are a third of what "
         f"reached the shared disk in {seconds} s, including the file system's journal.",
         Table(("bytes of a body", *(f"{size:,}" for size in disk_bytes)), [("bytes on disk", *disk_bytes.values())]),
-        f"The second table is for {messages:,} waiting messages that arrived one by one.",
+        f"The second table is for {messages:,} waiting messages that arrived one by one. It and the backlog "
+        "are for bodies that do not shrink, such as encrypted ones.",
     )
     return BenchmarkResult(parts, [])
 
@@ -74,7 +75,7 @@ def _bytes_on_disk(node: cluster.Node, size: int, messages: int) -> float:
         return allocated - int(node.metric("raftq_disk_reusable_bytes"))
 
     print_progress(f"waiting messages of {size} bytes")
-    before, content = used_bytes(), {"body": bodies.order(size)}
+    before, content = used_bytes(), {"body": bodies.ciphertext(size)}
     with Connection(node.api_url) as connection:
         for _ in range(messages):
             connection.json("POST", f"/v1/queues/waiting-{size}/messages", content)

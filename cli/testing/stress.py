@@ -161,9 +161,10 @@ class Stress:
     async def _produce(self, producer: int) -> None:
         count = self._load.batch
         ledger = self._ledger
+        padding = secrets.token_hex(self._load.size // 2)  # the nodes would compress a repeated character
         async for due in self._due_times(producer):
             first = ledger.reserve_numbers(producer, count)
-            bodies = [f"{producer} {first + index} {due} ".ljust(self._load.size, "x") for index in range(count)]
+            bodies = [f"{producer} {first + index} {due} {padding}"[: self._load.size] for index in range(count)]
             enqueue = self._client.enqueue(self._queue, [NewMessage(body=body) for body in bodies])
             if await self._timed("enqueue", due, _finish_despite_cancel(enqueue)):
                 ledger.acknowledge(producer, first, count)

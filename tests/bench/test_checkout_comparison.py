@@ -22,10 +22,14 @@ def test_the_interval_has_the_width_that_the_noise_implies():
 
 def test_a_machine_that_changes_its_speed_between_rounds_changes_no_ratio():
     def rounds(rate):
-        return [{"rate": rate * k, "cpu_seconds": 1e4 / rate / k, "leader_cpu_seconds": 1 / k} for k in (1, 2, 3)]
+        return [
+            {"rate": rate * k, "cpu_seconds": 1e4 / rate / k, "leader_cpu_seconds": 1 / k, "written_bytes": 500 - rate}
+            for k in (1, 2, 3)
+        ]
 
     body = build_result(3, 1, {"load": {THIS: rounds(200), "old": rounds(100)}}).body
-    assert "| load | 2.00 (2.00 to 2.00) | 0.50 (0.50 to 0.50) | 1.00 (1.00 to 1.00) | 1.00 | 1.00 | 400 |" in body
+    ratios = "2.00 (2.00 to 2.00) | 0.50 (0.50 to 0.50) | 1.00 (1.00 to 1.00) | 0.75 (0.75 to 0.75)"
+    assert f"| load | {ratios} | 1.00 | 1.00 | 400 |" in body
 
 
 @pytest.mark.parametrize("options", [{"rows": "1,worker"}, {"source": "nowhere"}])
