@@ -12,6 +12,7 @@ from pathlib import Path
 from raftq.node.local.polling import wait_until
 from tests.cluster.client import ask
 from tests.cluster.small_disks import SECONDS, has_equal_tables
+from tests.support.bodies import incompressible
 from tests.support.clusters import cluster_on_free_ports
 
 #: Beside tables of 110 MiB, this leaves room for their snapshot of 53 MiB, but not for a second copy of the tables.
@@ -20,9 +21,9 @@ DISK = "size=256m"
 RESEED_SECONDS = 5 * SECONDS
 FLAGS = ("--disk-reserve-bytes=16MiB", "--election-ms-min=3000", "--election-ms-max=4000")
 #: A request has 5 MB.
-BATCH = {"messages": [{"body": "x" * 1_000_000}] * 5}
+BATCH = {"messages": [{"body": incompressible(1_000_000)}] * 5}
 #: Jobs of 2 KiB, which take twice their size in the tables. Each delay gets a block, like a single enqueue.
-JOBS = {"messages": [{"body": "x" * 2048, "delay_seconds": 86_400 + at} for at in range(500)]}
+JOBS = {"messages": [{"body": incompressible(2048), "delay_seconds": 86_400 + at} for at in range(500)]}
 
 
 def main(folder: Path) -> None:

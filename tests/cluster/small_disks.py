@@ -18,6 +18,7 @@ from pathlib import Path
 from raftq.node.local.local_cluster import LocalCluster
 from raftq.node.local.polling import wait_until
 from tests.cluster.client import ask, drain
+from tests.support.bodies import incompressible
 from tests.support.clusters import cluster_on_free_ports
 
 ROUNDS = 3
@@ -30,7 +31,7 @@ PRODUCERS = 4
 REFUSALS = 10
 SECONDS = 60.0
 #: Each body is a number and this.
-FILLING = "x" * 200_000
+FILLING = incompressible(200_000)
 
 
 def command(*arguments: str) -> list[str]:
@@ -57,7 +58,7 @@ def main(folder: Path) -> None:
             if each == AWAY:
                 cluster.start(away)
                 cluster.wait_ready()
-            found = [str(body).rstrip("x") for body in drain(cluster, leader)]
+            found = [str(body).removesuffix(FILLING) for body in drain(cluster, leader)]
             assert sorted(found) == sorted(stored), f"found {len(found)} messages"
             # Until the node that was away has caught up, it may close its port to replace its outdated data.
             wait_until(partial(has_equal_tables, cluster, leader), SECONDS, "equal tables on all nodes")

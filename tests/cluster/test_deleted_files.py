@@ -17,6 +17,7 @@ from raftq.storage import snapshot
 from tests.cluster.backup_helpers import urls
 from tests.cluster.client import SECONDS, ask, drain, enqueue
 from tests.cluster.up import READY, run
+from tests.support.bodies import incompressible
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -39,7 +40,7 @@ def test_the_backup_of_a_busy_single_node_has_every_confirmed_write(new_cluster,
     url = cluster.url("n1")
 
     def is_confirmed():
-        body = json.dumps({"body": "x" * 1_000_000})
+        body = json.dumps({"body": incompressible(1_000_000)})
         response = http_probe.request("POST", f"{url}/v1/queues/jobs/messages", body, seconds=SECONDS)
         assert response.status in (201, 503), response.text
         return response.status == 201

@@ -28,6 +28,7 @@ from raftq.storage import damage_record
 from raftq.storage.checksums import add_checksum
 from raftq.storage.database import FORMAT_VERSION, u64
 from tests.node.conftest import Node, Settings
+from tests.support.bodies import incompressible
 
 pytestmark = pytest.mark.extended
 
@@ -252,7 +253,7 @@ def test_a_commit_that_fails_ends_a_serving_node(start: Start, settings: Setting
     # There is room for the entries that the node writes without a request.
     limit = (Path(settings["data"]) / "data.mdb").stat().st_size + 500_000
     resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE, (limit, limit))
-    answer = http_probe.request("POST", f"{settings.url}/q/jobs", f'"{"x" * 1_000_000}"', seconds=60)
+    answer = http_probe.request("POST", f"{settings.url}/q/jobs", f'"{incompressible(1_000_000)}"', seconds=60)
     assert (answer.status, answer.json()["applied"]) == (503, "unknown")
     code, lines = node.end()
     assert code == Exit.COMMIT_FAILED

@@ -54,7 +54,7 @@ async def test_messages_at_the_limits_of_sqs_return_unchanged(cluster: Cluster, 
         if live(cluster):
             await remove_all(cluster, path)
     assert (await finish(cluster, path))["enqueued"] == 3
-    assert [copy.message.data for copy in live(cluster)] == stored
+    assert [message_format.expand(copy.message.data) for copy in live(cluster)] == stored
 
 
 @pytest.mark.parametrize("path", [REPLAY, UNDO])

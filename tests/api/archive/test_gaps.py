@@ -24,6 +24,7 @@ from raftq.storage import damaged_files
 from tests.api.archive.conftest import BUDGET, Cluster
 from tests.api.archive.helpers import flip
 from tests.power.disk import File
+from tests.support.bodies import incompressible
 
 ALL = list(range(6))[::-1]
 
@@ -152,7 +153,7 @@ async def test_acks_evict_old_acks_but_no_purge_and_age_evicts_both(cluster: Clu
     await client("POST", "/v1/queues/jobs/purge")
     cluster.expire()
     for body in range(30):
-        await cluster.run_jobs([body, "x" * 10_000])
+        await cluster.run_jobs([body, incompressible(10_000)])
         await cluster.flush()
     assert 50_000 < sum(path.stat().st_size for path in member.files()) <= 100_000
     page = await cluster.page("outcome=acked")
@@ -280,7 +281,7 @@ async def test_a_power_cut_during_a_sync_leaves_no_gap_before_the_checkpoint(clu
     [member] = cluster.members
     await cluster.run_jobs("finished")
     await cluster.flush()
-    await cluster.client.enqueue("x" * 2000)  # an entry without a record, which only the file's header covers
+    await cluster.client.enqueue(incompressible(2000))  # an entry without a record, which only the file's header covers
     member.archive.before_checkpoint().result()
     checkpoint, applied = member.copy_of_tables(), len(cluster.log)
     [path] = member.files()
@@ -302,5 +303,5 @@ async def test_a_power_cut_during_a_sync_leaves_no_gap_before_the_checkpoint(clu
     await member.restart(checkpoint)
     for meta, command in cluster.log[applied:]:
         member.apply(meta, command)
-    assert await cluster.bodies() == ["x" * 2000, "finished"]
+    assert await cluster.bodies() == [incompressible(2000), "finished"]
     assert member.archive.gap_count() == 0

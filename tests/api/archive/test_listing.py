@@ -13,6 +13,7 @@ from raftq.storage import damaged_files
 from tests.api.archive.conftest import BUDGET, Cluster
 from tests.api.conftest import Client, Reply
 from tests.api.token_helpers import bearer
+from tests.support.bodies import incompressible
 
 MESSAGES = "/v1/queues/jobs/messages"
 ARCHIVE = "/v1/queues/jobs/archive"
@@ -174,7 +175,7 @@ async def test_forget_erases_one_queue_also_on_a_node_that_was_down(cluster: Clu
     client = await cluster.start(2, BUDGET._replace(finished_bytes=16 * 4096))
     first, second = cluster.members
     for _ in range(3):
-        await cluster.run_jobs("secret" * 500)
+        await cluster.run_jobs("secret" + incompressible(3000))
         await cluster.run_jobs("kept", queue="other")
         await cluster.flush()
     (old_files := damaged_files.path_for(second.folder, client.replica.clock_ms)).mkdir(parents=True)

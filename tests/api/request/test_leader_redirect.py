@@ -9,6 +9,7 @@ from raftq.api.route_table import ROUTES
 from raftq.replication.replica import DiskReserve, NotLeader, OutcomeUnknown, Overloaded, ReplicaError, Stopping
 from tests.api.conftest import Client, Serve
 from tests.api.routes.messages.helpers import Raw
+from tests.support.bodies import incompressible
 from tests.support.waiting import until
 
 MESSAGES = "/v1/queues/jobs/messages"
@@ -46,9 +47,9 @@ async def test_a_follower_answers_some_requests_itself(pair: tuple[Client, Clien
 async def test_a_follower_proxies_for_clients_that_cannot_follow_redirects(pair: tuple[Client, Client]) -> None:
     follower, leader = pair
     for headers in (PROXY, {"Authorization": "Bearer x"}):
-        reply = await follower("POST", MESSAGES, {"body": "x" * 900_000}, headers=headers)
+        reply = await follower("POST", MESSAGES, {"body": incompressible(900_000)}, headers=headers)
         assert (reply.status, reply.headers["Content-Type"]) == (201, "application/json")
-    large = {"messages": [{"body": "x" * 900_000}] * 5}
+    large = {"messages": [{"body": incompressible(900_000)}] * 5}
     assert (await follower("POST", MESSAGES, large, headers=PROXY)).status == 201
     assert (await follower("POST", "/q/jobs", data=b"hello")).status == 201
     assert (await follower("GET", "/v1/queues/jobs/stats", headers=PROXY)).json["ready"] == 8
