@@ -2,8 +2,8 @@
 // page with "node" in a heading. Here, a page ranks by the heading that has the most words of the query.
 
 // Pages that mention many topics without being their home, and pages for contributors.
-const OVERVIEW_PAGES = /^docs\/(api.*|benchmarks|celery|cli|django|kubernetes|python-api|semantics|sns|sqs|words)$/;
-const CONTRIBUTOR_PAGES = /DESIGN$|^CONTRIBUTING$|^CHANGELOG$|^docs\/internals$/;
+const OVERVIEW_PAGES = /^docs\/\w+\/(api.*|benchmarks|celery|cli|django|kubernetes|python-api|semantics|sns|sqs|words)$/;
+const CONTRIBUTOR_PAGES = /DESIGN$|^CONTRIBUTING$|^CHANGELOG$|^docs\/internals\/internals$/;
 
 const stemsOf = (text) => {
   const words = splitQuery(text.toLowerCase()).filter((word) => !stopwords.has(word));
