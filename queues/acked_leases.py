@@ -40,7 +40,9 @@ class AckedLeases:
     __slots__ = ("_cluster", "_deadlines", "_timers", "_txn", "pending")
 
     def __init__(self, txn: Tables, cluster: Cluster, deadlines: TimerIndex) -> None:
-        self._txn, self._cluster, self._deadlines = txn, cluster, deadlines
+        self._txn = txn
+        self._cluster = cluster
+        self._deadlines = deadlines
         self._timers = TimerIndex(txn, ACKED_LEASE_TIMER)
         #: (queue, lease id // 256) -> [latest deadline, bits], for the acks of the current log entry.
         self.pending: dict[tuple[int, int], list[int]] = {}
@@ -66,9 +68,11 @@ class AckedLeases:
 
     def flush(self) -> None:
         """Write the bits of the current log entry."""
-        now_ms, new_bitmaps = self._cluster.lease_ms, 0
+        now_ms = self._cluster.lease_ms
+        new_bitmaps = 0
         for (queue, part), (deadline_ms, bits) in self.pending.items():
-            key, expires_ms = _key(queue, part), 0
+            key = _key(queue, part)
+            expires_ms = 0
             if (value := self._txn.get(key)) is None:
                 new_bitmaps += 1
             else:

@@ -65,7 +65,9 @@ def _masks(leases: list[tuple[int, int]]) -> Iterator[tuple[tuple[int, int], int
         if queue != run_queue or not 0 <= lease_id - first < 256:
             if mask:
                 yield (run_queue, first >> 8), mask
-            run_queue, first, mask = queue, lease_id & ~255, 0
+            run_queue = queue
+            first = lease_id & ~255
+            mask = 0
         mask |= _BITS[lease_id - first]
     if mask:
         yield (run_queue, first >> 8), mask
@@ -103,7 +105,8 @@ class ActiveLeases:
                 self._txn.put(keys.active_lease(*bitmap_id), records.encode_bits(bits))
             else:
                 self._txn.delete(keys.active_lease(*bitmap_id))
-        self.begun, self.ended = [], []
+        self.begun = []
+        self.ended = []
 
     def _read(self, bitmap_id: tuple[int, int]) -> int:
         return records.decode_bits(self._txn.get(keys.active_lease(*bitmap_id)) or b"")
@@ -150,10 +153,8 @@ class ActiveLeases:
 
     def ids(self, queue: QueueRecord, after: int) -> Iterator[int]:
         """Yield the ids of the queue's active leases above `after`, the oldest first."""
-        low, high = (
-            keys.active_lease(queue.number, (after + 1) >> 8),
-            keys.queue_prefix(keys.ACTIVE_LEASE, queue.number + 1),
-        )
+        low = keys.active_lease(queue.number, (after + 1) >> 8)
+        high = keys.queue_prefix(keys.ACTIVE_LEASE, queue.number + 1)
         for key, value in self._txn.scan(low, high):
             part = keys.lease_of(key) << 8
             for first, count in records.bit_runs(records.decode_bits(value)):
@@ -175,10 +176,12 @@ class ActiveLeases:
         held = (1 << lease.count) - 1 & ~records.decode_bits(lease.settled)
         deadline_ms = next(ms for ms, slots in records.deadlines(lease) if slots & held)
         _, message_range, number = next(records.unsettled_slots(lease))
-        group, read_bytes = None, 0
+        group = None
+        read_bytes = 0
         if queue.settings.max_leased_per_group is not None:
             block = self._blocks.block_of(queue.number, message_range)
-            group, read_bytes = block.group(number - message_range.block).decode() or None, block.bytes
+            group = block.group(number - message_range.block).decode() or None
+            read_bytes = block.bytes
         active_lease = ActiveLease(
             worker=lease.worker,
             since_ms=lease.since_ms,

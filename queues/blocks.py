@@ -56,7 +56,9 @@ COMPACTION_DELAY_MS = 10_000
 SWEEP_INTERVAL_MS = 12 * 3_600_000
 #: The due times in COMPACTION_TIMER of the running sweep, of the next one, and of the sweep after the upgrade to
 #: `versions.SWEEPS`. That one reads all blocks, because the bitmaps of older versions may end with a zero byte anyway.
-_RUNNING_SWEEP_MS, _NEXT_SWEEP_MS, UPGRADE_SWEEP_MS = 0, 1, 2
+_RUNNING_SWEEP_MS = 0
+_NEXT_SWEEP_MS = 1
+UPGRADE_SWEEP_MS = 2
 #: One `Expire` command has a limited work budget, in which removing a record costs 1 unit. Compacting this many bytes
 #: also costs 1 unit.
 COMPACTION_BYTES_PER_UNIT = 1024
@@ -148,11 +150,9 @@ class Block:
 
     def messages(self, start: int, count: int) -> list[bytes]:
         """Return `count` packed messages, starting at index `start` of the block."""
-        end_offsets, value, first = (
-            self._end_offsets or self._decode_end_offsets(),
-            self.value,
-            BLOB_OFFSET + 4 + 4 * self.count,
-        )
+        end_offsets = self._end_offsets or self._decode_end_offsets()
+        value = self.value
+        first = BLOB_OFFSET + 4 + 4 * self.count
         begin = first + (end_offsets[start - 1] if start else 0)
         found = []
         for end in end_offsets[start : start + count]:
@@ -179,7 +179,8 @@ class Block:
         """Return the value of a block with only `count` messages, starting at index `start` of this block."""
         if self._has_compressed:
             return encode_block(self.enqueued_at_ms, message_format.pack(self.messages(start, count)))
-        end_offsets, first = self._end_offsets or self._decode_end_offsets(), BLOB_OFFSET + 4 + 4 * self.count
+        end_offsets = self._end_offsets or self._decode_end_offsets()
+        first = BLOB_OFFSET + 4 + 4 * self.count
         begin = end_offsets[start - 1] if start else 0
         data = self.value[first + begin : first + end_offsets[start + count - 1]]
         if count == 1:
@@ -199,10 +200,8 @@ class Block:
     def groups(self) -> list[bytes]:
         """Return the group key of each message."""
         if self._groups is None:
-            value, end_offsets = (
-                self.value[BLOB_OFFSET + 4 + 4 * self.count :],
-                self._end_offsets or self._decode_end_offsets(),
-            )
+            value = self.value[BLOB_OFFSET + 4 + 4 * self.count :]
+            end_offsets = self._end_offsets or self._decode_end_offsets()
             bounds = zip([0, *end_offsets], end_offsets, strict=False)
             self._groups = [
                 value[offset + 4 : offset + 4 + value[offset + 1]] if offset < end else b"" for offset, end in bounds
@@ -217,7 +216,8 @@ class LargeBlock(Block):
 
     def __init__(self, outline: bytes, read: Callable[[], bytes]) -> None:
         self.enqueued_at_ms, self.count, self.bytes = _SINGLE_HEADER.unpack_from(outline)
-        self._header, self._read = outline[_SINGLE_HEADER.size :], read
+        self._header = outline[_SINGLE_HEADER.size :]
+        self._read = read
         self._end_offsets = None
         self._plain_ends = array("I", [self.bytes])
         self._groups = [message_format.group_of(self._header)]
@@ -307,7 +307,8 @@ class BlockStore:
     ) -> None:
         self._txn = txn
         self._cluster = cluster
-        self._compaction_timers, self._cleanup_timers = compaction_timers, cleanup_timers
+        self._compaction_timers = compaction_timers
+        self._cleanup_timers = cleanup_timers
         #: The due time of the latest sweep that this object has scheduled. It only avoids writing that timer again.
         self._sweep_ms = 0
         #: Queue number -> the queue's block that is still buffered in memory.
@@ -352,7 +353,8 @@ class BlockStore:
         block.next = first + count
 
     def store(self, table: bytes, queue: int, priority: int, first: int, blob: bytes, enqueued_at_ms: int) -> None:
-        key, value = keys.position_key(table, queue, priority, first), encode_block(enqueued_at_ms, blob)
+        key = keys.position_key(table, queue, priority, first)
+        value = encode_block(enqueued_at_ms, blob)
         self._txn.put(key, value)
         if self._cluster.version >= versions.OUTLINES and (outline := outline_of(value)):
             self._txn.put(outline_key(key), outline)
@@ -406,14 +408,17 @@ class BlockStore:
         """
         low = keys.position_key(keys.BLOCK, queue, head.priority, head.block)
         for key in self._txn.keys(low, keys.priority_bounds(keys.BLOCK, queue, head.priority)[1]):
-            first, block = keys.position_of(key)[1], self.stats(key)
+            first = keys.position_of(key)[1]
+            block = self.stats(key)
             gone = max(head.number - first, 0)
             if count := max(block.count - gone, 0):
                 yield first + gone, count, self.get(key).size(gone, count) if gone else block.bytes
 
     def blocks_from_head(self, queue: int, head: Head) -> Iterator[tuple[Block, int]]:
         """Yield each block in BLOCK that has never-delivered messages, with the index of the first such message."""
-        number, remaining, end = head.block, head.unread, keys.priority_bounds(keys.BLOCK, queue, head.priority)[1]
+        number = head.block
+        remaining = head.unread
+        end = keys.priority_bounds(keys.BLOCK, queue, head.priority)[1]
         while remaining:
             key = keys.position_key(keys.BLOCK, queue, head.priority, number)
             if (block := self.find(key)) is None:
@@ -431,7 +436,8 @@ class BlockStore:
 
     def full_range(self, key: bytes) -> MessageRange:
         """Return a `MessageRange` that covers all messages of the stored block at this key."""
-        (priority, first), block = keys.position_of(key), self.stats(key)
+        priority, first = keys.position_of(key)
+        block = self.stats(key)
         return MessageRange(
             priority, first, key[:1] == keys.SIDE_BLOCK, block.count, first, block.count, block.bytes, 0, 0
         )
@@ -441,7 +447,8 @@ class BlockStore:
         place = in_side_table, queue, priority, first
         if self._last_block is None or place != self._last_place:
             key = keys.position_key(keys.SIDE_BLOCK if in_side_table else keys.BLOCK, queue, priority, first)
-            self._last_place, self._last_block = place, self.find(key)
+            self._last_block = self.find(key)
+            self._last_place = place
         return self._last_block
 
     def block_of(self, queue: int, message_range: MessageRange) -> Block:
@@ -519,10 +526,8 @@ class BlockStore:
         Return None if the message does not exist.
         """
         for table in (keys.BLOCK, keys.SIDE_BLOCK):
-            low, end = (
-                keys.position_key(table, queue, priority, 0),
-                keys.position_key(table, queue, priority, number) + b"\0",
-            )
+            low = keys.position_key(table, queue, priority, 0)
+            end = keys.position_key(table, queue, priority, number) + b"\0"
             for key in islice(self._txn.keys(low, end, reverse=True), 1):
                 message_range = self.full_range(key)
                 offset = number - message_range.first
@@ -537,7 +542,8 @@ class BlockStore:
         """Return the priorities for which the queue has blocks."""
         found = set()
         for table in (keys.BLOCK, keys.SIDE_BLOCK):
-            low, high = keys.queue_prefix(table, queue), keys.queue_prefix(table, queue + 1)
+            low = keys.queue_prefix(table, queue)
+            high = keys.queue_prefix(table, queue + 1)
             while (first := next(iter(self._txn.keys(low, high)), None)) is not None:
                 priority = keys.position_of(first)[0]
                 found.add(priority)
@@ -603,10 +609,8 @@ class BlockStore:
 
         References to the block stay valid.
         """
-        key, side_key = (
-            keys.position_key(keys.BLOCK, queue, priority, first),
-            keys.position_key(keys.SIDE_BLOCK, queue, priority, first),
-        )
+        key = keys.position_key(keys.BLOCK, queue, priority, first)
+        side_key = keys.position_key(keys.SIDE_BLOCK, queue, priority, first)
         value = self._txn.get(key)
         assert value is not None, key
         self._evict(key)
@@ -741,7 +745,8 @@ class BlockStore:
         Before `versions.SWEEPS`, do so only if the block is sparse. Return the cost, where removing one record costs 1.
         """
         bitmap = self._txn.get(key) or b""
-        gone, has_sweeps = decode_bits(bitmap), self._cluster.version >= versions.SWEEPS
+        gone = decode_bits(bitmap)
+        has_sweeps = self._cluster.version >= versions.SWEEPS
         # A lower bound for the block's message count: the bitmap has 8 messages per byte, and 1 or more in its last.
         count_min = len(bitmap) * 8 - 7
         if not gone or (gone.bit_count() * 4 <= count_min * 3 and not has_sweeps):

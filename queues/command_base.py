@@ -76,7 +76,8 @@ class QueueCommand(msgspec.Struct, array_like=True, forbid_unknown_fields=True, 
 
         Return None if the command's target does not exist. Only for commands with a `request` field.
         """
-        request, key = self.request, self.queue  # type: ignore[attr-defined]
+        request = self.request  # type: ignore[attr-defined]
+        key = self.queue  # type: ignore[attr-defined]
         if key not in state.partitioned:
             queue = state.queues.get(key)
             return None if queue is None else (queue.ids_number, request.id)

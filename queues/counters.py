@@ -74,7 +74,8 @@ class Counters:
 
     def on_change(self, queue: QueueRecord) -> None:
         """Update the cluster-wide sums after a log entry changed the queue."""
-        before, now = self._in_sums[queue.key], counter_values(queue)
+        before = self._in_sums[queue.key]
+        now = counter_values(queue)
         if before == now:
             return
         self._record_history(queue.key, before)

@@ -93,9 +93,11 @@ def weight_of_parts(state: State, key: str, parts: list[EnqueuePart]) -> int:
     Messages are cheap when stored as one blob, and cost more if a feature of the queue has to process each message.
     """
     queue = state.queues.get(state.first_queue_key(key))
-    minimum, weight_per_message = 1, max(0.0 if queue is None else state.hooks.weight_per_message(queue), 0.02)
+    minimum = 1
+    weight_per_message = max(0.0 if queue is None else state.hooks.weight_per_message(queue), 0.02)
     if key in state.partitioned:
-        minimum, weight_per_message = 2, weight_per_message + 0.25
+        minimum = 2
+        weight_per_message = weight_per_message + 0.25
     found = 0
     for part in parts:
         found += (
@@ -204,7 +206,8 @@ def store(state: State, meta: Meta, queue: QueueRecord, parts: list[EnqueuePart]
 
 def _put_all(state: State, meta: Meta, queue: QueueRecord, part: EnqueuePart, count: int) -> int:
     """Store all messages of an `EnqueuePart`, without deduplication, and return the sequence number of the first."""
-    hooks, first = state.hooks, queue.next_number
+    hooks = state.hooks
+    first = queue.next_number
     features = hooks.by_queue[queue.number] if part.replace_keys is None else hooks.features
     marks_by_feature = features and {
         feature: marks for feature in features if (marks := feature.mark_new_messages(queue, part)) is not None

@@ -199,12 +199,14 @@ def next_due(state: State) -> tuple[int | None, int | None]:
 
     0 means now, and None means that no timer is set on that clock.
     """
-    lease_ms, compaction_ms = state.deadlines.earliest(), state.compaction_timers.earliest()
+    lease_ms = state.deadlines.earliest()
+    compaction_ms = state.compaction_timers.earliest()
     if compaction_ms is not None and (lease_ms is None or compaction_ms < lease_ms):
         lease_ms = compaction_ms
     if state.queues.pending_cleanup.get() is not None or state.timer_turns.is_upgrading:
         return lease_ms, 0
-    wall_ms, cleanup_ms = state.wall_timers.earliest(), state.cleanup_timers.earliest()
+    wall_ms = state.wall_timers.earliest()
+    cleanup_ms = state.cleanup_timers.earliest()
     return lease_ms, wall_ms if cleanup_ms is None or (wall_ms is not None and wall_ms < cleanup_ms) else cleanup_ms
 
 
@@ -227,8 +229,11 @@ def _take_turns(step: ExpiryStep) -> None:
 
     What a queue does not use goes to the others.
     """
-    state, turns, reserved = step.state, step.state.timer_turns, step.budget // 2
-    queues, is_first_round = turns.next_queues(), True
+    state = step.state
+    turns = step.state.timer_turns
+    reserved = step.budget // 2
+    queues = turns.next_queues()
+    is_first_round = True
     while queues:
         for served, number in enumerate(queues):
             if step.budget <= reserved or step.is_exhausted:
@@ -236,11 +241,13 @@ def _take_turns(step: ExpiryStep) -> None:
                     turns.next_queue = number
                 return
             share = max((step.budget - reserved) // (len(queues) - served), 1)
-            withheld, step.budget = step.budget - share, share
+            withheld = step.budget - share
+            step.budget = share
             _expire_leases(step, turns.due(state.deadlines, number))
             _expire_wall_time(step, turns.due(state.wall_timers, number))
             step.budget += withheld
-        queues, is_first_round = list(filter(turns.has_due, queues)), False
+        queues = list(filter(turns.has_due, queues))
+        is_first_round = False
 
 
 def _expire_leases(step: ExpiryStep, due: Iterator[tuple[int, bytes]]) -> None:
@@ -267,7 +274,8 @@ def _expire_lease(step: ExpiryStep, queue: QueueRecord, key: bytes, lease: Lease
 
     They are processed in their order in the lease, until the work budget of the `Expire` command is used up.
     """
-    state, meta = step.state, step.meta
+    state = step.state
+    meta = step.meta
     if not lease.ranges and lease.deadlines[-1][0] <= meta.lease_ms:  # nearly all leases are settled in time
         step.budget -= 1
         state.deadlines.remove(lease.deadlines[0][0], key)
@@ -365,7 +373,8 @@ def _end_delay(step: ExpiryStep, queue: QueueRecord, key: bytes) -> None:
     value = step.state.txn.get(key)
     assert value is not None, key
     step.before_change(queue)
-    waiting, due = step.state.waiting, records.decode_delayed(value)
+    waiting = step.state.waiting
+    due = records.decode_delayed(value)
     overdue = waiting.find_expired(queue, due.message_range)
     if overdue is not None and overdue.start == due.message_range.first:
         step.state.blocks.close(queue.number)
@@ -391,7 +400,8 @@ def discard_old(step: ExpiryStep, queue: QueueRecord, _key: bytes) -> int | None
     The search may find nothing, because the message that set the timer may be leased or removed by now. It then still
     uses 1 unit of the work budget.
     """
-    state, retention_ms = step.state, queue.settings.retention_ms
+    state = step.state
+    retention_ms = queue.settings.retention_ms
     assert retention_ms is not None, queue
     step.before_change(queue)
     state.blocks.close(queue.number)

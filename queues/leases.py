@@ -296,7 +296,8 @@ def lease(state: State, meta: Meta, command: Lease) -> tuple[Leased | Refused, l
 
 def select(state: State, meta: Meta, queue: QueueRecord, command: Lease) -> tuple[LeaseSelection | None, int]:
     """Take the next ready messages, and return them with their number, or (None, 0). The caller must lease them."""
-    maximum, features = command.max, state.hooks.by_queue[queue.number]
+    maximum = command.max
+    features = state.hooks.by_queue[queue.number]
     whole_groups = command.whole_groups
     if not leasable(state, queue, whole_groups) or maximum <= 0 or command.replay_only:
         return None, 0
@@ -311,7 +312,8 @@ def select(state: State, meta: Meta, queue: QueueRecord, command: Lease) -> tupl
         if not features or not _skip_selected(state, meta, queue, selection):
             break
     state.queues.mark_changed(queue)
-    ranges, count = selection.ranges, 0
+    ranges = selection.ranges
+    count = 0
     if not ranges:
         return None, 0
     for message_range in ranges:
@@ -345,7 +347,8 @@ def _store_lease(
     lease_ms: int,
     worker: str | None,
 ) -> None:
-    lease_id, deadline_ms = state.cluster.last_lease, keys.after(meta.lease_ms, lease_ms)
+    lease_id = state.cluster.last_lease
+    deadline_ms = keys.after(meta.lease_ms, lease_ms)
     key = keys.lease(queue.number, lease_id)
     if worker is None:
         lease = LeaseRecord(count, selection.ranges, [(deadline_ms, b"")])
@@ -468,7 +471,8 @@ def _results_without_record(state: State, queue: QueueRecord, queue_number: int,
 
 def _ack_slots(state: State, meta: Meta, queue: QueueRecord, receipts: LeaseSlots, lease: LeaseRecord) -> bytes:
     """Like `_settle_slots`, but idempotent: a message that this lease has acked before gets DONE again."""
-    lease_id, hooks = receipts.lease_id, state.hooks
+    lease_id = receipts.lease_id
+    hooks = state.hooks
     is_whole = not (lease.settled or lease.acked) and receipts.slots == _SLOTS[: lease.count]
     if is_whole:
         held = done = slots = (1 << lease.count) - 1

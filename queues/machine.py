@@ -69,7 +69,8 @@ class Machine:
         if self.version > version_max:
             raise unknown_version(self.version, version_max)
         self._hooks = self._state.hooks
-        self._schedules, self._results = self._state.component(Schedules), self._state.component(Results)
+        self._schedules = self._state.component(Schedules)
+        self._results = self._state.component(Results)
         self._id_skips = self._state.component(IdSkips)
         self._revocations = self._state.component(Revocations)
         self._quarantined = self._state.component(Quarantines).by_owner
@@ -95,7 +96,8 @@ class Machine:
         handler = (partitions.handler(state, command) if state.partitioned else None) or HANDLERS[type(command)]
         if self._quarantined:
             handler = refusals.guarded(state, command, handler)
-        request, key = getattr(command, "request", None), None
+        request = getattr(command, "request", None)
+        key = None
         if request is not None and (key := repeated_requests.request_key(state, command)) is not None:
             cached = repeated_requests.find(state, key) if SDK_MARK in request.id else state.reply_cache.find(key)
             if cached is not None and cached.expires_ms > meta.wall_ms:
@@ -129,7 +131,8 @@ class Machine:
                 self._hooks.flush()  # a stored signal can make a follow-up ready in its group
         found = {effect.queue: effect for effect in effects}
         for queue in queues:
-            features, ready = self._hooks.by_queue[queue.number], queue.leasable
+            features = self._hooks.by_queue[queue.number]
+            ready = queue.leasable
             if not queue.settings.paused and all(feature.leasable_count(queue, 1) for feature in features):
                 for feature in features:
                     ready = feature.leasable_count(queue, ready)
@@ -161,7 +164,8 @@ class Machine:
 
     def take_completed(self) -> list[CompletedRange]:
         """Return the messages that finished since the last call, and whose outcome is retained."""
-        completed, self._results.completed = self._results.completed, []
+        completed = self._results.completed
+        self._results.completed = []
         return completed
 
     def next_due(self) -> tuple[int | None, int | None]:

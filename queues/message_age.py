@@ -61,8 +61,11 @@ class OldestRange(NamedTuple):
 
 class AgeIndex:
     def __init__(self, txn: Tables, cluster: Cluster, blocks: BlockStore) -> None:
-        self._txn, self._cluster, self._blocks = txn, cluster, blocks
-        self._first_end, self._first_age = FirstKeyCaches(txn, DELAY_END), FirstKeyCaches(txn, AGE)
+        self._txn = txn
+        self._cluster = cluster
+        self._blocks = blocks
+        self._first_end = FirstKeyCaches(txn, DELAY_END)
+        self._first_age = FirstKeyCaches(txn, AGE)
 
     def start_ms(self, queue: int, message_range: MessageRange) -> int:
         """Return the wall time from which the age of these messages counts."""

@@ -290,7 +290,8 @@ def _split_fields(data: bytes) -> tuple[int, bytes, bytes, bytes, bytes]:
     kind, group_bytes, attributes_bytes = _HEADER.unpack_from(data)
     group_end = 4 + group_bytes
     end = group_end + attributes_bytes
-    group, attributes = data[4:group_end], data[group_end:end]
+    group = data[4:group_end]
+    attributes = data[group_end:end]
     if kind < EXTENDED:
         return kind, group, attributes, b"", data[end:]
     body = end + 2 + int(_U16.unpack_from(data, end)[0])

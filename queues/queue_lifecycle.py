@@ -94,7 +94,8 @@ def change_settings(state: State, meta: Meta, queue: QueueRecord, settings: Queu
     now. It is the number of leasable messages before the change, or 0 if the queue was paused or a feature wants a
     wake-up.
     """
-    before, ready = queue.settings, queue.leasable
+    before = queue.settings
+    ready = queue.leasable
     queue.settings = settings
     state.hooks.by_queue.pop(queue.number, None)
     for feature in state.hooks.features:

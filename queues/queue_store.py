@@ -18,7 +18,8 @@ from raftq.replication.state_machine import Tables
 QUEUES_MAX = 100_000
 #: Queue numbers have 32 bits, and are never reused. Each new queue, partition and topic takes one, and so does a purge.
 #: The numbers above these limits are left for purges, and then for the dead-letter queues that no command can refuse.
-NEW_NUMBER_MAX, PURGE_NUMBER_MAX = (1 << 32) - (1 << 24), (1 << 32) - (1 << 20)
+NEW_NUMBER_MAX = (1 << 32) - (1 << 24)
+PURGE_NUMBER_MAX = (1 << 32) - (1 << 20)
 #: Maximum number of decoded queue records in the cache.
 _CACHE_MAX = 10_000
 

@@ -76,11 +76,13 @@ class ReadyMessages:
         stands for the first never-delivered message. Each source stores runs of messages that never overlap, so it is
         enough to compare their first sequence numbers.
         """
-        key, owner = self._first_returned.of(queue.number, head.priority).get() if head.returned else None, None
+        key = self._first_returned.of(queue.number, head.priority).get() if head.returned else None
+        owner = None
         for feature in features:
             feature_key = feature.next_ready_key(queue, head.priority, selection)
             if feature_key is not None and keys.earlier(key, feature_key) == feature_key:
-                key, owner = feature_key, feature
+                key = feature_key
+                owner = feature
         if head.unread:
             if key is None:
                 return keys.BLOCK, None
@@ -94,7 +96,8 @@ class ReadyMessages:
 
         The caller must lease them. With `core_only`, take only messages that no feature owns.
         """
-        enqueued_ms_max, features = selection.enqueued_ms_max, () if core_only else self._hooks.by_queue[queue.number]
+        enqueued_ms_max = selection.enqueued_ms_max
+        features = () if core_only else self._hooks.by_queue[queue.number]
         for feature in features:
             feature.before_take(queue, selection)
         for head in queue.heads:
@@ -161,7 +164,8 @@ class ReadyMessages:
 
     def oldest_start_ms(self, queue: QueueRecord) -> int | None:
         """Return the wall time at which the oldest ready message was enqueued or its initial delay ended, or None."""
-        selection, features = LeaseSelection(1, 0, enqueued_ms_max=0), self._hooks.by_queue[queue.number]
+        selection = LeaseSelection(1, 0, enqueued_ms_max=0)
+        features = self._hooks.by_queue[queue.number]
         starts = []
         for head in queue.heads:
             if found := self._next(queue, head, selection, features):
@@ -196,7 +200,9 @@ class ReadyMessages:
     # Taking the first consecutive messages of one source (the table BLOCK or RETURNED), as far as they fit
 
     def _take_from_main_list(self, queue: QueueRecord, head: Head, selection: LeaseSelection) -> None:
-        block, first, number = self._block_at_head(queue, head), head.block, head.number
+        block = self._block_at_head(queue, head)
+        first = head.block
+        number = head.number
         available = first + block.count - number
         count = selection.count_fitting(block, number - first, available)
         if count == 0:
@@ -232,7 +238,8 @@ class ReadyMessages:
 
     def _take_returned(self, queue: QueueRecord, head: Head, key: bytes, selection: LeaseSelection) -> None:
         message_range = self._range_at(key)
-        available, count = message_range.count, self.count_fitting(queue, message_range, selection)
+        available = message_range.count
+        count = self.count_fitting(queue, message_range, selection)
         if count == 0:
             return
         self._remove_returned(key)
@@ -299,7 +306,8 @@ class ReadyMessages:
         block = None if key is None else self._blocks.full_range(key)
         if block is None or number >= block.first + block.count:
             return None
-        first, end = block.first, block.first + block.count
+        first = block.first
+        end = block.first + block.count
         message_range = self._blocks.subrange(
             queue.number, block, max(head.number - first, 0), end - max(first, head.number)
         )

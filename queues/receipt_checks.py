@@ -56,7 +56,8 @@ def check_of(ranges: Iterable[MessageRange | LeasedRange]) -> int:
 
     It does not depend on how consecutive numbers are split into ranges, so a lease's record and its reply agree.
     """
-    bounds, end = [], 0
+    bounds = []
+    end = 0
     for message_range in ranges:
         first = message_range.first
         if first != end:

@@ -29,7 +29,8 @@ SDK_MARK: Final = "\0sdk\0"
 _SDK_MARK: Final = SDK_MARK.encode()
 _ID_START: Final = len(keys.request(0, 0, ""))
 #: The attempt numbers of a first attempt, and of a request that does not say whether it is one.
-_FIRST, _UNNUMBERED = b"1", b"0"
+_FIRST = b"1"
+_UNNUMBERED = b"0"
 
 
 class ReplyWithSubject(Reply, tag=200):
@@ -84,7 +85,8 @@ def replay(state: State, key: bytes, command: IdempotentCommand, cached: CachedR
     """Return the cached reply, with its `repeated` field set if it has one, or refuse a reused id."""
     reply = decode_reply(cached.reply)
     if type(reply) is ReplyWithSubject:
-        subject_hash, reply = reply.subject_hash, decode_reply(reply.reply)
+        subject_hash = reply.subject_hash
+        reply = decode_reply(reply.reply)
         if subject_hash != crc32(records.encode(command.request_subject(reply))):
             detail = "This request_id was used before, for another signal, receipt or message: choose another"
             return Refused(ID_REUSED, detail)

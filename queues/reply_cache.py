@@ -67,7 +67,10 @@ class ReplyCache:
     """Stores and finds cached replies. The keys are made by `keys.request`."""
 
     def __init__(self, txn: Tables, cluster: Cluster, wall_timers: TimerIndex, cleanup_timers: TimerIndex) -> None:
-        self._txn, self._cluster, self._wall_timers, self._cleanup_timers = txn, cluster, wall_timers, cleanup_timers
+        self._txn = txn
+        self._cluster = cluster
+        self._wall_timers = wall_timers
+        self._cleanup_timers = cleanup_timers
         #: In-memory index of the replies that are stored several to a record: expiry time >> `_BUCKET_BITS` -> request
         #: key -> key of the record that holds the reply.
         self._buckets: dict[int, dict[bytes, bytes]] = {}
@@ -116,7 +119,8 @@ class ReplyCache:
 
     def _put_anywhere(self, key: bytes, keep_ms: int, reply: msgspec.Struct) -> None:
         """Like `put`, for a reply that may not belong into the record of the previous reply."""
-        txn, cluster = self._txn, self._cluster
+        txn = self._txn
+        cluster = self._cluster
         if self._has_unshared is not False and (value := self._read_unshared(key)) is not None:
             self._wall_timers.remove(decode_cached_reply(value).expires_ms, key)
             txn.delete(key)
@@ -130,8 +134,10 @@ class ReplyCache:
         if record_key is None or len(self.open[record_key].replies) == _SHARED_MAX:
             record_key = self._next[expires_ms] = keys.shared_replies(cluster.index, len(self.open))
             self.open[record_key] = SharedReplies(expires_ms, {})
-        self._last_keep_ms, self._last_record_key = keep_ms, record_key
-        self._last_replies, self._last_bucket = self.open[record_key].replies, self._bucket(expires_ms)
+        self._last_keep_ms = keep_ms
+        self._last_record_key = record_key
+        self._last_bucket = self._bucket(expires_ms)
+        self._last_replies = self.open[record_key].replies
         self._last_replies[key] = msgspec.Raw(records.encode(reply))
         self._last_bucket[key] = record_key
 

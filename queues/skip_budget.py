@@ -22,7 +22,8 @@ class SkipBudget:
     def charge(self, meta: Meta, count: int, size: int) -> None:
         """Count `count` skipped messages of `size` bytes in total."""
         if meta.index != self._index:
-            self._index, self._used = meta.index, 0
+            self._index = meta.index
+            self._used = 0
         self._used += count + size // BYTES_PER_UNIT
         if self._used >= UNITS_PER_ENTRY_MAX:
             self._stopped = meta.index, meta.position

@@ -49,12 +49,16 @@ _decode = msgspec.msgpack.Decoder(TurnsRecord).decode
 
 class TimerTurns:
     def __init__(self, txn: Tables, cluster: Cluster, deadlines: TimerIndex, wall_timers: TimerIndex) -> None:
-        self._txn, self._cluster, self._deadlines, self._wall_timers = txn, cluster, deadlines, wall_timers
+        self._txn = txn
+        self._cluster = cluster
+        self._deadlines = deadlines
+        self._wall_timers = wall_timers
         value = txn.get(TIMER_TURNS)
         self._stored = record = TurnsRecord() if value is None else _decode(value)
         self.next_queue = record.next_queue
         if cluster.version >= versions.TIMER_TURNS:
-            deadlines.listed_below, wall_timers.listed_below = record.deadlines_below, record.wall_timers_below
+            deadlines.listed_below = record.deadlines_below
+            wall_timers.listed_below = record.wall_timers_below
         #: Number of timers that the current step may still pass or park.
         self._scans_left = 0
 
@@ -102,7 +106,8 @@ class TimerTurns:
     def due(self, timers: TimerIndex, queue: int) -> Iterator[tuple[int, bytes]]:
         """Like `TimerIndex.due`, for the listed timers of one queue."""
         prefix = keys.queue_prefix(TIMER_BY_QUEUE, queue)
-        low, high = prefix + timers.table, prefix + self._due_below(timers)
+        low = prefix + timers.table
+        high = prefix + self._due_below(timers)
         while key := next(self._txn.keys(low, high), None):
             ms, record = keys.parse_timer_key(key[keys.QUEUE_PREFIX_BYTES :])
             if timers.parking is None or (holder := timers.parking.holder_of(record)) is None:
@@ -121,7 +126,8 @@ class TimerTurns:
         if any((ms := timers.earliest()) is not None and ms <= now_ms for timers, now_ms in clocks):
             self.next_queue = self.next_queue or 0
         else:
-            self.next_queue, self._deadlines.listed_below = None, b""
+            self.next_queue = None
+            self._deadlines.listed_below = b""
         if self.is_upgrading:
             self.upgrade()
         self._store()

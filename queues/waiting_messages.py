@@ -146,9 +146,11 @@ class WaitingMessages:
         unindexed. The only consequence is that their age is overlooked while a younger, formerly delayed message is
         ready ahead of them.
         """
-        left, low = INDEXED_MAX, keys.DELAYED
+        left = INDEXED_MAX
+        low = keys.DELAYED
         while left > 0 and (key := next(iter(self._txn.keys(low, keys.DELAYED + b"\xff" * 5)), None)) is not None:
-            queue, low = queue_of(keys.queue_of(key)), keys.queue_prefix(keys.DELAYED, keys.queue_of(key) + 1)
+            queue = queue_of(keys.queue_of(key))
+            low = keys.queue_prefix(keys.DELAYED, keys.queue_of(key) + 1)
             left -= 1
             if queue is None:
                 continue
@@ -159,7 +161,8 @@ class WaitingMessages:
                 if left <= 0:
                     return
                 self.ages.add(queue, message_range)
-                before, block_key = block_key, self._blocks.key_of(queue.number, message_range)
+                before = block_key
+                block_key = self._blocks.key_of(queue.number, message_range)
                 left -= 1 if block_key == before else 1 + self._blocks.stats(block_key).bytes // 16_384
 
     def remove(self, queue: QueueRecord, priority: int, number: int, count_max: int = 1) -> MessageRange | None:

@@ -44,14 +44,17 @@ class OpenPurges:
 
     def before_checkpoint(self) -> None:
         """Called when a checkpoint begins, and so the previous one is on disk."""
-        self._checkpointed, self._ended = self._ended, {}
+        self._checkpointed = self._ended
+        self._ended = {}
 
     def resume(self, numbers: Collection[int], index: int) -> None:
         """Continue with tables at the log entry `index`, in which these queue numbers have leftovers."""
         known = self._checkpointed | self._ended | self.by_number
         self.by_number = {key: purge for key, purge in known.items() if abs(key) in numbers}
-        self._checkpointed, self._ended = {}, {}
-        read_events, self._read_events = self._read_events, None  # only a new process knows less than the files
+        self._checkpointed = {}
+        self._ended = {}
+        read_events = self._read_events
+        self._read_events = None  # only a new process knows less than the files
         for queue, event in read_events() if read_events and numbers else ():
             if event.index > index:
                 continue

@@ -137,7 +137,8 @@ class ArchiveOptions(Feature):
 
     @override
     def on_queue_delete(self, key: str) -> None:
-        cluster, mode = self._state.cluster, self.modes.get(key, ModeRecord()).mode
+        cluster = self._state.cluster
+        mode = self.modes.get(key, ModeRecord()).mode
         if mode != "on" and cluster.version >= versions.DEAD_LETTER_ARCHIVE_MODE:
             deleted = self.deleted_modes[key] = DeletedMode(mode, cluster.wall_ms, cluster.last_queue)
             self._txn.put(DELETED_MODE + key.encode(), records.encode(deleted))

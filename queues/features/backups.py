@@ -84,7 +84,8 @@ def expect(state: State, meta: Meta, command: ExpectNightlyBackups) -> tuple[Bac
     """Repeating the command restarts no wait, so that frequent deployments cannot hide a missed backup."""
     if state.cluster.version < command.since:
         return Refused("conflict", TOO_EARLY), []
-    record, incarnation = _read(state), state.cluster.incarnation
+    record = _read(state)
+    incarnation = state.cluster.incarnation
     known = {node: item for node, item in record.nightly.items() if item.incarnation == incarnation}
     record.nightly = {node: known.get(node, NightlyBackup(meta.wall_ms, incarnation)) for node in command.nodes}
     if not command.nodes:

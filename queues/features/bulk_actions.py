@@ -109,7 +109,10 @@ class _BulkAction:
     """Applies the action of one `ManageMessages` command to its messages, one at a time."""
 
     def __init__(self, state: State, meta: Meta, queue: QueueRecord, command: ManageMessages) -> None:
-        self._state, self._meta, self._queue, self._command = state, meta, queue, command
+        self._state = state
+        self._meta = meta
+        self._queue = queue
+        self._command = command
         #: The affected queues by key: (queue, its leasable count before the command, the redriven messages that it will
         #: receive).
         self._changed: dict[str, tuple[QueueRecord, int, list[MovedMessage]]] = {}

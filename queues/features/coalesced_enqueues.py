@@ -62,7 +62,8 @@ def weight(state: State, command: EnqueueSingles) -> int:
 def enqueue_singles(
     state: State, meta: Meta, command: EnqueueSingles
 ) -> tuple[SinglesEnqueued | Refused, list[Effect]]:
-    queue, ids = state.queues.get(command.queue), command.request_ids
+    queue = state.queues.get(command.queue)
+    ids = command.request_ids
     if queue is None:
         return unknown_queue(command.queue), []
     if len(ids) != enqueue.count_packed(command.part):

@@ -67,7 +67,8 @@ partitions.PARTITIONED_HANDLERS[LeaseSingles] = partitions.PARTITIONED_HANDLERS[
 
 @handles(LeaseSingles, weight=lambda state, command: leases.weight(state, command) + command.max // 2)
 def lease_singles(state: State, meta: Meta, command: LeaseSingles) -> tuple[SinglesLeased | Refused, list[Effect]]:
-    queue, ids = state.queues.get_flushed(command.queue), command.request_ids
+    queue = state.queues.get_flushed(command.queue)
+    ids = command.request_ids
     if queue is None:
         return unknown_queue(command.queue), []
     has_options = command.request or command.settle or command.groups is not None or command.replay_only
@@ -94,18 +95,27 @@ def _store_leases(
 ) -> list[Leased]:
     """Store a lease for each message, and return the replies. One record is changed and encoded for each lease."""
     lease_ms = queue.settings.lease_ms if command.lease_ms is None else command.lease_ms
-    due_ms, deadline_ms, now_ms = keys.after(meta.lease_ms, lease_ms), keys.after(meta.wall_ms, lease_ms), meta.wall_ms
-    number, lease_id, workers = queue.number, state.cluster.last_lease, iter(command.workers)
-    put, add_timer, begun = state.txn.put, state.deadlines.add, state.active_leases.begun
+    due_ms = keys.after(meta.lease_ms, lease_ms)
+    deadline_ms = keys.after(meta.wall_ms, lease_ms)
+    now_ms = meta.wall_ms
+    number = queue.number
+    lease_id = state.cluster.last_lease
+    workers = iter(command.workers)
+    put = state.txn.put
+    add_timer = state.deadlines.add
+    begun = state.active_leases.begun
     replies = []
     for run in ranges:
         message = MessageRange(run.priority, run.block, run.in_side_table, run.block_count, 0, 1, 0, 0, 0)
-        message.deliveries, message.failures = run.deliveries, run.failures
+        message.deliveries = run.deliveries
+        message.failures = run.failures
         record = WorkerLeaseRecord(1, [message], [(due_ms, b"")], b"", b"", "", now_ms, now_ms)
         sizes = state.blocks.block_of(number, run).sizes(run.first - run.block, run.count) if run.count > 1 else None
         for first, size in enumerate(sizes or [run.bytes], run.first):
             lease_id += 1
-            message.first, message.bytes, record.worker = first, size, next(workers)
+            record.worker = next(workers)
+            message.first = first
+            message.bytes = size
             put(key := keys.lease(number, lease_id), records.encode(record))
             add_timer(due_ms, key)
             begun.append((number, lease_id))
@@ -117,7 +127,8 @@ def _store_leases(
 
 @handles(AckSingles, weight=leases.settle_weight)
 def ack_singles(state: State, meta: Meta, command: AckSingles) -> tuple[Settled | Refused, list[Effect]]:
-    queue, ids = state.queues.get_flushed(command.queue), command.request_ids
+    queue = state.queues.get_flushed(command.queue)
+    ids = command.request_ids
     if queue is None:
         return unknown_queue(command.queue), []
     if command.request or len(ids) != len(command.leases):
@@ -151,7 +162,9 @@ def _cached_replies(state: State, command: AckSingles, results: list[bytes]) -> 
 
 def _ack_together(state: State, meta: Meta, queue: QueueRecord, command: AckSingles) -> list[bytes]:
     """Like `leases.ack`, for a queue without features. The messages of single leases are freed together."""
-    number, results, acked = queue.number, [], []
+    number = queue.number
+    results = []
+    acked = []
     for receipts in command.leases:
         lease = leases.find(state, queue, command.queue_number, receipts)
         if type(lease) is not WorkerLeaseRecord or lease.count != 1 or lease.settled or receipts.slots != [0]:

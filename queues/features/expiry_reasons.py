@@ -29,7 +29,8 @@ class ExtendWithReason(results.ExtendAndReport, tag=158):
 
 class ExpiryReasons(Feature):
     def __init__(self, state: State) -> None:
-        self._state, self._txn = state, state.txn
+        self._state = state
+        self._txn = state.txn
         #: Numbers of the queues that may have records.
         self._queues = set(results.queues_in(state.txn, EXPIRY_REASON))
 
@@ -67,8 +68,10 @@ class ExpiryReasons(Feature):
 
     def _take(self, queue: QueueRecord, message_range: MessageRange) -> list[tuple[bytes, bytes]]:
         """Remove and return the records of these messages."""
-        prefix, first = (EXPIRY_REASON, queue.number, message_range.priority), message_range.first
-        low, high = keys.position_key(*prefix, first), keys.position_key(*prefix, first + message_range.count)
+        prefix = (EXPIRY_REASON, queue.number, message_range.priority)
+        first = message_range.first
+        low = keys.position_key(*prefix, first)
+        high = keys.position_key(*prefix, first + message_range.count)
         found = list(self._txn.scan(low, high))
         for key, _ in found:
             self._txn.delete(key)
@@ -89,7 +92,8 @@ def extend(state: State, meta: Meta, command: ExtendWithReason) -> tuple[leases.
     reply, effects = results.extend(state, meta, command)
     if isinstance(reply, Refused) or not command.reason:
         return reply, effects
-    queue, reasons = state.queues.get(command.queue), state.component(ExpiryReasons)
+    queue = state.queues.get(command.queue)
+    reasons = state.component(ExpiryReasons)
     assert queue is not None, command
     for receipts in command.leases:
         if (lease := leases.find(state, queue, command.queue_number, receipts)) is not None:

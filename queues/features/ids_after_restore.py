@@ -74,7 +74,8 @@ class IdSkips(Feature):
         self._use(IdSkipRecord() if value is None else decode_id_skip(value))
 
     def _use(self, record: IdSkipRecord) -> None:
-        self._state.queues.first_number, self.pending = record.first_number, record.pending
+        self._state.queues.first_number = record.first_number
+        self.pending = record.pending
 
     def _put(self, record: IdSkipRecord) -> None:
         self._state.txn.put(ID_SKIP, records.encode(record))
@@ -89,7 +90,8 @@ class IdSkips(Feature):
         This is done at once, however many queues there are. That is acceptable because the restored cluster has not
         served a write yet.
         """
-        cluster, queues = self._state.cluster, self._state.queues
+        cluster = self._state.cluster
+        queues = self._state.queues
         numbers = [keys.queue_of(key) for key, _ in self._state.txn.scan(keys.QUEUE, keys.QUEUE + b"\xff")]
         existing = [queue for queue in map(queues.by_number, numbers) if queue is not None]
         highest = max([queues.first_number, *[queue.next_number for queue in existing]])

@@ -87,7 +87,8 @@ def _revive_lease(
             state.active_leases.reactivate(queue.number, receipts.lease_id)
         before = decode_bits(lease.settled) | (1 << max(lease.count, slot + 1)) - (1 << lease.count)
         lease.settled = encode_bits(before & ~(1 << slot))
-        lease.count, lease.ranges = max(lease.count, slot + 1), ranges
+        lease.count = max(lease.count, slot + 1)
+        lease.ranges = ranges
         limits.on_lease(queue, 1)
         queue.leased += 1
         state.txn.put(key, records.encode(lease))

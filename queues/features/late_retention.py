@@ -75,7 +75,8 @@ def restart(state: State, meta: Meta, _command: RestartRetention) -> tuple[Reten
 
 
 def _on_retention_timer(step: expiry.ExpiryStep, queue: QueueRecord, key: bytes) -> None:
-    feature, now_ms = step.state.component(LateRetention), step.meta.wall_ms
+    feature = step.state.component(LateRetention)
+    now_ms = step.meta.wall_ms
     if feature.restarted_ms is not None:
         earliest_ms = keys.after(feature.restarted_ms, queue.settings.retention_ms or 0)
         if now_ms < earliest_ms:

@@ -127,7 +127,8 @@ class LeaseLimits(Feature):
         Of a partitioned queue, only the first such partition is yielded, because 64 effects would make each ack slow.
         The API wakes the long polls of the other partitions too.
         """
-        leased_before, self._leased_before = self._leased_before, {}
+        leased_before = self._leased_before
+        self._leased_before = {}
         for owner, before in leased_before.items():
             if owner in self.limits and self.leased(owner) < min(before, self.limits[owner]):
                 waiting = (queue for queue in self._queues(owner) if queue.ready)

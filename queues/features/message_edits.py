@@ -103,7 +103,8 @@ def edit(state: State, meta: Meta, command: EditMessage) -> tuple[MessageEdited 
 
 
 def _find(state: State, queue: QueueRecord, command: EditMessage) -> PeekedMessage | Refused:
-    priority, number = command.priority, command.number
+    priority = command.priority
+    number = command.number
     is_possible = 0 <= priority <= keys.PRIORITY_MAX and 0 < number < queue.next_number
     if not command.content or command.queue_number != queue.number or not is_possible:
         return Refused("unknown_message", "there is no such message")
@@ -116,7 +117,8 @@ def _find(state: State, queue: QueueRecord, command: EditMessage) -> PeekedMessa
 
 def _edited_copy(copy: MessageCopy, command: EditMessage) -> MessageCopy:
     data = message_format.with_content(copy.message.data, command.content)
-    message, extension = copy.message._replace(priority=command.new_priority), message_format.extension_of(data)
+    message = copy.message._replace(priority=command.new_priority)
+    extension = message_format.extension_of(data)
     if extension.dead is None:
         return copy._replace(message=message._replace(data=data))
     data = message_format.for_move(data, None, extension.redriven + 1, message.nack_reason)
@@ -150,7 +152,8 @@ def _take(
     state: State, meta: Meta, queue: QueueRecord, message: PeekedMessage, *, drops_progress: bool
 ) -> MovedMessage:
     """Run the `on_move` hooks, and remove the original."""
-    results, position = state.component(Results), (queue.number, message.priority, message.number)
+    results = state.component(Results)
+    position = (queue.number, message.priority, message.number)
     if drops_progress and (job := results.find(position)) is not None:
         results.put(position, replace(job, progress=b""))
     counts = message.failures, message.deliveries, message.enqueued_at_ms, meta.wall_ms

@@ -117,7 +117,8 @@ decode_finished_history = msgspec.msgpack.Decoder(FinishedHistoryRecord).decode
 
 class MessageHistory(Feature):
     def __init__(self, state: State) -> None:
-        self._state, self._txn = state, state.txn
+        self._state = state
+        self._txn = state.txn
         #: Numbers of the queues that may have records in HISTORY. Lookups for other queues are skipped.
         self.queues = set(queues_in(state.txn, HISTORY))
         #: The history entry of the `CancelMessageBy` command that is being applied, if any.
@@ -218,7 +219,8 @@ class MessageHistory(Feature):
             self._txn.delete(key)
             self.remove_forwarding(key, value)
         if found:
-            low, high = keys.queue_prefix(HISTORY, queue.number), keys.queue_prefix(HISTORY, queue.number + 1)
+            low = keys.queue_prefix(HISTORY, queue.number)
+            high = keys.queue_prefix(HISTORY, queue.number + 1)
             # no history is left in the queue, so it can skip this feature's hooks again
             if next(iter(self._txn.keys(low, high)), None) is None:
                 self.queues.discard(queue.number)
@@ -270,10 +272,8 @@ class MessageHistory(Feature):
         if self._state.cluster.version < versions.MESSAGE_HISTORY:
             return
         last = self.cancel if lease_id is None else self._attempt(meta, queue, lease_id, "acked")
-        block, known = (
-            self._state.blocks.block_of(queue.number, message_range),
-            self._records_of_range(queue.number, message_range),
-        )
+        block = self._state.blocks.block_of(queue.number, message_range)
+        known = self._records_of_range(queue.number, message_range)
         stored = block.headers(first - message_range.block, count)
         finished = [
             (message_format.extension_of(data).sender, known.get(first + offset)) for offset, data in enumerate(stored)
@@ -291,10 +291,8 @@ class MessageHistory(Feature):
 
     def on_outcome_expired(self, position: MessagePosition, count: int) -> int:
         """Delete the histories of messages whose outcome has expired. Return the number of removed records."""
-        low, high = (
-            keys.position_key(FINISHED_HISTORY, *position),
-            keys.position_key(FINISHED_HISTORY, *position[:2], position[2] + count),
-        )
+        low = keys.position_key(FINISHED_HISTORY, *position)
+        high = keys.position_key(FINISHED_HISTORY, *position[:2], position[2] + count)
         found = list(self._txn.keys(low, high))
         for key in found:
             self._txn.delete(key)

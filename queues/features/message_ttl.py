@@ -70,7 +70,9 @@ class Expires(MessageOption, tag=2):
 
 class MessageTtls(Feature):
     def __init__(self, state: State) -> None:
-        self._state, self._txn, self._wall_timers = state, state.txn, state.wall_timers
+        self._state = state
+        self._txn = state.txn
+        self._wall_timers = state.wall_timers
         #: Numbers of the queues that may have records in EXPIRATION. The hooks are skipped for other queues.
         self._queues = set(queues_in(state.txn, EXPIRATION))
 
@@ -87,7 +89,8 @@ class MessageTtls(Feature):
 
     def _put(self, key: bytes, record: ExpirationRecord, due_ms: int | None) -> None:
         """Store the record and set its timer to `due_ms`, or delete both if none of its messages is live."""
-        before_ms, record.due_ms = record.due_ms, due_ms if record.live_count else None
+        before_ms = record.due_ms
+        record.due_ms = due_ms if record.live_count else None
         if before_ms is not None and before_ms != record.due_ms:
             self._wall_timers.remove(before_ms, key)
         if record.due_ms is not None and before_ms != record.due_ms:
@@ -101,13 +104,15 @@ class MessageTtls(Feature):
         self, queue: QueueRecord, message_range: MessageRange
     ) -> Iterator[tuple[bytes, ExpirationRecord, int]]:
         """Yield (key, record, count) for each TTL record that covers `count` of the messages in `message_range`."""
-        first, end = message_range.first, message_range.first + message_range.count
+        first = message_range.first
+        end = message_range.first + message_range.count
         low = floor_key(self._txn, EXPIRATION, queue.number, message_range.priority, first)
         high = keys.position_key(EXPIRATION, queue.number, message_range.priority, end)
         for key, value in self._txn.scan(
             low or keys.position_key(EXPIRATION, queue.number, message_range.priority, first), high
         ):
-            record, begin = decode(value), keys.position_of(key)[1]
+            record = decode(value)
+            begin = keys.position_of(key)[1]
             count = min(end, begin + record.count) - max(first, begin)
             if count > 0:
                 yield key, record, count
@@ -142,7 +147,8 @@ class MessageTtls(Feature):
 
     def on_due(self, step: ExpiryStep, queue: QueueRecord, key: bytes) -> None:
         """Handle a TTL timer: dead-letter or discard the record's messages that are ready."""
-        (priority, first), record = keys.position_of(key), decode(self._txn.get(key) or b"")
+        priority, first = keys.position_of(key)
+        record = decode(self._txn.get(key) or b"")
         step.before_change(queue)
         self._state.blocks.close(queue.number)
         found: list[MessagePosition] = []

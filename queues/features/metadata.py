@@ -64,7 +64,8 @@ class NamedValueTable(Generic[T]):
     """A table that stores a dictionary of named values for each queue or topic, with a cache."""
 
     def __init__(self, txn: Tables, table: bytes, kind: type[T]) -> None:
-        self._txn, self._table = txn, table
+        self._txn = txn
+        self._table = table
         self._decode = msgspec.msgpack.Decoder(dict[str, kind]).decode  # type: ignore[valid-type]
         #: Cache of decoded values by queue or topic key. Every SQS request for a message reads the metadata.
         self._cache: dict[str, MappingProxyType[str, T]] = {}
@@ -105,7 +106,8 @@ class QueueMetadata(NamedValueTable[str], Feature):
 def define_with_metadata(
     state: State, meta: Meta, command: DefineQueueWithMetadata
 ) -> tuple[QueueDefinedWithMetadata | Refused, list[Effect]]:
-    key, table = command.queue, state.component(QueueMetadata)
+    key = command.queue
+    table = state.component(QueueMetadata)
     metadata = dict(table.get(key))
     if command.only_new and exists(state, key):
         command = replace(command, only=[])

@@ -37,7 +37,8 @@ class _Scan:
 
 class PartCanceller:
     def __init__(self, state: State) -> None:
-        self._state, self._batches = state, state.component(Batches)
+        self._state = state
+        self._batches = state.component(Batches)
         self._quarantined = state.component(Quarantines).by_owner
         self._scans: dict[int, _Scan] = {}
 

@@ -44,7 +44,8 @@ def split_by_partition(
     whether `turn` was used.
     """
     found: dict[int, PartitionSlice] = {}
-    before, used_round_robin = 0, False
+    before = 0
+    used_round_robin = False
     for part in parts:
         indexes_by_partition: dict[int, list[int]] = {}
         stored = message_format.unpack(part.blob)
@@ -202,7 +203,8 @@ def _merge_enqueue_replies(
     for partition_slice, reply in zip(found, replies, strict=True):
         messages.update(zip(partition_slice.request_indexes, reply.messages(), strict=True))
     ordered = in_request_order(enqueue.parts, [messages[offset] for offset in range(len(messages))])
-    positions, numbers = [message[1:] for message in ordered], [message[0] for message in ordered]
+    positions = [message[1:] for message in ordered]
+    numbers = [message[0] for message in ordered]
     return Enqueued(state.partitioned[enqueue.queue].number, None, positions, queue_numbers=numbers)
 
 

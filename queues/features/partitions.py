@@ -75,7 +75,8 @@ decode_partitioned = msgspec.msgpack.Decoder(PartitionedRecord).decode
 
 class Partitions(Feature):
     def __init__(self, state: State) -> None:
-        self._txn, self._names = state.txn, state.partitioned
+        self._txn = state.txn
+        self._names = state.partitioned
         self._by_key: dict[str, PartitionedRecord] = {}
         for _, value in state.txn.scan(PARTITIONED, PARTITIONED + b"\xff"):
             self._cache(decode_partitioned(value))
@@ -185,7 +186,8 @@ def define(state: State, meta: Meta, command: DefineQueue) -> tuple[QueueDefined
 def _create(state: State, meta: Meta, command: DefineQueue, count: int) -> QueueDefined | Refused:
     if not 1 <= count <= PARTITIONS_MAX:
         return Refused("invalid", f"partitions: must be a number from 1 to {PARTITIONS_MAX}")
-    cluster, new_settings = state.cluster, command.settings
+    cluster = state.cluster
+    new_settings = command.settings
     record = PartitionedRecord(command.queue, cluster.last_queue + 1, count, meta.index)
     for key in (record.key, *record.partitions):
         if state.queues.get_flushed(key) is not None or (key != record.key and key in state.partitioned):
@@ -257,7 +259,8 @@ def lease(state: State, meta: Meta, command: Lease) -> tuple[Reply, list[Effect]
     """Lease from the next partition, round robin, that has ready messages."""
     table = state.component(Partitions)
     record = table.require(command.queue)
-    apply, keys = HANDLERS[type(command)], record.partitions
+    apply = HANDLERS[type(command)]
+    keys = record.partitions
     for offset in range(record.next_lease_partition, record.next_lease_partition + record.count):
         reply, effects = apply(state, meta, replace(command, queue=keys[offset % record.count]))
         if not isinstance(reply, Leased):

@@ -97,7 +97,8 @@ class ReleaseAndPause(ReleaseLater, tag=101):
 
 class Pauses(Feature):
     def __init__(self, state: State) -> None:
-        self._state, self._txn = state, state.txn
+        self._state = state
+        self._txn = state.txn
 
     def name_of(self, key: str) -> str:
         """Return the partitioned name if the queue is a partition, else the queue's own key."""
@@ -112,7 +113,8 @@ class Pauses(Feature):
 
     def find(self, key: str) -> Pause | None:
         """Return the recorded pause of a queue, a partition or a partitioned name."""
-        name, first = self.name_of(key), self.keys_of(key)[0]
+        name = self.name_of(key)
+        first = self.keys_of(key)[0]
         pause = self._get(name)
         return self._get(first) if pause is None and first != name else pause
 
@@ -136,7 +138,9 @@ class Pauses(Feature):
 
     def set_paused(self, meta: Meta, name: str, *, paused: bool) -> list[QueueRecord]:
         """Change the setting `paused` of a queue or of all its partitions, and return their records."""
-        state, queue_keys, changed = self._state, self.keys_of(name), []
+        state = self._state
+        queue_keys = self.keys_of(name)
+        changed = []
         for key in queue_keys:
             queue = state.queues.get_flushed(key)
             assert queue is not None, key
@@ -202,7 +206,8 @@ def release_and_pause(state: State, meta: Meta, command: ReleaseAndPause) -> tup
     if queue is None or worker is None or command.pause_ms <= 0:
         return reply, effects
     pauses = state.component(Pauses)
-    name, until_ms = pauses.name_of(queue.key), keys.after(meta.wall_ms, min(command.pause_ms, WORKER_PAUSE_MS_MAX))
+    name = pauses.name_of(queue.key)
+    until_ms = keys.after(meta.wall_ms, min(command.pause_ms, WORKER_PAUSE_MS_MAX))
     if not queue.settings.paused:
         pauses.set_paused(meta, name, paused=True)
         pauses.put(name, Pause(worker, is_by_worker=True, since_ms=meta.wall_ms, until_ms=until_ms))

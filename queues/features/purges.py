@@ -119,7 +119,8 @@ def remove(state: State, meta: Meta, command: Any, reason: str) -> tuple[Message
     queue = state.queues.get_flushed(command.queue)
     if queue is None:
         return unknown_queue(command.queue), []
-    priority, number = command.priority, command.number
+    priority = command.priority
+    number = command.number
     known = 0 <= priority <= keys.PRIORITY_MAX and 0 < number < queue.next_number
     if command.queue_number != queue.number or not known:
         return _unknown(), []

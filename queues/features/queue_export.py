@@ -113,7 +113,9 @@ class CopyReads(Reads):
 
         `now_ms` is the wall time that decides what has expired.
         """
-        info, queues, state = self.queue(key), self._queue_records(key), self._state
+        info = self.queue(key)
+        queues = self._queue_records(key)
+        state = self._state
         if info is None:
             return None
         ids = [self._dedup_ids(queue, now_ms) for queue in queues]
@@ -192,7 +194,8 @@ class CopyReads(Reads):
             message = PeekedMessage(block.priority, number, 0, 0, stored.enqueued_at_ms, data, "ready")
             found = self._range_at(keys.DELAYED, queue, message)
             if found is not None and found[0] < (delayed := records.decode_delayed(found[1])).message_range.count:
-                deliveries, failures = delayed.message_range.deliveries, delayed.message_range.failures
+                deliveries = delayed.message_range.deliveries
+                failures = delayed.message_range.failures
                 message = message._replace(
                     state="delayed", due_ms=delayed.due_ms, deliveries=deliveries, failures=failures
                 )
@@ -206,7 +209,8 @@ class CopyReads(Reads):
 
     def subscription_copies(self, key: str) -> list[SubscriptionCopy]:
         """Return the subscriptions of the queue and of its partitions."""
-        topics, subscriptions = self._state.component(Topics), []
+        topics = self._state.component(Topics)
+        subscriptions = []
         for name in dict.fromkeys([key, *[queue.key for queue in self._queue_records(key)]]):
             for topic in topics.topics_of(name):
                 record = topics.subscription(topic, name)
@@ -229,7 +233,8 @@ class CopyReads(Reads):
         effect.
         """
         live: dict[int, str] = {}
-        finished, now = 0, Meta(0, 0, 0, 0, now_ms)
+        finished = 0
+        now = Meta(0, 0, 0, 0, now_ms)
         for key, _ in self._records(keys.DEDUP, queue.ids_number) if queue.settings.dedup_window_ms else ():
             dedup_id = key[keys.QUEUE_PREFIX_BYTES :].decode()
             record = dedup.find_original(self._state, now, queue, dedup_id)
@@ -252,7 +257,8 @@ class CopyReads(Reads):
         dedup_ids: Mapping[int, str],
         now_ms: int,
     ) -> MessageCopy:
-        txn, position = self._state.txn, (queue.number, message.priority, message.number)
+        txn = self._state.txn
+        position = (queue.number, message.priority, message.number)
         dedup_id = dedup_ids.get(message.number)
         until = unique_jobs.until_of(dedup_id)
         stored_key = txn.get(keys.position_key(REPLACE_KEY, *position)) if queue.with_replace_key else None
@@ -309,7 +315,8 @@ class CopyReads(Reads):
         value = self._state.txn.get(BATCH + parts.batch.to_bytes(8, "big"))
         if value is None:  # the batch failed and was deleted
             return [], None
-        record, (_, name) = decode_batch(value), self._state.component(Batches).named_batch(parts.batch)
+        record = decode_batch(value)
+        _, name = self._state.component(Batches).named_batch(parts.batch)
         # A message with follow-ups (`then`) is tracked as an unnamed batch of its own, which stores them. The
         # follow-ups of a named batch belong to the whole batch, and not to this message.
         return [] if record.key else record.then, name or None

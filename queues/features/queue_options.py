@@ -193,7 +193,8 @@ def _weight(state: State, command: DefineQueueWithOptions) -> int:
 def define_with_options(
     state: State, meta: Meta, command: DefineQueueWithOptions
 ) -> tuple[QueueDefinedWithOptions | Refused, list[Effect]]:
-    key, table = command.queue, state.component(QueueOptions)
+    key = command.queue
+    table = state.component(QueueOptions)
     keeps = command.create and command.only is not None and exists(state, key)
     options = apply_changes(dict(table.get(key)), {} if keeps else command.options)
     refusal = _validate(state, command, options)
@@ -202,13 +203,16 @@ def define_with_options(
     reply, effects = partitions.define(state, meta, command)
     if isinstance(reply, Refused):
         return reply, []
-    fair_queues, partitioned = table.by_name["fair"], state.partitioned.get(key)
-    rules_before, was_fair = table.lease_rules(key), key in fair_queues
+    fair_queues = table.by_name["fair"]
+    partitioned = state.partitioned.get(key)
+    rules_before = table.lease_rules(key)
+    was_fair = key in fair_queues
     partition_keys = [] if partitioned is None else partitioned.queues
     for queue_key in (key, *partition_keys):
         table.put(queue_key, options)
     if table.lease_rules(key) != rules_before:
-        reorders, effects = (key in fair_queues) != was_fair, []
+        reorders = (key in fair_queues) != was_fair
+        effects = []
         for queue_key in partition_keys or [key]:
             effects += _change_limits(state, meta, queue_key, len(partition_keys) or 1, reorders=reorders)
     return QueueDefinedWithOptions(reply.queue_number, reply.created, reply.settings, options), effects

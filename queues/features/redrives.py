@@ -209,7 +209,8 @@ def cancel(state: State, meta: Meta, command: CancelRedrive) -> tuple[RedrivePro
     if record is None:
         return Refused("unknown_redrive", "this queue has had no redrive"), []
     if record.due_ms is not None:
-        record.state, record.ended_ms = "cancelled", meta.wall_ms
+        record.state = "cancelled"
+        record.ended_ms = meta.wall_ms
         _put(state, queue, record, None)
     return record.progress(), []
 
@@ -274,7 +275,8 @@ class RedriveStep:
                 return False
             self.scanned += 1
             self.bytes += size
-            record.priority, record.number = message.priority, message.number + 1
+            record.priority = message.priority
+            record.number = message.number + 1
             move = self._plan_move(message)
             if move is not None:
                 self._moves.append(move)
@@ -302,7 +304,10 @@ class RedriveStep:
 
     def apply(self) -> None:
         """Move the messages and schedule the next step."""
-        state, queue, record, meta = self._state, self._queue, self._record, self._meta
+        state = self._state
+        queue = self._queue
+        record = self._record
+        meta = self._meta
         moved = len(self._moves)
         for first, count in self._runs():
             self._free(first.priority, first.number, count)
@@ -316,7 +321,8 @@ class RedriveStep:
         record.moved += moved
         record.skipped += self.scanned - moved
         if self._final_state is not None:
-            record.state, record.ended_ms = self._final_state, meta.wall_ms
+            record.state = self._final_state
+            record.ended_ms = meta.wall_ms
             _put(state, queue, record, None)
             return
         _put(state, queue, record, self._next_ms(moved))
@@ -327,7 +333,9 @@ class RedriveStep:
         With a rate limit, the pause counts from the time at which the current step was due, and not from when it ran.
         So a step that runs late does not lower the average rate.
         """
-        now_ms, due_ms, per_second = self._meta.wall_ms, self._record.due_ms, self._record.command.per_second
+        now_ms = self._meta.wall_ms
+        due_ms = self._record.due_ms
+        per_second = self._record.command.per_second
         if per_second is None or not moved or due_ms is None:
             return keys.after(now_ms, STEP_MS)
         return max(due_ms + moved * 1000 // per_second, now_ms - CATCH_UP_MS)

@@ -206,7 +206,8 @@ class OutcomeListener(Protocol):
 
 class Results(Feature):
     def __init__(self, state: State) -> None:
-        self._state, self._txn = state, state.txn
+        self._state = state
+        self._txn = state.txn
         #: Queue key -> how long the queue retains the outcomes of its messages.
         self._retention_ms = state.component(QueueOptions).by_name["result_ms"]
         #: Numbers of the queues that may have records in JOB. Lookups for other queues are skipped.
@@ -269,7 +270,8 @@ class Results(Feature):
         self, meta: Meta, queue: QueueRecord, ranges: list[MessageRange], failure: str | None
     ) -> list[MessageRange]:
         """Remove the messages that were cancelled while they were leased."""
-        cut, remaining = self._state.blocks.subrange, list[MessageRange]()
+        cut = self._state.blocks.subrange
+        remaining = list[MessageRange]()
         for message_range in ranges:
             start = 0
             for number in [number for number, job in self._jobs(queue.number, message_range) if job.cancelled]:
@@ -409,7 +411,9 @@ class Results(Feature):
 
     def _store_outcome(self, meta: Meta, position: MessagePosition, keep_ms: int, outcome: OutcomeRecord) -> None:
         key = keys.position_key(OUTCOME, *position)
-        outcome.ended_ms, outcome.keep_ms, outcome.expires_ms = meta.wall_ms, keep_ms, keys.after(meta.wall_ms, keep_ms)
+        outcome.ended_ms = meta.wall_ms
+        outcome.keep_ms = keep_ms
+        outcome.expires_ms = keys.after(meta.wall_ms, keep_ms)
         self._txn.put(key, records.encode(outcome))
         self._state.cleanup_timers.add(outcome.expires_ms, key)
         self.completed.append((position, outcome.count))
@@ -453,7 +457,8 @@ class Results(Feature):
             self._state.cleanup_timers.add(outcome.expires_ms, key)
         else:
             outcome = decode_outcome(value)
-        outcome.position, outcome.state = position, "moved" if is_redriven else outcome.state
+        outcome.position = position
+        outcome.state = "moved" if is_redriven else outcome.state
         self._txn.put(key, records.encode(outcome))
         return True
 
@@ -463,7 +468,8 @@ class Results(Feature):
         In that case, check again when the record is twice as old. With this exponential backoff, even many old dead
         letters cause few checks.
         """
-        meta, value = step.meta, self._txn.get(key)
+        meta = step.meta
+        value = self._txn.get(key)
         assert value is not None, key
         outcome = decode_outcome(value)
         self._state.cleanup_timers.remove(outcome.expires_ms, key)
@@ -493,7 +499,8 @@ def split_into_records(count: int, results: Sequence[bytes]) -> Iterator[tuple[i
     for offset, text in enumerate(results):
         if size and size + len(text) > _RECORD_BYTES_TARGET:
             yield start, offset
-            start, size = offset, 0
+            start = offset
+            size = 0
         size += len(text)
     yield start, count
 
@@ -521,7 +528,8 @@ def extend(state: State, meta: Meta, command: ExtendAndReport) -> tuple[Settled 
     reply, effects = leases.extend(state, meta, command)
     if isinstance(reply, Refused):
         return reply, effects
-    queue, results = state.queues.get(command.queue), state.component(Results)
+    queue = state.queues.get(command.queue)
+    results = state.component(Results)
     assert queue is not None, command
     cancelled: list[bytes] = []
     if command.progress or queue.number in results.queues:
@@ -535,7 +543,8 @@ def _store_progress(state: State, queue: QueueRecord, receipts: LeaseSlots, resu
 
     Return one byte per receipt: 1 if its message was cancelled.
     """
-    lease, jobs = leases.find(state, queue, queue.number, receipts), state.component(Results)
+    lease = leases.find(state, queue, queue.number, receipts)
+    jobs = state.component(Results)
     held = records.unsettled_slots(lease, leases.bits_of(receipts.slots, lease.count)) if lease else ()
     positions = {slot: (queue.number, message_range.priority, number) for slot, message_range, number in held}
     cancelled = bytearray()
@@ -554,7 +563,8 @@ def _store_progress(state: State, queue: QueueRecord, receipts: LeaseSlots, resu
 def cancel(state: State, meta: Meta, command: CancelMessage) -> tuple[Cancelled | Refused, list[Effect]]:
     reply, effects = purges.remove(state, meta, command, "cancelled")
     if reply is None:
-        jobs, position = state.component(Results), (command.queue_number, command.priority, command.number)
+        jobs = state.component(Results)
+        position = (command.queue_number, command.priority, command.number)
         job = jobs.find(position) or JobRecord()
         job.cancelled = True
         jobs.put(position, job)

@@ -216,7 +216,8 @@ def store_full() -> Refused:
 
 class Signals(Feature):
     def __init__(self, state: State) -> None:
-        self._state, self._txn = state, state.txn
+        self._state = state
+        self._txn = state.txn
         #: Numbers of the queues that may have records in WAITER. The hooks are skipped for other queues.
         self._queues = set(queues_in(state.txn, WAITER))
         #: Number -> queue, for the queues in which the current command has woken messages.
@@ -375,7 +376,8 @@ class Signals(Feature):
     def _waiters(self, queue: QueueRecord, name: str, first: int, end: int) -> Iterator[MessagePosition]:
         """Yield the messages that wait for `name`, and whose sequence number is at least `first` and below `end`."""
         low = _name_prefix(WAITER, queue.number, name)
-        high, prefix = low + b"\xff", keys.queue_prefix(WAITER, queue.number)
+        high = low + b"\xff"
+        prefix = keys.queue_prefix(WAITER, queue.number)
         while (found := next(iter(self._txn.keys(low, high)), None)) is not None:
             priority, _ = keys.position_of(prefix + found[-_POSITION_BYTES:])
             start, stop, low = (waiter_key(name, (queue.number, priority, n)) for n in (first, end, keys.NUMBER_MAX))
@@ -391,7 +393,8 @@ class Signals(Feature):
     def on_delay_change(self, queue: QueueRecord, message_range: MessageRange, change: int) -> None:
         """Forget a waiter whose delay ends in any way: by its signal, its timeout, or its removal."""
         position = queue.number, message_range.priority, message_range.first
-        self._forgotten, name = (None, ""), self._awaited_name(queue, message_range) if change < 0 else None
+        name = self._awaited_name(queue, message_range) if change < 0 else None
+        self._forgotten = (None, "")
         if name is not None and self._txn.get(key := waiter_key(name, position)) is not None:
             self._txn.delete(key)
             self._forgotten = position, name
@@ -439,12 +442,15 @@ class Signals(Feature):
 
     @override
     def after_command(self, meta: Meta) -> Iterator[QueueRecord]:
-        woken, self._woken = self._woken, {}
+        woken = self._woken
+        self._woken = {}
         return (queue for queue in woken.values() if leases.leasable(self._state, queue, whole_groups=True))
 
     def deliver(self, queues: Sequence[QueueRecord], name: str, signal: SignalRecord) -> bool:
         """Wake the first messages that wait for the signal, and leave the others to `Expire`. Return if any waited."""
-        count, size, now_ms = 0, 0, self._state.cluster.wall_ms
+        count = 0
+        size = 0
+        now_ms = self._state.cluster.wall_ms
         for queue in queues:
             for position in self.unreached_waiters(queue, name):
                 if count >= WOKEN_MAX or size >= WOKEN_BYTES_MAX:
@@ -452,11 +458,13 @@ class Signals(Feature):
                     self._txn.put(key, records.encode(SignalRecord(signal.value, signal.namespace, now_ms)))
                     self._state.wall_timers.add(now_ms, key)
                     break
-                count, size = count + 1, size + self._wake(queue, position, signal.value)
+                count = count + 1
+                size = size + self._wake(queue, position, signal.value)
         return count > 0
 
     def on_waking_due(self, step: ExpiryStep, queue: QueueRecord, key: bytes) -> None:
-        record, name = decode(self._txn.get(key) or b""), key[keys.QUEUE_PREFIX_BYTES + 1 : -_END_BYTES].decode()
+        record = decode(self._txn.get(key) or b"")
+        name = key[keys.QUEUE_PREFIX_BYTES + 1 : -_END_BYTES].decode()
         step.before_change(queue)
         for position in self._waiters(queue, name, 0, _end_of(key)):
             if step.is_exhausted:
@@ -476,7 +484,9 @@ def queues_of(state: State, key: str) -> list[QueueRecord]:
 
 @handles(SendSignal, weight=4 + WOKEN_MAX, accepts_partitioned=True)
 def send(state: State, meta: Meta, command: SendSignal) -> tuple[SignalSent | Refused, list[Effect]]:
-    name, signals, queues = command.name, state.component(Signals), queues_of(state, command.queue)
+    name = command.name
+    signals = state.component(Signals)
+    queues = queues_of(state, command.queue)
     if not is_valid(name, command.value) or command.keep_ms < 1:
         return Refused("invalid", "a signal needs a name, a value and a lifetime"), []
     if (parent := state.component(Partitions).parent_of(command.queue)) is not None:
@@ -502,7 +512,8 @@ def send(state: State, meta: Meta, command: SendSignal) -> tuple[SignalSent | Re
 
 @handles(DeleteSignal, accepts_partitioned=True)
 def delete(state: State, _meta: Meta, command: DeleteSignal) -> tuple[SignalDeleted, list[Effect]]:
-    signals, queues = state.component(Signals), queues_of(state, command.queue)
+    signals = state.component(Signals)
+    queues = queues_of(state, command.queue)
     if not queues or len(command.name.encode()) > ID_BYTES_MAX or signals.stored(queues[0], command.name) is None:
         return SignalDeleted(existed=False), []
     signals.delete(signals.stored_key(queues[0], command.name))

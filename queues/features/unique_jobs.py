@@ -67,7 +67,9 @@ class HoldsId(MessageOption, tag=3):
 
 class UniqueJobs(Feature):
     def __init__(self, state: State) -> None:
-        self._state, self._txn, self._wall_timers = state, state.txn, state.wall_timers
+        self._state = state
+        self._txn = state.txn
+        self._wall_timers = state.wall_timers
 
     def holder(self, queue: QueueRecord, dedup_id: str) -> DedupRecord | None:
         """Return the record of the message that currently holds the dedup id, or None."""
@@ -151,7 +153,8 @@ class UniqueJobs(Feature):
 
         Otherwise check again with exponential backoff, so that many old messages cost little.
         """
-        record, now_ms = decode_dedup(self._txn.get(key) or b""), step.meta.wall_ms
+        record = decode_dedup(self._txn.get(key) or b"")
+        now_ms = step.meta.wall_ms
         self._state.blocks.close(queue.number)
         latest = latest_copy(self._state, queue, record)
         message_range = self._state.blocks.find_live(queue.number, latest.priority, latest.number)

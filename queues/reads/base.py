@@ -64,7 +64,8 @@ class BaseReads:
 
         For an unpartitioned queue, return `key`.
         """
-        name, queue = self._state.partitioned.get(key), self._state.queues.by_number(number)
+        name = self._state.partitioned.get(key)
+        queue = self._state.queues.by_number(number)
         if name is None:
             return key
         return queue.key if queue is not None and queue.key in name.queues else name.queues[0]

@@ -31,8 +31,10 @@ def deliveries_of_range(message_range: MessageRange, block: Block, reasons: Mapp
     """
     data = block.messages(message_range.first - message_range.block, message_range.count)
     if message_range.count == 1:
-        priority, number = message_range.priority, message_range.first
-        deliveries, failures = message_range.deliveries, message_range.failures
+        priority = message_range.priority
+        number = message_range.first
+        deliveries = message_range.deliveries
+        failures = message_range.failures
         return [Delivery(priority, number, deliveries, failures, block.enqueued_at_ms, data[0], reasons.get(number))]
     numbers = range(message_range.first, message_range.first + message_range.count)
     shared_fields = repeat(message_range.deliveries), repeat(message_range.failures), repeat(block.enqueued_at_ms)

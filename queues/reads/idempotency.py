@@ -48,7 +48,8 @@ class IdempotencyReads(PeekReads):
         found = None if queue is None else self.message(queue.key, *position[1:])
         if found is not None:
             return found.enqueued_at_ms
-        number, settings = self._ids_number(command.queue), self.settings(command.queue)
+        number = self._ids_number(command.queue)
+        settings = self.settings(command.queue)
         if number is None or settings is None:
             return None
         if dedup_id is not None:
@@ -63,7 +64,8 @@ class IdempotencyReads(PeekReads):
 
     def _ids_number(self, key: str) -> int | None:
         """Return the queue number under which the queue's dedup ids and cached replies are stored."""
-        queues, name = self._queue_records(key), self._state.partitioned.get(key)
+        queues = self._queue_records(key)
+        name = self._state.partitioned.get(key)
         if not queues:
             return None
         return queues[0].ids_number if name is None else name.number

@@ -59,7 +59,8 @@ class LeaseReads(BaseReads):
         They are sorted by (queue number, lease id). For the next page, pass that pair of the last lease as `after`.
         """
         found: list[tuple[str, ActiveLease]] = []
-        size, (number, lease_id) = 0, after
+        size = 0
+        number, lease_id = after
         while True:
             if number and (queue := self._state.queues.peek_number(number)) is not None:
                 for active_lease, read_bytes in self._state.active_leases.leases_of_queue(queue, lease_id):
@@ -70,7 +71,8 @@ class LeaseReads(BaseReads):
             following = self._state.active_leases.next_queue(number)
             if following is None:
                 return found
-            number, lease_id = following, 0
+            number = following
+            lease_id = 0
 
     def leased_message_infos(self, key: str, limit: int, after: tuple[int, int] = (0, -1)) -> list[LeasedMessageInfo]:
         """Return a page of the messages that the queue's active leases hold, the oldest lease first.
@@ -78,7 +80,8 @@ class LeaseReads(BaseReads):
         For the next page, pass (lease id, slot) of the last message as `after`. An empty page is the end.
         """
         found: list[LeasedMessageInfo] = []
-        queue, size = self._state.queues.peek(key), 0
+        queue = self._state.queues.peek(key)
+        size = 0
         if queue is not None:
             for message, read_bytes in self._state.active_leases.messages(queue, after[0], after[1] + 1):
                 found.append(message)
@@ -91,7 +94,8 @@ class LeaseReads(BaseReads):
         self, queue: QueueRecord, limit: int, bytes_max: int, first_lease: int, first_slot: int
     ) -> tuple[list[LeasedMessage], str | None]:
         found: list[LeasedMessage] = []
-        low, high = keys.lease(queue.number, first_lease), keys.queue_prefix(keys.LEASE, queue.number + 1)
+        low = keys.lease(queue.number, first_lease)
+        high = keys.queue_prefix(keys.LEASE, queue.number + 1)
         seen = size = found_bytes = 0
         for key, value in self._state.txn.scan(low, high):
             lease_id = keys.lease_of(key)
@@ -121,7 +125,8 @@ class LeaseReads(BaseReads):
         if message_range is None:
             return None, None
         unknown = self._leased_without_lease(queue, message_range, number)
-        low, high = keys.queue_prefix(keys.LEASE, queue.number), keys.lease(queue.number, below)
+        low = keys.queue_prefix(keys.LEASE, queue.number)
+        high = keys.lease(queue.number, below)
         # Scan the newest lease first, because a recent lease probably holds the message.
         size = 0
         for seen, (key, value) in enumerate(self._state.txn.scan(low, high, reverse=True), 1):

@@ -33,8 +33,11 @@ class WaitingRange:
     def __init__(
         self, tables: State, queue: QueueRecord, message_range: MessageRange, state: MessageState, due_ms: int | None
     ) -> None:
-        self._tables, self._queue, self._due_ms = tables, queue.number, due_ms
-        self.message_range, self.state = message_range, state
+        self._tables = tables
+        self._queue = queue.number
+        self._due_ms = due_ms
+        self.message_range = message_range
+        self.state = state
         self._block: Block | None = None
 
     @property

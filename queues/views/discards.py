@@ -55,7 +55,9 @@ class Discards(QueueObserver[QueueDiscards]):
 
     @guarded
     def _add(self, now_ms: int, queue: QueueRecord, ranges: list[MessageRange], reason: str) -> None:
-        state, last, record = self._state, ranges[-1], self._record_of(queue.key)
+        state = self._state
+        last = ranges[-1]
+        record = self._record_of(queue.key)
         number = last.first + last.count - 1
         [data] = state.blocks.block_of(queue.number, last).headers(number - last.block, 1)
         record.is_celery_queue = reason == RETENTION and is_celery_queue(state, queue, data)

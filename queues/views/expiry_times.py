@@ -60,7 +60,8 @@ class ExpiryReads(BaseReads):
 
     def _expiry_times(self, queue: QueueRecord, priority: int, first: int, starts_ms: list[int]) -> list[int | None]:
         """Return the expiry times of consecutive messages. They age from `starts_ms`, or from the end of a delay."""
-        count, retention_ms = len(starts_ms), queue.settings.retention_ms
+        count = len(starts_ms)
+        retention_ms = queue.settings.retention_ms
         times: list[int | None] = [None] * count
         if retention_ms is not None:
             times = [start_ms + retention_ms for start_ms in starts_ms]

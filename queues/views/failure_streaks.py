@@ -142,8 +142,11 @@ class FailureStreaks(Feature):
         if not self._has_logged_bug:
             self._has_logged_bug = True
             _log.error("failure streaks were reset after an internal error: please report it", exc_info=error)
-        self.by_key, self.by_number, self._leases = OrderedDict(), {}, {}
-        self._size, self._started_ms = 0, self._state.cluster.wall_ms
+        self.by_key = OrderedDict()
+        self.by_number = {}
+        self._leases = {}
+        self._size = 0
+        self._started_ms = self._state.cluster.wall_ms
 
     def before_command(self, meta: Meta, command: QueueCommand) -> None:
         """Called before delayed releases, transactions, and acks in the queues of `by_number` are applied."""
@@ -229,7 +232,8 @@ class FailureStreaks(Feature):
             streaks.append(record.workers[worker])
         for streak in streaks:
             streak.add(queue.number, ranges, outcome, reason)
-            streak.longest_gap_ms, streak.last_ms = max(streak.longest_gap_ms, now_ms - streak.last_ms), now_ms
+            streak.longest_gap_ms = max(streak.longest_gap_ms, now_ms - streak.last_ms)
+            streak.last_ms = now_ms
             streak.span_ms = max(streak.span_ms, (began_ms or now_ms) - streak.since_ms)
             streak.acked_meanwhile = record.acked - streak.acked_before
             streak.reason = reason[:_REASON_CHARACTERS_MAX] or streak.reason
@@ -254,10 +258,12 @@ class FailureStreaks(Feature):
         if record is not None and (record.streak is None or now_ms - record.streak.last_ms < QUEUE_IDLE_MS):
             self.by_key.move_to_end(record.key)
             return record
-        key, numbers = queue.key, [queue.number]
+        key = queue.key
+        numbers = [queue.number]
         name = self._state.partitioned.get(parent := key.rpartition(".")[0])
         if name is not None and key in name.queues:
-            key, numbers = parent, [item.number for item in map(self._state.queues.peek, name.queues) if item]
+            key = parent
+            numbers = [item.number for item in map(self._state.queues.peek, name.queues) if item]
         for outdated in (key, *(name.queues if name is not None and key == parent else ())):
             if outdated in self.by_key:
                 self._remove(self.by_key[outdated])

@@ -59,7 +59,8 @@ class _Span(NamedTuple):
         """The estimated number of ready messages after `messages`."""
         if len(self.messages) < _PROBE_MESSAGES:
             return 0
-        first, last = self.messages[0].number, self.messages[-1].number
+        first = self.messages[0].number
+        last = self.messages[-1].number
         return (self.end - last - 1) * (len(self.messages) - 1) / (last - first)
 
 
@@ -93,7 +94,8 @@ class HandlerReads(Reads):
         return BacklogSample(handlers, len(weighted), is_exact=is_complete and are_all_read)
 
     def _spans(self, queue: QueueRecord, probes: int, is_overdue: Callable[[], bool]) -> list[_Span]:
-        blocks, end = self._state.blocks, queue.next_number
+        blocks = self._state.blocks
+        end = queue.next_number
         read_max = blocks.read_bytes + _BYTES_MAX
         spans = []
         for head in queue.heads:
@@ -129,12 +131,14 @@ class HandlerReads(Reads):
 
     def leased_sample(self, key: str, count: int, random: Random) -> list[LeasedSample]:
         """Return up to `count` random messages that workers hold."""
-        queue, blocks = self._state.queues.peek(key), self._state.blocks
+        queue = self._state.queues.peek(key)
+        blocks = self._state.blocks
         if queue is None:
             return []
         ids = list(islice(self._state.active_leases.ids(queue, 0), _LEASES_MAX))
         chosen = random.sample(ids, min(count, len(ids)))
-        samples, places = [], []
+        samples = []
+        places = []
         for lease_id in chosen:
             lease = self._worker_lease(queue.number, lease_id)
             assert lease is not None, lease_id

@@ -71,7 +71,9 @@ def find_holds(
     Without `message`, answer for the group's first ready message. Without `group` too, return the holds of the whole
     queue. This writes nothing, and reads a few records and at most `max_leased_per_group` keys.
     """
-    holds, rates, leases = list[Hold](), state.component(RateLimits), state.component(LeaseLimits)
+    holds = list[Hold]()
+    rates = state.component(RateLimits)
+    leases = state.component(LeaseLimits)
     is_grouped = bool(group) and queue.settings.max_leased_per_group is not None
     if state.diverted and state.component(Quarantines).of_queue(queue.key):
         holds.append(Hold("quarantine"))

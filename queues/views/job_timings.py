@@ -51,7 +51,8 @@ _ALL: Final = 0
 #: Bin -> number of messages. A bin is the middle of the durations that agree in their 5 highest bits, in ms. So it
 #: differs from each of these durations by at most 1/32.
 _Histogram = dict[int, int]
-_WAIT, _RUN = 0, 1
+_WAIT = 0
+_RUN = 1
 #: One measurement: (`QueueRecord.ids_number`, duration in ms, number of messages that it stands for).
 Sample = tuple[int, int, int]
 
@@ -131,7 +132,8 @@ class JobTimings:
         self._current = _Minute(0)
         self.minutes = deque([self._current], maxlen=WINDOW_MINUTES + 1)
         self.minute_end_ms = self._current.end_ms
-        self.lease_weights, self.ack_weights = _Weights(), _Weights()
+        self.lease_weights = _Weights()
+        self.ack_weights = _Weights()
         #: Gets (wall time, queue key, run time in ms) for one job of each sampled ack.
         self.on_run_time: Callable[[int, str, int, int], None] = lambda _now_ms, _key, _run_ms, _jobs: None
         self._has_logged_bug = False
@@ -160,13 +162,15 @@ class JobTimings:
             self._on_bug(error)
 
     def _wait_times(self, meta: Meta, queue_number: int, weight: int) -> list[Sample]:
-        state, last = self._state, self._state.last_lease
+        state = self._state
+        last = self._state.last_lease
         queue = state.queues.peek_number(queue_number)
         assert queue is not None, queue_number
         offsets, step = _spread(range(len(last.ranges)), meta)
         samples = []
         for offset in offsets:
-            message_range, block = last.ranges[offset], last.blocks[offset]
+            message_range = last.ranges[offset]
+            block = last.blocks[offset]
             if message_range.deliveries > 1:
                 continue
             # An auto-ack has already deleted the end of its messages' delay, so their wait counts from the enqueue.
@@ -231,7 +235,9 @@ def _percentiles(histograms: Iterable[_Histogram]) -> Percentiles | None:
     for histogram in histograms:
         for bin_ms, messages in histogram.items():
             merged[bin_ms] = merged.get(bin_ms, 0) + messages
-    total, seen, median_ms = sum(merged.values()), 0, None
+    total = sum(merged.values())
+    seen = 0
+    median_ms = None
     for bin_ms in sorted(merged):
         seen += merged[bin_ms]
         if median_ms is None and 2 * seen >= total:

@@ -40,11 +40,14 @@ class Lookahead:
 
         It is empty if the queue does not exist.
         """
-        self._state, self._queues, self._name = state, queues, state.partitioned.get(key)
+        self._state = state
+        self._queues = queues
+        self._name = state.partitioned.get(key)
         #: Number of partitions, or None for an unpartitioned or unknown queue.
         self.partitions = None if self._name is None else len(self._name.queues)
         options = state.component(QueueOptions)
-        self._key, self.has_rate = key, key in options.rate_limits
+        self._key = key
+        self.has_rate = key in options.rate_limits
         #: Number of messages that can be leased now, if the lease does not select `groups`.
         self.leasable = sum([leasable(state, queue) for queue in queues])
         #: The queue's `max_leased`, or None.
@@ -62,7 +65,8 @@ class Lookahead:
         self._range_sizes: Iterator[_RangeSize] | None = None
         #: Running totals of the ready messages read so far, in delivery order: the first `_counts[i]` messages have
         #: `_sizes[i]` bytes together.
-        self._counts, self._sizes = [0], [0]
+        self._counts = [0]
+        self._sizes = [0]
 
     def ready_for(self, lease: Lease) -> int:
         """Return how many messages are available to this lease command now, given the groups that it selects."""
@@ -92,7 +96,9 @@ class Lookahead:
         """
         if self._bytes <= _SMALL_BYTES:
             return size // (self.average or 1)
-        counts, sizes, end = self._counts, self._sizes, self._size_of_first(skipped) + size
+        counts = self._counts
+        sizes = self._sizes
+        end = self._size_of_first(skipped) + size
         offset = bisect_right(sizes, end) - 1
         if offset == len(sizes) - 1:
             return max(counts[offset] - skipped, 0)
@@ -103,7 +109,8 @@ class Lookahead:
         """Return the size of the messages that an earlier lease with the same request id holds."""
         if lease.request is None or not self._queues:
             return 0
-        state, scope = self._state, self._queues[0].ids_number if self._name is None else self._name.number
+        state = self._state
+        scope = self._queues[0].ids_number if self._name is None else self._name.number
         cached = repeated_requests.find(state, keys.request(scope, lease.request_tag(), lease.request.id))
         if cached is None or not isinstance(reply := decode_reply(cached.reply), Leased):
             return 0
@@ -112,7 +119,8 @@ class Lookahead:
 
     def _size_of_first(self, count: int, bytes_max: int = sys.maxsize) -> int:
         """Return the total size of the first `count` messages. Counting may stop early once it reaches `bytes_max`."""
-        counts, sizes = self._counts, self._sizes
+        counts = self._counts
+        sizes = self._sizes
         while counts[-1] < count and sizes[-1] < bytes_max:
             _, more, size = self._next_range()
             if not more:

@@ -90,7 +90,8 @@ class BatchReads(Reads):
 
         With `unfinished`, return only running and failed batches.
         """
-        namespace_prefix, names = "" if namespace is None else f"{namespace}/", UNFINISHED if unfinished else BATCH_NAME
+        namespace_prefix = "" if namespace is None else f"{namespace}/"
+        names = UNFINISHED if unfinished else BATCH_NAME
         low = name_key(f"{namespace_prefix}{prefix}", names)
         high = low + b"\xff"
         if cursor is not None:
@@ -137,7 +138,8 @@ class BatchReads(Reads):
         batches = self._state.component(Batches)
         results = [b""] * max(min(limit, batches.read(number).parts - first), 0)
         # A record holds consecutive results, and its key is the index of the first.
-        low, high = part_key(number, first), part_key(number, first + len(results))
+        low = part_key(number, first)
+        high = part_key(number, first + len(results))
         low = next(iter(self._state.txn.keys(part_key(number, 0), low + b"\0", reverse=True)), low)
         for key, value in self._state.txn.scan(low, high):
             begin = int.from_bytes(key[9:], "big") - first

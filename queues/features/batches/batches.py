@@ -142,7 +142,8 @@ decode_results = msgspec.msgpack.Decoder(list[bytes]).decode
 
 class Batches(Feature):
     def __init__(self, state: State) -> None:
-        self._state, self._txn = state, state.txn
+        self._state = state
+        self._txn = state.txn
         self._results = state.component(Results)
         #: Numbers of the queues that may have records in PARTS. Lookups for other queues are skipped.
         self._queues = set(queues_in(state.txn, PARTS))
@@ -386,7 +387,8 @@ class Batches(Feature):
         step.budget -= 1
         if record.ended_ms is None:
             self._state.wall_timers.remove(record.due_ms, key)
-            record.ended_ms, record.failed = step.meta.wall_ms, True
+            record.ended_ms = step.meta.wall_ms
+            record.failed = True
             self._retain(number, record)
             follow_ups.drop(self._state, record.then)
             return
@@ -483,7 +485,8 @@ class Batches(Feature):
         self, queue: int, priority: int, first: int, count: int
     ) -> Iterator[tuple[bytes, PartsRecord]]:
         """Yield the records in PARTS that cover any of these messages."""
-        position, begin = keys.position_key(PARTS, queue, priority, first), first + 1
+        position = keys.position_key(PARTS, queue, priority, first)
+        begin = first + 1
         record = self._covering(self._last_parts_key, position)
         if record is None:
             self._last_parts_key = floor_key(self._txn, PARTS, queue, priority, first)
@@ -518,7 +521,8 @@ class Batches(Feature):
         The key is empty if the message has follow-ups of its own, but belongs to no named batch.
         """
         for key, record in self._overlapping_parts(queue, priority, first, count) if queue in self._queues else ():
-            begin, (_, batch) = keys.position_of(key)[1], self.named_batch(record.batch)
+            begin = keys.position_of(key)[1]
+            _, batch = self.named_batch(record.batch)
             for number in range(max(first, begin), min(first + count, begin + record.count)):
                 yield number - first, batch
 
@@ -539,7 +543,8 @@ class Batches(Feature):
         last = self._state.last_lease
         if lease_id == last.lease_id and last.auto_ack_reasons is not None:
             return
-        slot, keeps_results = 0, {"": False}
+        slot = 0
+        keeps_results = {"": False}
         for leased_range in ranges:
             for offset, batch in self.named_parts(
                 queue_number, leased_range.priority, leased_range.first, leased_range.count
@@ -591,7 +596,8 @@ class Batches(Feature):
         """
         for key, record in self._overlapping_parts(queue, priority, first, count):
             begin = keys.position_of(key)[1]
-            start, end = max(first, begin), min(first + count, begin + record.count)
+            start = max(first, begin)
+            end = min(first + count, begin + record.count)
             record.live_count -= end - start
             if record.live_count:
                 self._txn.put(key, records.encode(record))
@@ -630,7 +636,8 @@ class Batches(Feature):
 
     @override
     def on_ack(self, meta: Meta, queue: QueueRecord, ranges: list[MessageRange], lease_id: int, slots: int) -> None:
-        results, before = self._results.results_of_slots(lease_id, slots), 0
+        results = self._results.results_of_slots(lease_id, slots)
+        before = 0
         for message_range in ranges:
             for offset, count, record in self._take_parts(
                 queue.number, message_range.priority, message_range.first, message_range.count
@@ -673,7 +680,8 @@ class Batches(Feature):
 
     def _on_part_moved(self, part: PartsRecord, position: MessagePosition, is_redriven: bool) -> None:
         """Update a batch after one of its messages was dead-lettered or redriven to `position`."""
-        record, part_id = self._running_for_update(part.batch), (part.batch, part.part)
+        record = self._running_for_update(part.batch)
+        part_id = (part.batch, part.part)
         if record is None:
             return
         parent = None if record.parent is None else self._running_for_update(record.parent[0])

@@ -54,8 +54,10 @@ class CancelMessages(CancelMessageBy, tag=150):
 
 class CancelledParts(Feature):
     def __init__(self, state: State) -> None:
-        self._state, self._txn = state, state.txn
-        self._batches, self._history = state.component(Batches), state.component(MessageHistory)
+        self._state = state
+        self._txn = state.txn
+        self._batches = state.component(Batches)
+        self._history = state.component(MessageHistory)
         #: False only if REMOVED_PARTS is empty.
         self._has_records = any(state.txn.keys(REMOVED_PARTS, REMOVED_PARTS + b"\xff" * keys.POSITION_KEY_BYTES))
         #: The queues in which the current command has skipped parts, by number.
@@ -80,7 +82,9 @@ class CancelledParts(Feature):
 
     @override
     def skip_selected(self, meta: Meta, queue: QueueRecord, selection: LeaseSelection) -> list[MessageRange]:
-        cut, kept, skipped = self._state.blocks.subrange, list[MessageRange](), list[tuple[MessageRange, str]]()
+        cut = self._state.blocks.subrange
+        kept = list[MessageRange]()
+        skipped = list[tuple[MessageRange, str]]()
         for selected in selection.ranges:
             start = 0
             for numbers, by in self._runs(queue.number, selected.priority, selected.first, selected.count):
@@ -93,7 +97,8 @@ class CancelledParts(Feature):
                 kept.append(cut(queue.number, selected, start, selected.count - start))
         if not skipped:
             return []
-        selection.ranges, selection.blocks = kept, [None] * len(kept)
+        selection.ranges = kept
+        selection.blocks = [None] * len(kept)
         ranges = [message_range for message_range, _ in skipped]
         for feature in self._state.hooks.by_queue[queue.number]:
             feature.on_lease_end(queue, ranges)  # a group counts a selected message as leased
@@ -108,7 +113,8 @@ class CancelledParts(Feature):
     @override
     def after_command(self, meta: Meta) -> Iterator[QueueRecord]:
         """Wake long polls, because a skipped part may have blocked the next message of its group."""
-        queues, self._skipped_in = self._skipped_in.values(), {}
+        queues = self._skipped_in.values()
+        self._skipped_in = {}
         return (queue for queue in queues if leases.leasable(self._state, queue, whole_groups=True))
 
     # Dedup ids
@@ -166,8 +172,10 @@ def cancel(state: State, meta: Meta, command: CancelMessages) -> tuple[Cancelled
         return unknown_queue(command.queue), []
     if command.queue_number != queue.number or not 0 <= command.priority <= keys.PRIORITY_MAX:
         return Cancelled(leased=False), []
-    ready, has_leased = queue.leasable, False
-    number, end = max(command.number, 1), min(command.number + command.count, queue.next_number)
+    ready = queue.leasable
+    has_leased = False
+    number = max(command.number, 1)
+    end = min(command.number + command.count, queue.next_number)
     state.queues.mark_changed(queue)
     while number < end:
         if (waiting := state.waiting.remove(queue, command.priority, number, end - number)) is not None:

@@ -211,7 +211,8 @@ def _validate_times(state: State, command: CreateBatch) -> Refused | None:
 
 @handles(CreateBatch)
 def create(state: State, meta: Meta, command: CreateBatch) -> tuple[BatchState | Refused, list[Effect]]:
-    batches, name = state.component(Batches), command.batch.partition("/")[2]
+    batches = state.component(Batches)
+    name = command.batch.partition("/")[2]
     digest = blake2b(records.encode(command), digest_size=16).digest()
     if (existing := batches.find(command.batch)) is not None:
         if existing[1].digest == digest:
@@ -247,5 +248,6 @@ def close(state: State, meta: Meta, command: CloseBatch) -> tuple[BatchState | R
         batches.close(number)
     reply = state_of(number, record)
     if not record.left and record.ended_ms is None:  # the batch completes at the end of this command
-        reply.state, reply.ended_ms = "done", meta.wall_ms
+        reply.state = "done"
+        reply.ended_ms = meta.wall_ms
     return reply, []

@@ -30,7 +30,8 @@ FOLLOW_UP_COST: Final = 5
 
 class FollowUpBacklog:
     def __init__(self, state: State) -> None:
-        self._txn, self._wall_timers = state.txn, state.wall_timers
+        self._txn = state.txn
+        self._wall_timers = state.wall_timers
         self._first = FirstKeyCache(state.txn, BACKLOG, _END)
         #: Number in the key of the table's last record, or None if it was not read yet. Numbering starts again at 1
         #: whenever the table is empty.
@@ -42,7 +43,8 @@ class FollowUpBacklog:
     def may_send(self, index: int) -> bool:
         """Return whether the log entry at this index may still enqueue the follow-ups of another batch."""
         if index != self._index:
-            self.sent, self._index = 0, index
+            self.sent = 0
+            self._index = index
         return self.sent < FOLLOW_UPS_PER_ENTRY_MAX
 
     def first(self) -> bytes | None:

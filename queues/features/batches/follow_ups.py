@@ -88,7 +88,8 @@ def select(state: State, then: Sequence[FollowUp], default: When, *, succeeded: 
 
     The other follow-ups are dropped.
     """
-    selected, count = list[FollowUp](), len(then)
+    selected = list[FollowUp]()
+    count = len(then)
     for follow_up in then:
         options = [message_options.decode(raw) for raw in follow_up.options]
         when = default

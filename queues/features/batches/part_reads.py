@@ -66,10 +66,12 @@ class PartReads(Reads):
         The table is ordered by queue and not by batch, so this scans up to `records_max` records of all batches. The
         cursor continues the scan, and is None after the last record.
         """
-        record, batches = self._state.queues.peek(queue), self._state.component(Batches)
+        record = self._state.queues.peek(queue)
+        batches = self._state.component(Batches)
         if record is None:
             return [], None
-        low, high = keys.queue_prefix(PARTS, record.number), keys.queue_prefix(PARTS, record.number + 1)
+        low = keys.queue_prefix(PARTS, record.number)
+        high = keys.queue_prefix(PARTS, record.number + 1)
         found: list[PendingPart] = []
         for seen, (key, value) in enumerate(self._state.txn.scan(max(low, cursor or low), high)):
             if seen == records_max or len(found) == limit:
@@ -90,18 +92,25 @@ class PartReads(Reads):
         The scan covers all queues. Each message of the batch, each record of another batch and each skipped queue
         counts against `limit`, so the list can be empty before the end. The cursor can be inside a record.
         """
-        txn, batches, jobs = self._state.txn, self._state.component(Batches), self._state.component(Results)
+        txn = self._state.txn
+        batches = self._state.component(Batches)
+        jobs = self._state.component(Results)
         listed = queues_with_parts.read_if_complete(self._state, batch)
         found: list[PendingPart] = []
-        block_key, bytes_left = (0, 0), CANCEL_BYTES_MAX
+        block_key = (0, 0)
+        bytes_left = CANCEL_BYTES_MAX
         low = PARTS if cursor is None else floor_key(txn, PARTS, keys.queue_of(cursor), *keys.position_of(cursor))
         low = low or cursor or PARTS
         while (entry := next(iter(txn.scan(low, PARTS + b"\xff" * keys.POSITION_KEY_BYTES)), None)) is not None:
-            key, start = entry[0], max(entry[0], cursor or entry[0])
+            key = entry[0]
+            start = max(entry[0], cursor or entry[0])
             if limit <= 0:
                 return found, start
-            queue_number, (priority, first), parts = keys.queue_of(key), keys.position_of(key), decode_parts(entry[1])
-            queue, low = self.key_of(queue_number), key + b"\0"
+            queue_number = keys.queue_of(key)
+            priority, first = keys.position_of(key)
+            parts = decode_parts(entry[1])
+            queue = self.key_of(queue_number)
+            low = key + b"\0"
             # The record before the cursor may have been counted by the previous call. Counting it again could stall.
             cost = 0 if start > key else 1
             if queue is None or (listed is not None and queue not in listed) or skips_queue(queue):
@@ -109,14 +118,18 @@ class PartReads(Reads):
             elif batches.named_batch(parts.batch)[0] == batch:
                 live = self._state.blocks.live_from(queue_number, [priority], keys.position_of(start)[1])
                 for number, block in live:
-                    position, is_new_block = (queue_number, priority, number), block_key != (queue_number, block.first)
+                    position = (queue_number, priority, number)
+                    is_new_block = block_key != (queue_number, block.first)
                     if number < first + parts.count and (limit <= 0 or (is_new_block and bytes_left <= 0)):
                         return found, keys.position_key(PARTS, *position)
                     if is_new_block:
-                        block_key, bytes_left = (queue_number, block.first), bytes_left - block.bytes
+                        block_key = (queue_number, block.first)
+                        bytes_left = bytes_left - block.bytes
                     if number >= first + parts.count:
                         break
-                    limit, cost, job = limit - 1, 0, jobs.find(position)
+                    limit = limit - 1
+                    cost = 0
+                    job = jobs.find(position)
                     if job is None or not job.cancelled:
                         found.append(PendingPart(queue, position, parts.dead))
             limit -= cost

@@ -62,9 +62,13 @@ class FairQueues(Feature):
     weight_per_message = 0.3
 
     def __init__(self, state: State) -> None:
-        self._state, self._txn, self._blocks = state, state.txn, state.blocks
-        self._groups, self._rotation = state.component(GroupLimits), state.component(Rotation)
-        self._subqueues, self._schedules = state.component(Subqueues), FairSchedules(state, self)
+        self._state = state
+        self._txn = state.txn
+        self._blocks = state.blocks
+        self._groups = state.component(GroupLimits)
+        self._rotation = state.component(Rotation)
+        self._subqueues = state.component(Subqueues)
+        self._schedules = FairSchedules(state, self)
         self._rotation.migrating.update(queues_in(state.txn, MIGRATION))
         #: (queue, limit) of the queues that may have too many messages that are not sorted into groups. `on_flush`
         #: checks them.
@@ -155,7 +159,8 @@ class FairQueues(Feature):
 
     @override
     def on_flush(self) -> None:
-        overfull, self._overfull_queues = self._overfull_queues, []
+        overfull = self._overfull_queues
+        self._overfull_queues = []
         for queue, limit in overfull:
             if _ungrouped_count(queue) > limit:
                 self._move_to_groups(queue, _select_all(queue))
@@ -210,7 +215,8 @@ class FairQueues(Feature):
         if block_range is None:
             return None
         block = self._blocks.block_of(queue.number, block_range)
-        group, schedule = block.group(number - block_range.first), self._schedules.get(queue, priority)
+        group = block.group(number - block_range.first)
+        schedule = self._schedules.get(queue, priority)
         if schedule is not None and group in schedule.groups and number in schedule.groups[group].numbers:
             return subrange(block_range, number, 1, block)
         entry = self._subqueues.find(queue, group, priority, number)
@@ -223,7 +229,8 @@ class FairQueues(Feature):
         With round robin, the key is in FAIR_SCHEDULE or ROTATION and leads to the next group. While round robin is not
         in effect, it leads to the oldest messages, in FAIR_SCHEDULE or SUBQUEUE_ENTRY.
         """
-        schedule, entry = self._schedules.get(queue, priority), self._subqueues.first(queue, priority)
+        schedule = self._schedules.get(queue, priority)
+        entry = self._subqueues.first(queue, priority)
         if selection.enqueued_ms_max is None and self._rotation.is_active(queue):
             return self._rotation.first(queue.number, priority) if schedule is None else schedule_key(queue, priority)
         if (
@@ -281,7 +288,8 @@ class FairQueues(Feature):
         return self._groups_in_turn_order(queue, head, self._groups_in_main_list(queue, head))
 
     def _groups_in_turn_order(self, queue: QueueRecord, head: Head, in_main_list: Iterable[bytes]) -> Iterator[bytes]:
-        schedule, seen = self._schedules.get(queue, head.priority), set[bytes]()
+        schedule = self._schedules.get(queue, head.priority)
+        seen = set[bytes]()
         joined = () if schedule is None else schedule.groups
         for group in chain(joined, self._rotation.groups_in_turn_order(queue.number, head.priority), in_main_list):
             if group not in seen:
@@ -300,7 +308,8 @@ class FairQueues(Feature):
 
         These are the messages not yet sorted into groups, and the messages of the groups in the `FairSchedule`.
         """
-        schedule, found = self._schedules.get(queue, head.priority), Counter(self._groups_in_main_list(queue, head))
+        schedule = self._schedules.get(queue, head.priority)
+        found = Counter(self._groups_in_main_list(queue, head))
         for group, scheduled in () if schedule is None else schedule.groups.items():
             found[group] += len(scheduled.numbers) + scheduled.in_subqueue
         return found
@@ -318,7 +327,8 @@ class FairQueues(Feature):
         for block, start in self._blocks.blocks_from_head(queue.number, head):
             for offset, group in enumerate(block.groups()[start:], start):
                 in_main_list.setdefault(group, []).append(block.size(offset, 1))
-        waiting, scheduled_sizes = deque[Iterator[int]](), self._schedules.sizes(queue, head.priority)
+        waiting = deque[Iterator[int]]()
+        scheduled_sizes = self._schedules.sizes(queue, head.priority)
         for group in self._groups_in_turn_order(queue, head, in_main_list):
             last = in_main_list.get(group, ())
             waiting.append(

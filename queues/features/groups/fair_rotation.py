@@ -55,7 +55,8 @@ decode_turns = msgspec.msgpack.Decoder(list[Turn]).decode
 
 class Rotation:
     def __init__(self, state: State) -> None:
-        self._txn, self._cluster = state.txn, state.cluster
+        self._txn = state.txn
+        self._cluster = state.cluster
         #: Keys of the fair queues.
         self.fair_queues = state.component(QueueOptions).by_name["fair"]
         #: Numbers of the queues that became fair, and still have messages to migrate into their groups.

@@ -131,8 +131,12 @@ decode_schedule = msgspec.msgpack.Decoder(FairSchedule).decode
 class FairSchedules:
     def __init__(self, state: State, owner: Feature) -> None:
         """`owner` is the feature whose `on_flush` hook calls `flush`."""
-        self._txn, self._blocks, self._hooks, self._owner = state.txn, state.blocks, state.hooks, owner
-        self._subqueues, self._rotation = state.component(Subqueues), state.component(Rotation)
+        self._txn = state.txn
+        self._blocks = state.blocks
+        self._hooks = state.hooks
+        self._owner = owner
+        self._subqueues = state.component(Subqueues)
+        self._rotation = state.component(Rotation)
         #: Recently used schedules by key, and the schedules that the current command has changed.
         self._cache: dict[bytes, FairSchedule | None] = {}
         self._changed: dict[bytes, FairSchedule] = {}
@@ -176,7 +180,8 @@ class FairSchedules:
 
         `is_new` says that they come after all other messages of their priority.
         """
-        count, schedule = len(numbers), self._get_for_update(queue, message_range.priority)
+        count = len(numbers)
+        schedule = self._get_for_update(queue, message_range.priority)
         scheduled = schedule.groups.get(group)
         if scheduled is None and (schedule.in_rotation or len(schedule.groups) >= GROUPS_MAX):
             self._subqueues.put(queue, group, message_range, numbers[0], bits_of(numbers))
@@ -239,7 +244,8 @@ class FairSchedules:
             counts.update(group for _, group in self._txn.scan(*keys.priority_bounds(ELIGIBLE, queue.number, priority)))
         for group, count in counts.items():
             self._rotation.add(queue.number, priority, group, count)
-        schedule.groups, schedule.in_rotation = {}, len(counts) if queue.settings.max_leased_per_group is None else 0
+        schedule.groups = {}
+        schedule.in_rotation = len(counts) if queue.settings.max_leased_per_group is None else 0
 
     # Leasing
 
@@ -293,7 +299,8 @@ class FairSchedules:
         for entry in self._subqueues.entries_of_group(queue, group, schedule.priority):
             if len(scheduled.numbers) >= wanted or entry.deliveries or entry.failures or entry.in_side_table:
                 break
-            remaining, before = entry.bitmap(), len(scheduled.numbers)
+            remaining = entry.bitmap()
+            before = len(scheduled.numbers)
             while remaining and len(scheduled.numbers) < wanted:
                 scheduled.numbers.append(entry.first + (remaining & -remaining).bit_length() - 1)
                 remaining &= remaining - 1
@@ -375,11 +382,14 @@ class FairSchedules:
         """Yield the messages with these sequence numbers in the given order, as runs of consecutive messages, each with
         the storage block that contains it.
         """
-        firsts, begin = [*sorted(schedule.count_by_block), sys.maxsize], 0
+        firsts = [*sorted(schedule.count_by_block), sys.maxsize]
+        begin = 0
         while begin < len(numbers):
-            number, end = numbers[begin], begin + 1
+            number = numbers[begin]
+            end = begin + 1
             offset = bisect_right(firsts, number)
-            first, border = firsts[offset - 1], firsts[offset]
+            first = firsts[offset - 1]
+            border = firsts[offset]
             while end < len(numbers) and numbers[end] == number + end - begin < border:
                 end += 1
             block = self._blocks.get(keys.position_key(keys.BLOCK, queue.number, schedule.priority, first))

@@ -57,7 +57,8 @@ decode_entry = msgspec.msgpack.Decoder(SubqueueEntry).decode
 
 class Subqueues:
     def __init__(self, state: State) -> None:
-        self._txn, self._blocks = state.txn, state.blocks
+        self._txn = state.txn
+        self._blocks = state.blocks
         #: Numbers of the queues that may have records in SUBQUEUE_ENTRY.
         self.queues = set(queues_in(state.txn, SUBQUEUE_ENTRY))
         self._first_keys = FirstKeyCaches(state.txn, SUBQUEUE_ENTRY)
@@ -73,7 +74,8 @@ class Subqueues:
             return
         self.queues.add(queue.number)
         leading_zeros = (bits & -bits).bit_length() - 1
-        first, bits = first + leading_zeros, bits >> leading_zeros
+        first = first + leading_zeros
+        bits = bits >> leading_zeros
         stored = b"" if bits & (bits + 1) == 0 else records.encode_bits(bits)
         entry_key = keys.position_key(SUBQUEUE_ENTRY, queue.number, message_range.priority, first)
         entry = (
@@ -87,10 +89,8 @@ class Subqueues:
         )
         self._txn.put(entry_key, records.encode((*entry, message_range.deliveries, message_range.failures, stored)))
         self._first_keys.of(queue.number, message_range.priority).on_add(entry_key)
-        subqueue, number = (
-            _subqueue_prefix(queue.number, group) + entry_key[keys.QUEUE_PREFIX_BYTES : -_NUMBER_BYTES],
-            entry_key[-_NUMBER_BYTES:],
-        )
+        subqueue = _subqueue_prefix(queue.number, group) + entry_key[keys.QUEUE_PREFIX_BYTES : -_NUMBER_BYTES]
+        number = entry_key[-_NUMBER_BYTES:]
         # Only nacked messages go to the tail. The same command may also enqueue new dead letters, which have no
         # deliveries yet.
         if self.requeue_at_tail and message_range.deliveries:
@@ -115,7 +115,8 @@ class Subqueues:
         self, queue: QueueRecord, group: bytes, entry: SubqueueEntry, selection: LeaseSelection, maximum: int
     ) -> int:
         """Move up to `maximum` consecutive messages from the start of the entry into the selection. Return how many."""
-        bits, block = entry.bitmap(), self._blocks.block_of(queue.number, entry)
+        bits = entry.bitmap()
+        block = self._blocks.block_of(queue.number, entry)
         maximum = min(maximum, (~bits & (bits + 1)).bit_length() - 1)
         if count := selection.count_fitting(block, entry.first - entry.block, maximum):
             self.remove(queue, group, entry)
@@ -139,7 +140,8 @@ class Subqueues:
         entry = self.find(queue, group, priority, number)
         if entry is None:
             return None
-        offset, bits = number - entry.first, entry.bitmap()
+        offset = number - entry.first
+        bits = entry.bitmap()
         self.remove(queue, group, entry)
         self.put(queue, group, entry, entry.first, bits & ((1 << offset) - 1))
         self.put(queue, group, entry, number + 1, bits >> (offset + 1))
@@ -222,7 +224,8 @@ def subrange(message_range: MessageRange, first: int, count: int, block: Block) 
 
 def bits_of(numbers: Sequence[int]) -> int:
     """Return a bitmap of these sorted sequence numbers, in which bit 0 is the first number."""
-    first, count = numbers[0], len(numbers)
+    first = numbers[0]
+    count = len(numbers)
     if numbers[-1] - first < count:
         return (1 << count) - 1
     return sum([1 << (number - first) for number in numbers])

@@ -60,7 +60,9 @@ class ReturnedHeads:
 
         Its `after_command` hook must call `queues_with_new_heads`.
         """
-        self._state, self._txn, self._owner = state, state.txn, owner
+        self._state = state
+        self._txn = state.txn
+        self._owner = owner
         self._rates = state.component(RateLimits)
         self._cluster = state.cluster
         self._first_keys = FirstKeyCaches(state.txn, RETURNED_HEAD)

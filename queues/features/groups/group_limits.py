@@ -61,7 +61,8 @@ NOT_EMPTY = (
 
 class GroupLimits(Feature):
     def __init__(self, state: State) -> None:
-        self._state, self._txn = state, state.txn
+        self._state = state
+        self._txn = state.txn
         self._rates = state.component(RateLimits)
         self._blocks = state.blocks
         self._wall_timers = state.wall_timers
@@ -118,7 +119,8 @@ class GroupLimits(Feature):
         """Cancel the background work that applies a changed `max_leased_per_group` group by group, if it is running."""
         if queue.regroup_due_ms is not None:
             self._wall_timers.remove(queue.regroup_due_ms, keys.queue_prefix(GROUP, queue.number))
-        queue.regroup_due_ms, queue.regroup_cursor = None, b""
+        queue.regroup_due_ms = None
+        queue.regroup_cursor = b""
 
     @override
     def after_command(self, meta: Meta) -> Iterator[QueueRecord]:
@@ -549,14 +551,16 @@ class GroupLimits(Feature):
         Return the work done: the number of groups and moved messages, at most `count_max`.
         """
         self.on_flush()
-        prefix, end = keys.queue_prefix(GROUP, queue.number), keys.queue_prefix(GROUP, queue.number + 1)
+        prefix = keys.queue_prefix(GROUP, queue.number)
+        end = keys.queue_prefix(GROUP, queue.number + 1)
         budget = count_max
         while budget > 0:
             found = next(iter(self._txn.scan(prefix + queue.regroup_cursor, end)), None)
             if found is None:
                 self.before_clear(queue)
                 break
-            key, record = found[0], decode_group(found[1])
+            key = found[0]
+            record = decode_group(found[1])
             capacity = self._capacity(queue, key, record)
             budget -= 1 + self._rebalance(queue, key, record, capacity, budget)
             self._write(queue, key, record)
@@ -604,8 +608,10 @@ def _regroup(step: ExpiryStep, queue: QueueRecord, _key: bytes) -> None:
 def _slide_rate_window(step: ExpiryStep, key: bytes) -> None:
     """Handle the timer of a rate limit: older leases have left the sliding window, so more messages can be leased."""
     step.budget -= 1
-    groups, rates = step.state.component(GroupLimits), step.state.component(RateLimits)
-    queue, group = step.state.queues.get(rates.queue_of(key)), tables.group_of(key)
+    groups = step.state.component(GroupLimits)
+    rates = step.state.component(RateLimits)
+    queue = step.state.queues.get(rates.queue_of(key))
+    group = tables.group_of(key)
     if queue is None or queue.ids_number != keys.queue_of(key):
         rates.slide_window(key)
         return

@@ -67,14 +67,16 @@ class GroupPaused(Reply, tag=130):
 
 @handles(PauseGroup, weight=LEASED_PER_GROUP_MAX)
 def pause_group(state: State, meta: Meta, command: PauseGroup) -> tuple[GroupPaused | Refused, list[Effect]]:
-    queue, group = state.queues.get_flushed(command.queue), command.group.encode()
+    queue = state.queues.get_flushed(command.queue)
+    group = command.group.encode()
     if queue is None:
         return unknown_queue(command.queue), []
     if not 0 < len(group) <= ID_BYTES_MAX:
         return Refused("invalid", f"group: give 1 to {ID_BYTES_MAX} bytes"), []
     if command.action != "resume" and queue.settings.max_leased_per_group is None:
         return Refused("invalid", PAUSE_NEEDS_LIMIT), []
-    key, pause = tables.group_pause_key(queue.ids_number, group), None
+    key = tables.group_pause_key(queue.ids_number, group)
+    pause = None
     if command.action == "pause":
         until_ms = None if command.duration_ms is None else keys.after(meta.wall_ms, command.duration_ms)
         pause = Pause(command.by, since_ms=meta.wall_ms, until_ms=until_ms)
@@ -90,7 +92,8 @@ def _extended(state: State, meta: Meta, queue: QueueRecord, key: bytes, command:
     worker = lease_holder(state, queue, command.queue_number, command.leases)
     if worker is None or (duration_ms := min(command.duration_ms or 0, WORKER_PAUSE_MS_MAX)) <= 0:
         return None
-    until_ms, current = keys.after(meta.wall_ms, duration_ms), _read(state, key)
+    until_ms = keys.after(meta.wall_ms, duration_ms)
+    current = _read(state, key)
     if current is not None and (current.until_ms is None or current.until_ms >= until_ms):
         return None
     since_ms = meta.wall_ms if current is None else current.since_ms

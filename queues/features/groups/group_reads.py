@@ -66,7 +66,9 @@ class GroupReads(Reads):
         """Yield the wall time from which the age of the group's next message counts, once for each priority and each
         table that may hold that message.
         """
-        groups, fair, blocks = self._state.component(GroupLimits), self._state.component(FairQueues), self._state.blocks
+        groups = self._state.component(GroupLimits)
+        fair = self._state.component(FairQueues)
+        blocks = self._state.blocks
         for head in queue.heads:
             for message_range in (
                 groups.next_of_group(queue, group, head.priority),

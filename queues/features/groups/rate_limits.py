@@ -66,7 +66,8 @@ class RateLimits(Feature):
         limits = self.limits.get(queue.key)
         if limits is None or (limits.per_group if group else limits.per_queue) is None:
             return
-        now_ms, window_ms = self._cluster.lease_ms, limits.window_ms
+        now_ms = self._cluster.lease_ms
+        window_ms = limits.window_ms
         window = self._read(queue, limits, group) or RateWindowRecord(queue.key, window_ms, [])
         if window.buckets and window.buckets[-1][0] * BUCKETS // window_ms == now_ms * BUCKETS // window_ms:
             count += window.buckets.pop()[1]

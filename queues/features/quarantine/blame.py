@@ -59,7 +59,8 @@ def _candidates(state: State, command: Any, frames: list[FrameType]) -> Iterator
 
 
 def _of_frame(state: State, frame: FrameType) -> Iterator[str]:
-    code, variables = frame.f_code, frame.f_locals
+    code = frame.f_code
+    variables = frame.f_locals
     # Other variables than parameters may be left over from a loop that has finished, except in the loops that flush.
     names = variables if code.co_name == "flush" else code.co_varnames[: code.co_argcount]
     for name in ("queue", "queue_number", "target", "operation"):

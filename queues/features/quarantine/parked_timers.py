@@ -51,7 +51,9 @@ class ParkedTimers:
     """Implements `timer_index.TimerParking`."""
 
     def __init__(self, state: State, quarantined: Container[str]) -> None:
-        self._state, self._txn, self._quarantined = state, state.txn, quarantined
+        self._state = state
+        self._txn = state.txn
+        self._quarantined = quarantined
         indexes = (state.deadlines, state.wall_timers, state.cleanup_timers, state.compaction_timers)
         self._indexes = {index.table: index for index in (*indexes, state.component(Schedules).ticks)}
 
@@ -110,7 +112,8 @@ class ParkedTimers:
 
     def _continue_at(self, cursor: bytes | None) -> None:
         """Set the timer of the scan that restores timers, or end the scan if `cursor` is None."""
-        timers, now_ms = self._state.wall_timers, self._state.cluster.wall_ms
+        timers = self._state.wall_timers
+        now_ms = self._state.cluster.wall_ms
         if (value := self._txn.get(RESTORE)) is not None:
             timers.remove(decode_restore(value).due_ms, RESTORE)
             self._txn.delete(RESTORE)

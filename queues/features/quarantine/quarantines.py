@@ -134,7 +134,8 @@ class Quarantines:
 @handles(Void)
 def void(state: State, meta: Meta, command: Void) -> tuple[Voided, list[Effect]]:
     """Quarantine the owner of the failed entry. The engine itself skips the voided commands."""
-    quarantines, owner = state.component(Quarantines), command.owner
+    quarantines = state.component(Quarantines)
+    owner = command.owner
     if owner is None or state.cluster.version < versions.QUARANTINES:
         return Voided(began_quarantine=False), []
     is_new = owner not in quarantines.by_owner

@@ -51,7 +51,8 @@ def _park_tick(owner: str, state: State, _meta: Meta, command: Tick) -> tuple[Ti
 
 def _delete(handler: Handler, state: State, meta: Meta, command: Any) -> tuple[Reply, list[Effect]]:
     """Delete a queue, topic or schedule, and end its quarantine: a new one of that name has nothing of the old."""
-    quarantines, [owner] = state.component(Quarantines), owners.subjects(state, command)
+    quarantines = state.component(Quarantines)
+    [owner] = owners.subjects(state, command)
     reply, effects = handler(state, meta, command)
     if owner in quarantines.by_owner and not isinstance(reply, Refused):
         quarantines.end(owner)

@@ -293,7 +293,8 @@ def define(state: State, meta: Meta, command: DefineSchedule) -> tuple[ScheduleD
 
     Its next tick stays if its times did not change, and an operator's pause always stays.
     """
-    definition, next_ms = command.definition, command.next_ms
+    definition = command.definition
+    next_ms = command.next_ms
     refusal = _check(state, command)
     if refusal is not None:
         return refusal, []
@@ -358,7 +359,8 @@ def tick(state: State, meta: Meta, command: Tick) -> tuple[Ticked | Refused, lis
         return Refused("invalid", "the next tick must be later"), []
     progress = schedule.state
     progress.skipped += command.skipped
-    number, effects = progress.passed, list[Effect]()
+    number = progress.passed
+    effects = list[Effect]()
     if command.at_ms is not None:
         number += 1
         reply, effects = _enqueue(state, meta, schedule, number, command.at_ms)

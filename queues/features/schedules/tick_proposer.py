@@ -23,27 +23,33 @@ _log = structlog.get_logger("raftq.schedules")
 MISSED_MS = 60_000
 #: `TICKS_MAX` limits the `Tick` commands proposed per call. `STEPS_MAX` limits the steps in which one such command
 #: skips missed cron ticks. Most steps cover a day.
-TICKS_MAX, STEPS_MAX = 20, 20
+TICKS_MAX = 20
+STEPS_MAX = 20
 #: Time after which this node retries a schedule whose cron expression or time zone it could not evaluate.
 _RETRY_MS = 60_000
 
 
 def build_tick(schedule: ScheduleRecord, now_ms: int) -> Tick:
     """Return the `Tick` command for a schedule that is due. Raises ValueError for an unknown time zone."""
-    definition, due_ms = schedule.definition, schedule.state.next_ms
+    definition = schedule.definition
+    due_ms = schedule.state.next_ms
     assert due_ms is not None, schedule
     first_ms = now_ms - MISSED_MS
     if due_ms >= first_ms:
         return Tick(schedule.key, due_ms, cron.next_after(definition, due_ms), due_ms)
     if definition.interval_ms is not None:
         intervals = (first_ms - 1 - due_ms) // definition.interval_ms
-        last_ms, missed = due_ms + intervals * definition.interval_ms, 1 + intervals
+        last_ms = due_ms + intervals * definition.interval_ms
+        missed = 1 + intervals
         next_ms = cron.next_after(definition, last_ms)
     else:
-        last_ms, missed, next_ms = due_ms, 0, due_ms
+        last_ms = due_ms
+        missed = 0
+        next_ms = due_ms
         for _ in range(STEPS_MAX):
             last_ms, later = cron.count_ahead(definition, next_ms, first_ms)
-            missed, next_ms = missed + 1 + later, cron.next_after(definition, last_ms)
+            missed = missed + 1 + later
+            next_ms = cron.next_after(definition, last_ms)
             if next_ms is None or next_ms >= first_ms:
                 break
     if definition.missed == "skip" or (next_ms is not None and next_ms < first_ms):

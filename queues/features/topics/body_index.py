@@ -47,7 +47,8 @@ class Level:
         return column
 
     def _read(self, name: str) -> Column:
-        fields, objects = self._index(), self._objects
+        fields = self._index()
+        objects = self._objects
         rows = list(fields.get(name, ()))
         values = [objects[row][name] for row in rows]
         index = name.find(".")
@@ -101,7 +102,8 @@ class Column:
         if list in self._types:
             rows, values = _flatten(rows, values)
             self._types = set(map(type, values))
-        self.rows, self.values = rows, values
+        self.rows = rows
+        self.values = values
         self._objects: tuple[list[int], Level] | None = None
         self._scalars: tuple[list[int], list[Any]] | None = None
         self._value_set: ValueSet | None = None

@@ -19,12 +19,15 @@ from raftq.queues import versions
 #: Sentinel for an attribute or field that the message does not have.
 ABSENT: Final = object()
 #: Sentinels for JSON's true and false in comparisons, because in Python 1 == True.
-_TRUE, _FALSE = object(), object()
-_INT_MIN, _INT_MAX = -(1 << 63), (1 << 63) - 1
+_TRUE = object()
+_FALSE = object()
+_INT_MIN = -(1 << 63)
+_INT_MAX = (1 << 63) - 1
 #: A bound of a numeric interval: `(x, 0)` sorts directly before all numbers equal to x, and `(x, 1)` directly after
 #: them.
 _Edge = tuple[float, int]
-_LOWEST_EDGE, _HIGHEST_EDGE = (float("-inf"), 0), (float("inf"), 1)
+_LOWEST_EDGE = (float("-inf"), 0)
+_HIGHEST_EDGE = (float("inf"), 1)
 #: Lowercase mapping for Latin, Greek and Cyrillic letters only. Python versions differ on letters that were added to
 #: Unicode later, and a filter must give the same result on every node.
 _LOWER: Final = {at: chr(at).lower() for at in range(0x530)}
@@ -218,12 +221,14 @@ class Conditions:
                 raise ValueError(f"{where}: unknown condition {kind[:40]!r}: use one of {', '.join(OPERANDS)}")
 
     def _add_interval(self, where: str, operand: list[Any]) -> None:
-        low, high = _LOWEST_EDGE, _HIGHEST_EDGE
+        low = _LOWEST_EDGE
+        high = _HIGHEST_EDGE
         for operator, number in zip(operand[::2], operand[1::2], strict=True):
             if isinstance(number, bool) or not isinstance(number, int | float) or operator not in _OPERATORS:
                 raise ValueError(f"{where}: numeric takes {OPERANDS['numeric']}")
             _checked_value(where, number)
-            before, after = (number, 0), (number, 1)
+            before = (number, 0)
+            after = (number, 1)
             low = max(low, {"=": before, ">=": before, ">": after}.get(operator, _LOWEST_EDGE))
             high = min(high, {"=": after, "<=": after, "<": before}.get(operator, _HIGHEST_EDGE))
         if low < high:
@@ -261,7 +266,8 @@ def _wildcard(pattern: str) -> _TextTest:
     *between, last = rest
 
     def test(text: str) -> bool:
-        at, end = len(first), len(text) - len(last)
+        at = len(first)
+        end = len(text) - len(last)
         if at > end or not text.startswith(first) or not text.endswith(last):
             return False
         for part in between:
@@ -297,10 +303,12 @@ def _cidr(text: str) -> _TextTest:
     if "%" in text:
         raise ValueError(f"{text!r} has a zone")
     network = ip_network(text, strict=False)
-    low, high = (network.version, int(network.network_address)), (network.version, int(network.broadcast_address))
+    low = (network.version, int(network.network_address))
+    high = (network.version, int(network.broadcast_address))
 
     def select(values: ValueSet) -> Iterable[str]:
-        found, key = values.addresses, itemgetter(0)
+        found = values.addresses
+        key = itemgetter(0)
         return [text for _, text in found[bisect_left(found, low, key=key) : bisect_right(found, high, key=key)]]
 
     return _TextTest(lambda text: (address := _address(text)) is not None and low <= address <= high, select)

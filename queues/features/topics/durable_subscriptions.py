@@ -59,7 +59,9 @@ def targets(state: State, topic: TopicKey) -> list[Target]:
 
 @handles(SubscribeDurable, accepts_partitioned=True)
 def subscribe(state: State, meta: Meta, command: SubscribeDurable) -> tuple[TopicDefined | Refused, list[Effect]]:
-    table, topic, queue = state.component(Topics), command.topic, command.queue
+    table = state.component(Topics)
+    topic = command.topic
+    queue = command.queue
     refused = topics.check_subscribe(state, command)
     if refused is not None:
         return refused, []

@@ -47,11 +47,14 @@ VALUES_MAX = 150
 CONDITIONS_MAX = 50
 #: Maximum size of a filter's JSON text.
 BYTES_MAX = 8 * 1024
-_EARLIER_VALUES_MAX, _EARLIER_BYTES_MAX = 50, 4 * 1024
+_EARLIER_VALUES_MAX = 50
+_EARLIER_BYTES_MAX = 4 * 1024
 #: Maximum nesting depth of a filter, and of a body that a filter can match. The limits are explicit because Python's
 #: own recursion limit may differ between nodes, and all nodes must get the same result.
-FILTER_DEPTH_MAX, BODY_DEPTH_MAX = 16, 100
-_OR, _BODY = "$or", "$body"
+FILTER_DEPTH_MAX = 16
+BODY_DEPTH_MAX = 100
+_OR = "$or"
+_BODY = "$body"
 _NOT_STRUCTURE: Final = bytes(set(range(256)) - set(b'[]{}"'))
 _BRACES_TO_BRACKETS: Final = bytes.maketrans(b"{}", b"[]")
 #: The JSON escape of a high surrogate without its low half, or the reverse.
@@ -219,7 +222,8 @@ class _Parser:
         """Build a `Filter` from its decoded JSON object, at nesting level `depth`. Raises ValueError."""
         if len(source) > ATTRIBUTES_MAX:
             raise ValueError(f"a filter can have at most {ATTRIBUTES_MAX} attributes, this one has {len(source)}")
-        has_or, body = has_or_clause(source), isinstance(source.get(_BODY), dict)
+        has_or = has_or_clause(source)
+        body = isinstance(source.get(_BODY), dict)
         special = {_OR: has_or, _BODY: body}
         found = Filter(
             msgspec.json.encode(source),

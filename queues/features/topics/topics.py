@@ -300,10 +300,12 @@ def delete(state: State, _meta: Meta, command: DeleteTopic) -> tuple[TopicDelete
 def subscribe(state: State, meta: Meta, command: Subscribe) -> tuple[TopicDefined | Refused, list[Effect]]:
     """Subscribe a queue, or change the filter of its subscription. Create the queue if it does not exist."""
     topics = state.component(Topics)
-    topic, queue = command.topic, command.queue
+    topic = command.topic
+    queue = command.queue
     if (refused := check_subscribe(state, command)) is not None:
         return refused, []
-    record, existing = topics.find(topic), topics.subscription(topic, queue)
+    record = topics.find(topic)
+    existing = topics.subscription(topic, queue)
     assert record is not None, topic
     if existing is None:
         prune_subscriptions(state, topic)
@@ -318,7 +320,9 @@ def subscribe(state: State, meta: Meta, command: Subscribe) -> tuple[TopicDefine
 
 def check_subscribe(state: State, command: Subscribe) -> Refused | None:
     """Return a refusal if the queue cannot be subscribed to the topic with this filter, and None otherwise."""
-    topics, topic, queue = state.component(Topics), command.topic, command.queue
+    topics = state.component(Topics)
+    topic = command.topic
+    queue = command.queue
     if not _same_namespace(topic, queue):
         return Refused("invalid", "topic and queue must be in the same namespace")
     try:
@@ -351,7 +355,8 @@ def unsubscribe(state: State, _meta: Meta, command: Unsubscribe) -> tuple[TopicD
 def define_with_metadata(
     state: State, meta: Meta, command: DefineTopicWithMetadata
 ) -> tuple[TopicDefinedWithMetadata | Refused, list[Effect]]:
-    key, topics = command.topic, state.component(Topics)
+    key = command.topic
+    topics = state.component(Topics)
     if not command.create and topics.find(key) is None:
         return unknown_topic(key), []
     metadata = dict(topics.metadata.get(key))
