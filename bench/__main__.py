@@ -117,7 +117,8 @@ def main(arguments: list[str] | None = None) -> int:
 
 def publish(report: Report, options: argparse.Namespace) -> list[Path]:
     """Write the report and any chart that shows it, and return the paths of the files."""
-    results, page = options.results or options.data / "results", options.page
+    results = options.results or options.data / "results"
+    page = options.page
     if page == default_page(options.command) and getattr(options, "source", ""):
         page = results / f"{report.name}.md"  # the documents do not compare versions of raftq
     written = [save(report, results, page), page]

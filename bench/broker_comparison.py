@@ -151,7 +151,8 @@ def build_result(
         return list(map(min, *ratios(results[scenario], "rate", (system, *SYSTEMS[1:]))))
 
     def against_other(scenario: str) -> Row:
-        by_system, both = results[scenario], ("raftq", OTHER)
+        by_system = results[scenario]
+        both = ("raftq", OTHER)
         p99 = with_range(ratios(by_system, "p99_ms", both)[0]) if by_system[OTHER][0]["p99_ms"] else ""
         to_peers = (with_range(to_the_faster(scenario, system)) for system in both)
         return scenario, *to_peers, with_range(ratios(by_system, "rate", both)[0]), p99

@@ -39,7 +39,8 @@ def build_result(rounds: int, results: Results) -> BenchmarkResult:
     costs: list[Row] = []
     thresholds = []
     for name, by_system in results.items():
-        own, cpu_ratios = by_system["raftq"], ratios(by_system, "cpu_seconds")
+        own = by_system["raftq"]
+        cpu_ratios = ratios(by_system, "cpu_seconds")
         measured_mb = 10_000 * SCENARIOS[name][0] * 1024 / 1e6
         rates.append((name, *map(with_range, ratios(by_system, "rate")), median(one["rate"] for one in own)))
         costs.append(

@@ -120,7 +120,8 @@ def _leave_network() -> None:
 
 def _prepare_python(checkouts: Iterable[Path]) -> None:
     """Install the dependencies of the Docker image, and compile the checkouts: compiling inflates a node's memory."""
-    lock, installed = CHECKOUT / "deploy" / "requirements.lock", _VENV / "requirements.lock"
+    lock = CHECKOUT / "deploy" / "requirements.lock"
+    installed = _VENV / "requirements.lock"
     python = _VENV / "bin" / "python"
     if not installed.exists() or installed.read_bytes() != lock.read_bytes():
         print_progress("installing the dependencies of raftq for Debian's Python")
@@ -152,7 +153,8 @@ def install_peers() -> None:
         raise SystemExit(_INSTALL_HINT)
     if not _DEBIAN.exists():
         print_progress("unpacking RabbitMQ and NATS")
-        new, apt = _DEBIAN.with_suffix(".new"), _DEBIAN.with_suffix(".apt")
+        new = _DEBIAN.with_suffix(".new")
+        apt = _DEBIAN.with_suffix(".apt")
         shutil.rmtree(new, ignore_errors=True)  # left by a failed attempt
         _DEBIAN.parent.mkdir(exist_ok=True)
         known = subprocess.run(["/usr/bin/apt-config", "dump"], capture_output=True, text=True, check=True).stdout
@@ -193,7 +195,8 @@ def _build_load_program(folder: Path) -> Path:
 
 def with_slow_syncs(folder: Path) -> list[str]:
     """Compile `slow_syncs.c` into the folder, and return the prefix for a command whose syncs it should delay."""
-    compiler, program = shutil.which("cc"), folder / "slow_syncs"
+    compiler = shutil.which("cc")
+    program = folder / "slow_syncs"
     if compiler is None:
         raise SystemExit(_INSTALL_HINT)
     subprocess.run([compiler, "-O2", "-o", program, _LOAD.with_name("slow_syncs.c")], check=True)
@@ -243,7 +246,8 @@ def _chroot_command(folder: Path, *command: str) -> list[str]:
 def _rabbitmq(folder: Path, prefix: Sequence[str]) -> Iterator[RunningSystem]:
     """Run three RabbitMQ nodes with their own Erlang port mapper, cookie and folders."""
     first = free_port_range(_NODES, 100)
-    ports, mapper = range(first, first + _NODES), first + 100 + _NODES
+    ports = range(first, first + _NODES)
+    mapper = first + 100 + _NODES
     home = Path(tempfile.mkdtemp(prefix="rabbitmq-", dir=folder))
     (home / ".erlang.cookie").write_text("raftq-peers")
     (home / ".erlang.cookie").chmod(0o400)

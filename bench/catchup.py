@@ -92,7 +92,9 @@ class CatchupBenchmark:
     """Runs the catch-up measurements in one cluster, whose leader does not change."""
 
     def __init__(self, nodes: cluster.Cluster, characters: int, seconds: int) -> None:
-        self._nodes, self._characters, self._seconds = nodes, characters, seconds
+        self._nodes = nodes
+        self._characters = characters
+        self._seconds = seconds
         self._leader = nodes.leader()
         self._batch = min(BATCH, max(BATCH_CHARACTERS // characters, 1))
 
@@ -103,7 +105,8 @@ class CatchupBenchmark:
         """
         nodes = self._nodes
         node = next(node for node in nodes.nodes() if node != self._leader)
-        last_index, before = node.metric("raftq_raft_last_index"), memory([node.pid])
+        last_index = node.metric("raftq_raft_last_index")
+        before = memory([node.pid])
         os.kill(node.pid, signal.SIGKILL)
         cluster.wait_until(lambda: nodes.node(node.id) is None, f"raftq up sees that {node.id} died")
         missing = self._fill(messages)
@@ -133,8 +136,10 @@ class CatchupBenchmark:
     def _measure_catchup(
         self, name: str, node_id: str, command: list[str], missing: int, node_before: Memory | None
     ) -> CatchupResult:
-        nodes, leader = self._nodes, self._leader
-        term, sent = leader.metric("raftq_raft_term"), leader.metric(SENT_METRIC)
+        nodes = self._nodes
+        leader = self._leader
+        term = leader.metric("raftq_raft_term")
+        sent = leader.metric(SENT_METRIC)
         with load_generator.running(
             leader.api_url, request_scripts.enqueue(QUEUE), rate=RATE, connections=CONNECTIONS
         ) as running:
@@ -172,7 +177,8 @@ class CatchupBenchmark:
 
         Return the peak memory of the leader and of that node.
         """
-        peaks, end = [Memory(0, 0, 0)] * 2, time.monotonic() + CATCHUP_SECONDS_MAX
+        peaks = [Memory(0, 0, 0)] * 2
+        end = time.monotonic() + CATCHUP_SECONDS_MAX
         process = subprocess.Popen([cluster.find_command("raftq"), *command], stdout=subprocess.DEVNULL)
         try:
             while not self._has_caught_up(node_id):
@@ -192,7 +198,8 @@ class CatchupBenchmark:
 
     def _has_caught_up(self, node_id: str) -> bool:
         members = {member["id"]: member for member in self._nodes.view(self._leader)["nodes"]}
-        node, leader = members.get(node_id), members[self._leader.id]
+        node = members.get(node_id)
+        leader = members[self._leader.id]
         if node is None or not node["reachable"] or not node["voter"]:
             return False
         return bool((node["applied_index"] or 0) >= leader["applied_index"] - CAUGHT_UP_LAG_ENTRIES)

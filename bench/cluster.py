@@ -141,7 +141,9 @@ class Cluster:
 
         Rates and latencies exclude the warm-up, as in `load_generator.run_load`.
         """
-        url, term, before = wait_until(self.leader, "a node leads").api_url, self.term(), self._usage()
+        url = wait_until(self.leader, "a node leads").api_url
+        term = self.term()
+        before = self._usage()
         pids = [node.pid for node in self.nodes()]
         with system_stats.sampled(lambda: system_stats.anonymous_bytes(pids)) as samples:
             result = load_generator.run_load(url, script, connections=connections, seconds=seconds, rate=rate)
@@ -187,7 +189,8 @@ def running(
     secure: use certificates and tokens. environment: variables with settings of the nodes.
     raftq: the command of another installation."""
     folder = Path(tempfile.mkdtemp(prefix="bench-", dir=parent.absolute()))
-    size, port = str(nodes), str(free_port_range(nodes, PEER_PORT_OFFSET))
+    size = str(nodes)
+    port = str(free_port_range(nodes, PEER_PORT_OFFSET))
     raftq = raftq or [find_command("raftq")]
     command = [*raftq, "up", "--no-restart", "--nodes", size, "--data", str(folder), "--port", port]
     try:

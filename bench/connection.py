@@ -53,7 +53,8 @@ def response_length(data: bytes | bytearray) -> int | None:
 
 def frame_bounds(data: bytes) -> tuple[int, int]:
     """Return the start and end offsets of the payload of a WebSocket frame."""
-    size, start = int.from_bytes(data[1:2]), 2
+    size = int.from_bytes(data[1:2])
+    start = 2
     if size >= 126:
         start = 4 if size == 126 else 10
         size = int.from_bytes(data[2:start])
@@ -108,7 +109,8 @@ class Connection:
 
     def receive(self) -> Response:
         """Return the next complete response. Raises OSError."""
-        response, size = bytearray(), None
+        response = bytearray()
+        size = None
         while size is None or len(response) < size:
             part = self._socket.recv(1 << 20)
             if not part:

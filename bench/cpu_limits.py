@@ -52,13 +52,16 @@ def throttle(pids: Sequence[int], cores: float) -> Generator[None, None, None]:
 
     Close the generator to lift the limit.
     """
-    used, credit, last = {pid: cpu_seconds(pid) for pid in pids}, dict.fromkeys(pids, 0.0), time.monotonic()
+    used = {pid: cpu_seconds(pid) for pid in pids}
+    credit = dict.fromkeys(pids, 0.0)
+    last = time.monotonic()
     try:
         while True:
             time.sleep(PERIOD_US / 1e6)
             now = time.monotonic()
             for pid in pids:
-                before, used[pid] = used[pid], cpu_seconds(pid)
+                before = used[pid]
+                used[pid] = cpu_seconds(pid)
                 credit[pid] = min(credit[pid] + cores * (now - last) - (used[pid] - before), _BURST_SECONDS)
                 os.kill(pid, signal.SIGCONT if credit[pid] > 0 else signal.SIGSTOP)
             last = now

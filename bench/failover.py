@@ -83,7 +83,8 @@ def run(
 
 def build_table(pauses: dict[str, list[dict[str, float]]]) -> BenchmarkResult:
     """pauses: name of a fault -> for each run, program -> its longest pause in seconds."""
-    rows, thresholds = [], []
+    rows = []
+    thresholds = []
     for name, runs in pauses.items():
         longest = [max(found[program] for found in runs) for program in PROGRAMS]
         cells = [f"{each:.1f}" if each < math.inf else f"no recovery in {OBSERVED_SECONDS_MAX:g}" for each in longest]
@@ -104,7 +105,8 @@ def build_table(pauses: dict[str, list[dict[str, float]]]) -> BenchmarkResult:
 
 def measure_kills(folder: Path, rounds: int) -> BenchmarkResult:
     """Measure the time without an acknowledged enqueue after the leader is killed."""
-    client, durations = Client(), []
+    client = Client()
+    durations = []
     with cluster.running(folder) as nodes:
         for round_number in range(1, rounds + 1):
             durations.append(measure_failover(nodes, client))
@@ -120,7 +122,9 @@ def measure_failover(nodes: cluster.Cluster, client: Client) -> float:
 
     Before returning, restart the killed node and wait until it has caught up.
     """
-    leader, term, other = nodes.leader(), nodes.term(), nodes.followers()[0]
+    leader = nodes.leader()
+    term = nodes.term()
+    other = nodes.followers()[0]
     client.enqueue(other.api_url)
     killed = time.perf_counter()
     os.kill(leader.pid, signal.SIGKILL)

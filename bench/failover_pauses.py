@@ -41,7 +41,8 @@ from raftq.outbox.table_discovery import open_outbox
 #: Time between two operations of a program.
 STEP_SECONDS: Final = 0.05
 #: After the fault, programs are observed for at least the first of these times, and until all work again.
-OBSERVED_SECONDS_MIN, OBSERVED_SECONDS_MAX = 6.0, 30.0
+OBSERVED_SECONDS_MIN = 6.0
+OBSERVED_SECONDS_MAX = 30.0
 #: The program that waits in a long poll when the fault begins. Its messages come only afterwards.
 IDLE_WORKER: Final = "idle worker"
 
@@ -99,10 +100,8 @@ class _Setup(NamedTuple):
 
 async def _plain_requests(queue: str, setup: _Setup) -> None:
     """Show when the cluster serves: enqueue at a follower at a fixed rate, without waiting for responses."""
-    transport, headers = (
-        AiohttpTransport(ca_file=setup.ca_file),
-        {**FORWARD_HEADERS, "Content-Type": "application/json"},
-    )
+    transport = AiohttpTransport(ca_file=setup.ca_file)
+    headers = {**FORWARD_HEADERS, "Content-Type": "application/json"}
     exchange = Exchange("POST", f"{setup.follower_url}/v1/queues/{queue}/messages", headers, b'{"body": 1}', 5.0)
 
     async def send() -> None:
@@ -204,7 +203,8 @@ async def _measure(folder: Path, fault: Fault) -> dict[str, float]:
     if fault.proxy is None:
         cluster = LocalCluster(folder, 3, command=command)
         return await _observe(cluster, [cluster.url(node) for node in cluster.nodes], None, folder, fault)
-    port, tls = free_port(), folder / "tls"
+    port = free_port()
+    tls = folder / "tls"
     url = f"https://127.0.0.1:{port}"
     cluster = LocalCluster(folder, 3, command=command, settings={**proxies.issue_certificate(tls), "api-url": url})
     addresses = [cluster.direct_url(node).removeprefix("http://") for node in cluster.nodes]

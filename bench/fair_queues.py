@@ -71,7 +71,8 @@ def _measure_quiet_customer(nodes: Cluster, setting: str, settings: dict[str, An
     nodes.request("PUT", queue, settings)
     for customer, number in (("large", count), ("quiet", QUIET)):
         nodes.request("POST", f"{queue}/messages", {"messages": [{"body": customer, "group": customer}] * number})
-    url, ready = nodes.leader().api_url, Barrier(WORKERS + 1)
+    url = nodes.leader().api_url
+    ready = Barrier(WORKERS + 1)
 
     def work(_: int) -> list[tuple[float, str]]:
         started = []

@@ -139,7 +139,8 @@ def measure_random_acks(nodes: cluster.Cluster) -> BackupSizes:
         while content := connection.json("POST", f"/v1/queues/{QUEUE}/lease", lease)["messages"]:
             receipts += [message["receipt"] for message in content]
         random.Random(SEED).shuffle(receipts)
-        leased, part = backup_bytes(), int(len(receipts) * FIRST_ACKED_SHARE)
+        leased = backup_bytes()
+        part = int(len(receipts) * FIRST_ACKED_SHARE)
         print_progress(f"acking {part:,} of {len(receipts):,} messages in no order")
         start = time.monotonic()
         ack(receipts[:part])

@@ -25,7 +25,8 @@ from raftq.bench.thresholds import at_most
 MEMORY_BYTES: Final = 2 << 30
 #: Rate of the load, in single-message enqueues per second.
 RATE: Final = 100
-_CHARACTERS, _BATCH = 10_000, 100
+_CHARACTERS = 10_000
+_BATCH = 100
 _CAUGHT_UP_ENTRIES: Final = 100
 _STEP_SECONDS_MAX: Final = 7200.0
 
@@ -46,7 +47,8 @@ def run(
         steps.fill(missed)
         steps.measure(f"a follower returns, {missed:,} MB behind", lambda: steps.catch_up(follower.id, "start"))
         steps.measure("a verification", lambda: verification.verify(nodes))
-        backup, restored = nodes.folder / "backup", nodes.folder / "restored"
+        backup = nodes.folder / "backup"
+        restored = nodes.folder / "restored"
         steps.measure("a backup", lambda: steps.raftq("backup", backup, "--url", steps.leader.api_url))
         steps.measure(
             "its restore, for one node", lambda: steps.raftq("restore", backup, "--data", restored, "--nodes=1")
@@ -67,7 +69,9 @@ def run(
 
 class _Steps:
     def __init__(self, nodes: cluster.Cluster, limit_memory: Callable[[int], object]) -> None:
-        self._nodes, self._limit_memory, self.leader = nodes, limit_memory, nodes.leader()
+        self._nodes = nodes
+        self._limit_memory = limit_memory
+        self.leader = nodes.leader()
         self.rows: list[Row] = []
         self.elections = 0
         for node in nodes.nodes():
@@ -103,7 +107,8 @@ class _Steps:
         )
 
     def measure(self, name: str, operation: Callable[[], None]) -> None:
-        cpu_before, term = self._cpu_seconds(), self.leader.metric("raftq_raft_term")
+        cpu_before = self._cpu_seconds()
+        term = self.leader.metric("raftq_raft_term")
         with (
             load_generator.running(
                 self.leader.api_url, request_scripts.enqueue("load"), rate=RATE, connections=8
@@ -131,10 +136,12 @@ def _limited_memory(pid: int) -> Iterator[None]:
     """Limit the process to MEMORY_BYTES with a cgroup of version 1 or 2. The process must end within the block."""
     if (ROOT / "cgroup.controllers").exists():
         (ROOT / "cgroup.subtree_control").write_text("+memory")
-        parent, limit = ROOT, "memory.max"
+        parent = ROOT
+        limit = "memory.max"
     else:
         own = next(line for line in Path("/proc/self/cgroup").read_text().splitlines() if ":memory:" in line)
-        parent, limit = ROOT / "memory" / own.partition(":memory:/")[2], "memory.limit_in_bytes"
+        parent = ROOT / "memory" / own.partition(":memory:/")[2]
+        limit = "memory.limit_in_bytes"
     group = parent / f"raftq-bench-{pid}"
     group.mkdir()
     try:

@@ -35,12 +35,15 @@ class QuietClient:
     """Uses two connections to the leader, one of them for the long poll. Reconnects when the leader changes."""
 
     def __init__(self, leader: Callable[[], str], queue: str, access: Access | None = None) -> None:
-        self._leader, self._access, self._path = leader, access, f"/v1/queues/{queue}"
+        self._leader = leader
+        self._access = access
+        self._path = f"/v1/queues/{queue}"
         self.result = QuietClientResult()
 
     def run(self, seconds: float) -> QuietClientResult:
         """Repeat the poll-enqueue-ack cycle for `seconds`, and until at least one cycle has completed."""
-        end, completed = time.monotonic() + seconds, 0
+        end = time.monotonic() + seconds
+        completed = 0
         while time.monotonic() < end or not completed:
             try:
                 with ExitStack() as stack:

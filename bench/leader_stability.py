@@ -43,7 +43,8 @@ class ContinuousLoad:
         end = time.monotonic() + seconds
         while (left := end - time.monotonic()) >= 1:
             try:
-                url, length = self.nodes.leader().api_url, min(PART_SECONDS, left)
+                url = self.nodes.leader().api_url
+                length = min(PART_SECONDS, left)
                 result = load_generator.run_load(url, self.script, connections=self.connections, seconds=length)
                 self.parts.append(result.require_success())
             except (BenchmarkError, OSError) as error:
@@ -65,7 +66,9 @@ def run(folder: Path, *, minutes: Annotated[float, "of load"] = 10.0) -> Benchma
         cycles = ContinuousLoad(nodes, request_scripts.cycle(QUEUE, BATCH, lease_max=LEASE_MAX), CYCLE_CONNECTIONS)
         singles = ContinuousLoad(nodes, request_scripts.enqueue(QUEUE), SINGLE_CONNECTIONS)
         pids = [node.pid for node in nodes.nodes()]
-        term, before, start = nodes.term(), sum(map(system_stats.cpu_seconds, pids)), time.monotonic()
+        term = nodes.term()
+        before = sum(map(system_stats.cpu_seconds, pids))
+        start = time.monotonic()
         loads = [pool.submit(stream.run, minutes * 60) for stream in (cycles, singles)]
         while wait(loads, timeout=PROGRESS_SECONDS).not_done:
             try:
@@ -76,7 +79,8 @@ def run(folder: Path, *, minutes: Annotated[float, "of load"] = 10.0) -> Benchma
         for ended in loads:
             ended.result()
         cores = (sum(map(system_stats.cpu_seconds, pids)) - before) / (time.monotonic() - start)
-        elections, failures = nodes.term() - term, cycles.failures + singles.failures
+        elections = nodes.term() - term
+        failures = cycles.failures + singles.failures
     text = (
         f"Two loads share one queue for {minutes:g} minutes. In the bulk load, each of {CYCLE_CONNECTIONS} connections "
         f"enqueues {BATCH} messages, leases up to {LEASE_MAX} and acks them. It reaches {format_number(cycles.rate)} "

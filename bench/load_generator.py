@@ -124,14 +124,16 @@ class Connection:
     __slots__ = ("conversation", "due", "index", "received", "sent", "socket", "unsent")
 
     def __init__(self, connection_index: int, script: Script) -> None:
-        self.index, self.conversation = connection_index, script(connection_index)
+        self.index = connection_index
+        self.conversation = script(connection_index)
         self.socket: socket.socket
         #: When the current operation was due. None while the connection is free.
         self.due: float | None = None
         #: When the current operation was sent. It is later than `due` if no connection was free.
         self.sent = 0.0
         #: Unsent bytes of the request, and received bytes of the response.
-        self.unsent, self.received = memoryview(b""), b""
+        self.unsent = memoryview(b"")
+        self.received = b""
 
 
 class LoadGenerator:
@@ -140,7 +142,9 @@ class LoadGenerator:
         # of `select` is more precise than that of epoll.
         self._poller = select.epoll()
         parts = urlsplit(url)
-        self._address, self._script, self._sources = (parts.hostname or "", parts.port or 80), script, sources
+        self._address = (parts.hostname or "", parts.port or 80)
+        self._script = script
+        self._sources = sources
         self._open: dict[int, Connection] = {}
         self._free: list[Connection] = []
         self._finished = 0  # number of connections whose script has finished
@@ -163,9 +167,14 @@ class LoadGenerator:
         due before it.
         """
         self._poller.register(stop, select.EPOLLIN)
-        result, endless, interval = self._result, seconds == math.inf, 1 / rate if rate else 0.0
-        cpu, now = time.process_time(), time.monotonic()
-        result.closed, result.began, due = not rate, now, now
+        result = self._result
+        endless = seconds == math.inf
+        interval = 1 / rate if rate else 0.0
+        cpu = time.process_time()
+        now = time.monotonic()
+        result.closed = not rate
+        result.began = now
+        due = now
         self._end = now + seconds
         while (now < self._end or (endless and rate and due < self._end)) and self._finished < len(self._open):
             while self._free and due <= now:
@@ -189,7 +198,8 @@ class LoadGenerator:
         connection.socket = socket.create_connection(self._address, RESPONSE_SECONDS_MAX, (source, 0))
         connection.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         connection.socket.setblocking(False)
-        connection.unsent, connection.received = memoryview(b""), b""
+        connection.unsent = memoryview(b"")
+        connection.received = b""
         self._open[connection.socket.fileno()] = connection
         self._poller.register(connection.socket, select.EPOLLIN)
 
@@ -201,7 +211,8 @@ class LoadGenerator:
     def _begin(self, connection: Connection, due: float) -> None:
         for data in connection.conversation:
             if isinstance(data, bytes):
-                connection.due, connection.sent = due, time.monotonic()
+                connection.due = due
+                connection.sent = time.monotonic()
                 self._send(connection, data)
                 return
             self._reconnect(connection)
@@ -241,7 +252,8 @@ class LoadGenerator:
             return
         connection.received += data
         while size := complete_length(connection.received):
-            response, connection.received = connection.received[:size], connection.received[size:]
+            response = connection.received[:size]
+            connection.received = connection.received[size:]
             if connection.due is None or connection.unsent:
                 self._on_connection_lost(connection, f"{response[9:12].decode()} too early")
             else:

@@ -46,7 +46,9 @@ def _measure(
     with cluster.running(folder) as nodes, ExitStack() as stack, ThreadPoolExecutor(1) as pool:
         nodes.request("PUT", f"/v1/queues/{QUEUE}", settings)
         nodes.request("PUT", "/v1/queues/other", {})
-        leader, term, partitions = nodes.leader(), nodes.term(), settings.get("partitions")
+        leader = nodes.leader()
+        term = nodes.term()
+        partitions = settings.get("partitions")
         for number in range(1, polls + 1):
             # Every second poll names a partition, so that two polls are woken for each message.
             queue = f"{QUEUE}.{number // 2 % partitions}" if partitions and number % 2 else QUEUE

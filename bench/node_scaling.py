@@ -98,7 +98,8 @@ def _capacity(nodes: Sequence[Node], seconds: int, cores: float) -> tuple[float,
     rate with all clients on the leader; and, with spread clients, the share of its CPU quota used by the leader and by
     the busiest follower.
     """
-    alone, before = _rate(nodes[:1], CONNECTIONS, seconds), [cpu_seconds(node.pid) for node in nodes]
+    alone = _rate(nodes[:1], CONNECTIONS, seconds)
+    before = [cpu_seconds(node.pid) for node in nodes]
     spread = _rate(nodes[1:] if len(nodes) >= MANY_NODES else nodes, CONNECTIONS, seconds)
     allowed = cores * (load_generator.WARMUP_SECONDS + seconds)
     leader, *others = ((cpu_seconds(node.pid) - then) / allowed for node, then in zip(nodes, before, strict=True))

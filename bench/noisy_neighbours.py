@@ -32,7 +32,8 @@ FLOOD = 1_000
 DEPTH = 1_000
 #: Number of concurrent bulk enqueues, each just below the request size limit of 8 MiB.
 HUGE = 4
-HUGE_MESSAGES, HUGE_CHARACTERS = 1_000, 8_300
+HUGE_MESSAGES = 1_000
+HUGE_CHARACTERS = 8_300
 LISTS = 8
 LISTED_QUEUES = 500
 BATCH = 1_000
@@ -75,7 +76,8 @@ def run(
 
 class NoisyNeighbourBenchmark:
     def __init__(self, nodes: cluster.Cluster, seconds: int) -> None:
-        self._nodes, self._seconds = nodes, seconds
+        self._nodes = nodes
+        self._seconds = seconds
         for queue in ("quiet", "crowd"):  # a long poll does not create its queue
             nodes.request("PUT", f"/v1/queues/{queue}", {})
         self._run_quiet_client(1.0)  # warm-up; the result is discarded
@@ -132,7 +134,8 @@ class NoisyNeighbourBenchmark:
                 got = f"failed: {str(error).splitlines()[-1][:100]}"
         if observed.failed_cycles:
             print_progress(f"  {observed.failed_cycles} cycles of the quiet client failed")
-        latency, elections = load_result.latency(observed.milliseconds), self._nodes.term() - term
+        latency = load_result.latency(observed.milliseconds)
+        elections = self._nodes.term() - term
         return LatencyRow(name, latency.count, latency.p50_ms, latency.p99_ms, observed.refusals, elections, got)
 
     def _leader(self) -> str:
@@ -171,7 +174,8 @@ def _handshakes(host: str, _connection_index: int) -> Conversation:
 
     Each costs the server a signature and the client nothing.
     """
-    incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+    incoming = ssl.MemoryBIO()
+    outgoing = ssl.MemoryBIO()
     with suppress(ssl.SSLWantReadError):
         ssl.create_default_context().wrap_bio(incoming, outgoing, server_hostname=host).do_handshake()
     hello = outgoing.read()

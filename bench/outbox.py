@@ -91,7 +91,8 @@ def _latencies_ms(db: Any, client: Client, count: int) -> list[float]:
     Return the sorted times from commit to delivery.
     """
     client.queue("single").define()
-    pauses, latencies_ms = random.Random(1), []
+    pauses = random.Random(1)
+    latencies_ms = []
     for _ in range(1 + count):
         time.sleep(pauses.uniform(0.1, 0.2))
         outbox.enqueue(db, "single", 1)
@@ -104,7 +105,8 @@ def _latencies_ms(db: Any, client: Client, count: int) -> list[float]:
 
 def _measure_round(db: Any, writers: Sequence[Any], delay_ms: int, seconds: float, round_index: int) -> list[float]:
     """Return the commits per second of each variant. Each round starts with a different variant."""
-    names, rates = list(VARIANTS), {}
+    names = list(VARIANTS)
+    rates = {}
     first = round_index % len(names)
     for name in names[first:] + names[:first]:
         schema, store = VARIANTS[name]
@@ -135,7 +137,8 @@ def build_result(rates: dict[int, list[list[float]]], latencies_ms: Sequence[flo
     """Build the result table. `rates` maps each commit delay to the commits per second of each variant
     in each round.
     """
-    rows, thresholds = [], [at_most("median from commit to delivery", median(latencies_ms), LATENCY_MS_MAX, "ms")]
+    rows = []
+    thresholds = [at_most("median from commit to delivery", median(latencies_ms), LATENCY_MS_MAX, "ms")]
     for delay_ms, rounds in rates.items():
         by_variant = zip(*([rate / each[0] for rate in each] for each in rounds), strict=True)
         for (name, (_, store)), rate, ratios in zip(VARIANTS.items(), medians(rounds), by_variant, strict=True):

@@ -92,10 +92,8 @@ class OverloadRun:
     def step(self, times: float, rate: float, connections: int) -> Step:
         queue = f"times-{times}"
         measured = self.run_load(queue, connections, rate)
-        accepted, unknown = (
-            measured.load.messages,
-            sum(measured.load.errors.values()),
-        )  # a request that failed may still have been applied
+        accepted = measured.load.messages
+        unknown = sum(measured.load.errors.values())  # a request that failed may still have been applied
         stored = self.nodes.stats(queue)["totals"]["enqueued"] / self.messages
         self.nodes.request("DELETE", f"/v1/queues/{queue}")
         return Step(times, rate, measured, max(accepted - stored, 0), max(stored - accepted - unknown, 0))
@@ -121,8 +119,10 @@ def build_thresholds(kinds: Sequence[RequestKind]) -> list[Threshold]:
 
 
 def _kind_thresholds(kind: RequestKind) -> Iterator[Threshold]:
-    what, unit = f"{kind.name} at {OVERLOAD:g} times the capacity", f"times that at {LOAD_FACTORS[0]:g}"
-    baseline, overloaded = kind.at(LOAD_FACTORS[0]).load, kind.at(OVERLOAD).load
+    what = f"{kind.name} at {OVERLOAD:g} times the capacity"
+    unit = f"times that at {LOAD_FACTORS[0]:g}"
+    baseline = kind.at(LOAD_FACTORS[0]).load
+    overloaded = kind.at(OVERLOAD).load
     since_sent = overloaded.latency_since_sent.p99_ms / baseline.latency_since_sent.p99_ms
     yield at_most(f"{what}: p99 of the accepted, since sent", since_sent, P99_TIMES_MAX, unit)
     since_due = overloaded.latency.p99_ms / baseline.latency.p99_ms

@@ -41,8 +41,10 @@ class Load:
         jobs = _BACKLOG_PER_SECOND * (options.seconds + _WARM_UP_SECONDS) if self.kind == "worker" else 0
         self.backlog = int(jobs / _BULK) * _BULK
         self.result: dict[str, float] = {}
-        self._seconds, self._pids = options.seconds, [int(pid) for pid in options.pids.split(",")]
-        self._messages, self._first_at = 0, 0.0
+        self._seconds = options.seconds
+        self._pids = [int(pid) for pid in options.pids.split(",")]
+        self._messages = 0
+        self._first_at = 0.0
         #: The time, the count of messages and the CPU times at the end of the warm-up.
         self._start: tuple[float, int, dict[int, float]] | None = None
 
@@ -103,7 +105,8 @@ async def _raftq_worker(load: Load, urls: list[str]) -> None:
 
 
 def run_rabbitmq(load: Load) -> None:
-    pika, url = import_module("pika"), f"amqp://guest:guest@{load.hosts[0]}/"
+    pika = import_module("pika")
+    url = f"amqp://guest:guest@{load.hosts[0]}/"
     persistent = pika.BasicProperties(delivery_mode=2)
     with pika.BlockingConnection(pika.URLParameters(url)) as connection:
         channel = connection.channel()
@@ -138,7 +141,8 @@ async def _rabbitmq_worker(load: Load, url: str) -> None:
 
 
 async def run_nats(load: Load) -> None:
-    nats, name = import_module("nats"), load.queue
+    nats = import_module("nats")
+    name = load.queue
     async with await nats.connect(load.hosts[0]) as connection:
         streams = connection.jetstream()
         stream = await streams.add_stream(name=name, subjects=[name], retention="workqueue", num_replicas=3)

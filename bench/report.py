@@ -93,7 +93,8 @@ def save(report: Report, results: Path, page: Path) -> Path:
 
 def with_section(page: str, name: str, content: str) -> str:
     """Return `page` with `content` between the markers of section `name`. Without markers, add them at the end."""
-    begin, end = f"<!-- {name}: generated, do not edit -->", f"<!-- {name}: end -->"
+    begin = f"<!-- {name}: generated, do not edit -->"
+    end = f"<!-- {name}: end -->"
     section = f"{begin}\n{content}\n{end}"
     pattern = re.compile(re.escape(begin) + ".*?" + re.escape(end), re.DOTALL)
     if pattern.search(page):

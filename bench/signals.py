@@ -37,12 +37,14 @@ def run(
             medians.append(percentile(latencies, 0.5))
             heaps.append(nodes.memory().anonymous / NODES)
             counts = nodes.stats(QUEUE)
-            waiting, woken = counts["delayed"], counts["ready"]
+            waiting = counts["delayed"]
+            woken = counts["ready"]
             rows.append((state, waiting, woken, mib(heaps[-1]), medians[-1], percentile(latencies, 0.99)))
 
         nodes.request("PUT", f"/v1/queues/{QUEUE}", {})
         measure("empty")
-        term, part = nodes.term(), messages // PARTS
+        term = nodes.term()
+        part = messages // PARTS
         for first in range(0, part * PARTS, part):
             print_progress(f"enqueueing {part:,} waiting jobs")
             nodes.request_all([_enqueue(start) for start in range(first, first + part, BATCH)])

@@ -42,7 +42,8 @@ def run(
         cluster.wait_until(lambda: cluster.is_listening(port), "moto listens")
         for round_index in range(rounds):
             print_progress(f"round {round_index + 1}")
-            url, queue = nodes.leader().api_url, f"queue-{round_index}"
+            url = nodes.leader().api_url
+            queue = f"queue-{round_index}"
             pids = [node.pid for node in nodes.nodes()]
             servers = ((url, pids), (f"http://127.0.0.1:{port}", [server.pid]))
             for rows, target in zip(results.values(), servers, strict=True):

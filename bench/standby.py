@@ -22,7 +22,10 @@ from raftq.bench.report import BenchmarkResult, Table, describe_rounds, mib, pri
 from raftq.bench.thresholds import Threshold, at_least, at_most
 from raftq.common.free_ports import free_port
 
-NONE, PAUSED, FULL, SLOW = "none", "paused", "disk full", "link of 1 MB/s"
+NONE = "none"
+PAUSED = "paused"
+FULL = "disk full"
+SLOW = "link of 1 MB/s"
 CONDITIONS: Final = (NONE, PAUSED, FULL, SLOW)
 LINK_BYTES_PER_SECOND: Final = 1_000_000
 CONNECTIONS: Final = 8
@@ -73,7 +76,10 @@ def run(
 
 
 def _measure_disk(nodes: cluster.Cluster, condition: str, total_bytes: int) -> DiskUse:
-    leader, queue, peaks, written = nodes.leader(), f"large-{CONDITIONS.index(condition)}", [0, 0], 0
+    leader = nodes.leader()
+    queue = f"large-{CONDITIONS.index(condition)}"
+    peaks = [0, 0]
+    written = 0
     nodes.request("PUT", f"/v1/queues/{queue}", {})
     script = request_scripts.cycle(queue, BULK, characters=LARGE_CHARACTERS)
     with _standby(nodes, condition), load_generator.running(leader.api_url, script, connections=2) as load:
@@ -92,7 +98,8 @@ def _standby(nodes: cluster.Cluster, condition: str) -> Iterator[None]:
     if condition == NONE:
         yield
         return
-    leader, port = nodes.leader(), free_port()
+    leader = nodes.leader()
+    port = free_port()
     view = nodes.view(leader)
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=nodes.folder)))
@@ -140,7 +147,8 @@ class _Link(socketserver.ThreadingTCPServer):
     def __init__(self, port: int) -> None:
         super().__init__(("127.0.0.1", 0), socketserver.BaseRequestHandler)
         self.is_slow = False
-        self._port, self._wire = port, threading.Lock()
+        self._port = port
+        self._wire = threading.Lock()
 
     def finish_request(self, request: socket.socket | tuple[bytes, socket.socket], _client_address: object) -> None:
         assert isinstance(request, socket.socket)
@@ -169,7 +177,8 @@ def _link_to(port: int) -> Iterator[_Link]:
 
 
 def build_result(samples: Mapping[str, Sequence[Sample]], disks: Mapping[str, DiskUse]) -> BenchmarkResult:
-    rows, thresholds = [], list[Threshold]()
+    rows = []
+    thresholds = list[Threshold]()
     for condition in (PAUSED, FULL, SLOW):
         pairs = list(zip(samples[condition], samples[NONE], strict=True))
         rates = [sample.rate / baseline.rate for sample, baseline in pairs]

@@ -49,7 +49,8 @@ def cpu_seconds(pid: int) -> float:
 
 def cores(pid: int, seconds: float) -> float:
     """Measure the CPU use of the process over the next `seconds`."""
-    start, before = time.monotonic(), cpu_seconds(pid)
+    start = time.monotonic()
+    before = cpu_seconds(pid)
     time.sleep(seconds)
     return (cpu_seconds(pid) - before) / (time.monotonic() - start)
 
@@ -98,7 +99,8 @@ def anonymous_bytes(pids: Iterable[int]) -> int:
 @contextmanager
 def sampled(value: Callable[[], int]) -> Iterator[list[int]]:
     """Call `value` every 0.1 s in a thread until the `with` block exits. Yield the list that collects the samples."""
-    samples, ended = [value()], threading.Event()
+    samples = [value()]
+    ended = threading.Event()
 
     def sample() -> None:
         while not ended.wait(0.1):
@@ -155,12 +157,15 @@ def metric(text: str, name: str, default: float | None = None) -> float:
 
 def wait_until_stable(value: Callable[[], int], *, stable_seconds: float = 2.0, timeout_seconds: float = 30.0) -> int:
     """Return `value()` once it has not changed for `stable_seconds`, or at the latest after `timeout_seconds`."""
-    last, since, end = value(), time.monotonic(), time.monotonic() + timeout_seconds
+    last = value()
+    since = time.monotonic()
+    end = time.monotonic() + timeout_seconds
     while time.monotonic() < min(since + stable_seconds, end):
         time.sleep(0.1)
         now = value()
         if now != last:
-            last, since = now, time.monotonic()
+            last = now
+            since = time.monotonic()
     return last
 
 

@@ -115,7 +115,8 @@ class HttpBenchmark:
                 )
                 singles.append(replace(single, echo_rate=echo))
             results.append(median_round(singles))
-        cycle, enqueue = partial(request_scripts.cycle, count=BULK), partial(request_scripts.enqueue, count=BULK)
+        cycle = partial(request_scripts.cycle, count=BULK)
+        enqueue = partial(request_scripts.enqueue, count=BULK)
         bulk = [("bulk enqueue, lease and ack", cycle, CYCLE_CONNECTIONS, "acked")]
         bulk += [("bulk enqueues", enqueue, count, "enqueued") for count in BULK_CONNECTIONS]
         for kind, script, count, total in bulk:

@@ -52,7 +52,8 @@ def run(
 
 
 def verify(nodes: cluster.Cluster) -> None:
-    leader, end = nodes.leader(), time.monotonic() + VERIFY_SECONDS_MAX
+    leader = nodes.leader()
+    end = time.monotonic() + VERIFY_SECONDS_MAX
     index = nodes.request("POST", "/v1/cluster/verify")["index"]
     while (last := nodes.view(leader)["verification"]) is None or last["index"] < index:
         if time.monotonic() > end:
@@ -69,9 +70,11 @@ def _measure(nodes: cluster.Cluster, seconds: int) -> VerificationResult:
         time.sleep(WARM_UP_SECONDS)
         begun = time.monotonic()
         time.sleep(seconds)
-        allocated, started = nodes.allocated_bytes(), time.monotonic()
+        allocated = nodes.allocated_bytes()
+        started = time.monotonic()
         verify(nodes)
-        verified, growth = time.monotonic(), nodes.allocated_bytes() - allocated
+        verified = time.monotonic()
+        growth = nodes.allocated_bytes() - allocated
         time.sleep(seconds)
         ended = time.monotonic()
         result = running.stop().require_success()

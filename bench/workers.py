@@ -124,7 +124,8 @@ def build_result(results: Mapping[str, Sequence[WorkerResult]], jobs: int) -> Be
         "writes nothing to disk, unless the row names raftq. The workers with threads have one process. A ratio "
         f"compares two measurements from the same round. {describe_rounds(len(results[CELERY]))}"
     )
-    threads, processes = "raftq, 5 threads (the default)", "raftq, 2 processes"
+    threads = "raftq, 5 threads (the default)"
+    processes = "raftq, 2 processes"
     thresholds = [
         at_least(f"{threads}, lowest round", min(ratios(threads, DRAMATIQ)), 2.0, "of Dramatiq's rate"),
         at_least(processes, system_stats.median(ratios(processes, CELERY)), 3.0, "of Celery's rate"),
@@ -169,7 +170,8 @@ def _redis_sum(port: int, *commands: str) -> int:
 
 
 def _raftq(nodes: Cluster, name: str, round_index: int, jobs: int) -> WorkerResult:
-    (options, is_async), queue = RAFTQ[name], f"jobs-{list(RAFTQ).index(name)}-{round_index}"
+    options, is_async = RAFTQ[name]
+    queue = f"jobs-{list(RAFTQ).index(name)}-{round_index}"
     leader = nodes.leader()
     program = _RAFTQ_PROGRAM.format(
         url=leader.api_url,
@@ -197,7 +199,8 @@ def _measure_worker(command: Sequence[str], folder: Path, left: Callable[[], int
         remaining = cluster.wait_until(
             lambda: 0 < (count := left()) <= jobs * (1 - _WARMUP_SHARE) and count, "the worker works"
         )
-        start, cpu_before = time.monotonic(), _tree_cpu_seconds(worker.pid)
+        start = time.monotonic()
+        cpu_before = _tree_cpu_seconds(worker.pid)
         cluster.wait_until(lambda: not left(), "all jobs are done")
         seconds = time.monotonic() - start
         return WorkerResult(remaining / seconds, (_tree_cpu_seconds(worker.pid) - cpu_before) / remaining * 1000)

@@ -146,7 +146,8 @@ def _run(*command: str | Path) -> None:
 
 async def _run_jobs(urls: list[str], rate: int, seconds: int, count: Callable[[], Counts]) -> Counts:
     """Enqueue and finish `rate` jobs per second, and return the counts per job after the warm-up."""
-    name, acked = f"jobs-{rate}", 0
+    name = f"jobs-{rate}"
+    acked = 0
 
     async def work() -> None:
         nonlocal acked
@@ -167,9 +168,11 @@ async def _run_jobs(urls: list[str], rate: int, seconds: int, count: Callable[[]
         await queue.enqueue(_BODY)
         workers = [tasks.create_task(work()) for _ in range(_WORKERS)]
         await produce(rate * _WARM_UP_SECONDS)
-        before, acked_before = count(), acked
+        before = count()
+        acked_before = acked
         await produce(rate * seconds)
-        after, jobs = count(), acked - acked_before
+        after = count()
+        jobs = acked - acked_before
         for worker in workers:
             worker.cancel()
     if jobs < 0.9 * rate * seconds:

@@ -58,7 +58,8 @@ def table(results: Results, before: Results, *, by_function: bool) -> str:
     """Return a line for each load. `by_function` adds the functions that changed most, or else the costliest."""
     lines = []
     for name, roles in results.items():
-        line, details = f"{name:42}", []
+        line = f"{name:42}"
+        details = []
         for role, counts in roles.items():
             old = before.get(name, {}).get(role, {})
             line += f"{role} {sum(counts.values()):>11,.0f}  " + (f"({growth(counts, old):+6.1%})  " if old else "")

@@ -48,7 +48,8 @@ class CountedCluster:
 
     def __init__(self, folder: Path, first_port: int, *, by_function: bool, secure: bool = False) -> None:
         _build_clock(folder / "clock.so")
-        self._folder, self._by_function = folder, by_function
+        self._folder = folder
+        self._by_function = by_function
         self._ports = range(first_port, first_port + 3)
         self._parent: subprocess.Popen[bytes] | None = None
         self._pids: list[int] = []
@@ -57,7 +58,8 @@ class CountedCluster:
         self._tokens: list[str | None] = []
         self._leader_pid = self._now_ms = 0
         # The monotonic clock is a day ahead, so that no timed wait of a thread, such as that for the GIL, ever ends.
-        monotonic, wall = int(time.monotonic()) + 86_400, (int(time.time()) // 3600 + 24) * 3600
+        monotonic = int(time.monotonic()) + 86_400
+        wall = (int(time.time()) // 3600 + 24) * 3600
         (folder / "clock").write_bytes(struct.pack("4q", monotonic * 10**9, wall * 10**9, 0, 0))
         with (folder / "clock").open("r+b") as file:
             self._clock = memoryview(mmap.mmap(file.fileno(), 0)).cast("q")

@@ -65,7 +65,8 @@ def pin_checkpoints(checkpoints: Any, count_ms: int) -> None:
 
     At their usual interval, checkpoints drift into the next count, which then pays for the previous load's writes.
     """
-    is_due, origin = checkpoints.is_due, time.monotonic()
+    is_due = checkpoints.is_due
+    origin = time.monotonic()
 
     def is_due_after_load(self: Any, applied: int, *, immediately: bool = False) -> Any:
         ms_into_count = round((time.monotonic() - origin) * 1000) % count_ms
@@ -84,7 +85,8 @@ def trace_bytecodes(file_prefix: str) -> None:
         if event == "opcode":
             counts[frame.f_code] += 1
         elif event == "call":
-            frame.f_trace_opcodes, frame.f_trace_lines = True, False
+            frame.f_trace_opcodes = True
+            frame.f_trace_lines = False
         return trace
 
     def begin(*_: object) -> None:

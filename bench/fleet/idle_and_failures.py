@@ -22,7 +22,8 @@ QUEUES: Final = [f"fleet-{number}" for number in range(10)]
 #: The default lease of a worker's jobs.
 LEASE_SECONDS: Final = 30
 #: CPU limits during and after an overload, as multiples of the normal use. Unlimited CPU would hide a retry storm.
-_STARVED, _RELIEVED = 0.1, 1.5
+_STARVED = 0.1
+_RELIEVED = 1.5
 _RECOVERY_SECONDS_MAX: Final = 5 * LEASE_SECONDS
 
 
@@ -80,19 +81,23 @@ def run(
 def _idle(nodes: cluster.Cluster, seconds: int) -> tuple[int, float]:
     """Return the number of new log entries, and the leader's CPU use in cores."""
     leader = nodes.leader()
-    before, cores = leader.metric("raftq_raft_last_index"), system_stats.cores(leader.pid, seconds)
+    before = leader.metric("raftq_raft_last_index")
+    cores = system_stats.cores(leader.pid, seconds)
     return int(leader.metric("raftq_raft_last_index") - before), cores
 
 
 def _failover(nodes: cluster.Cluster, client: Client, seconds: int) -> tuple[float, int]:
     """Kill the leader, and send 10 jobs a second. Return the slowest enqueue in ms, and the number of refusals."""
-    leader, followers, body = nodes.leader(), nodes.followers(), bodies.order(2048)
+    leader = nodes.leader()
+    followers = nodes.followers()
+    body = bodies.order(2048)
 
     def refusals() -> int:
         return int(sum(node.metric("raftq_limits_met_total", default=0) for node in followers))
 
     client.queue(QUEUES[0]).enqueue(body)
-    before, slowest = refusals(), 0.0
+    before = refusals()
+    slowest = 0.0
     os.kill(leader.pid, signal.SIGKILL)
     for number in range(10 * seconds):
         start = time.monotonic()
@@ -107,7 +112,9 @@ def _failover(nodes: cluster.Cluster, client: Client, seconds: int) -> tuple[flo
 
 def _overload(name: str, pids: Sequence[int], seconds: int, status: fleet.FleetStatus) -> Recovery:
     """Starve the processes. Then wait until all jobs have run undisturbed for as long, or for a whole lease."""
-    jobs, before, steady_seconds = status.running, status.interrupted, min(seconds, LEASE_SECONDS)
+    jobs = status.running
+    before = status.interrupted
+    steady_seconds = min(seconds, LEASE_SECONDS)
     used = {pid: system_stats.cpu_seconds(pid) for pid in pids}
     time.sleep(seconds / 2)
     cores = max(system_stats.cpu_seconds(pid) - used[pid] for pid in pids) / (seconds / 2) or 0.01
@@ -120,7 +127,8 @@ def _overload(name: str, pids: Sequence[int], seconds: int, status: fleet.FleetS
         while time.monotonic() < disturbed + steady_seconds:
             next(periods)
             if (status.running, status.interrupted) != (jobs, interrupted):
-                disturbed, interrupted = time.monotonic(), status.interrupted
+                disturbed = time.monotonic()
+                interrupted = status.interrupted
             if disturbed > ended + _RECOVERY_SECONDS_MAX:
                 raise BenchmarkError(f"the fleet has not recovered {_RECOVERY_SECONDS_MAX} s after starving {name}")
     print_progress(f"starved {name}: {interrupted - before} interruptions, steady after {disturbed - ended:.1f} s")

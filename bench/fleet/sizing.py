@@ -47,7 +47,8 @@ def run(
 
 def _measure(nodes: cluster.Cluster, status: fleet.FleetStatus, rate: int, seconds: int, disk_bytes: float) -> Row:
     print_progress(f"{rate} jobs a second")
-    leader, count = nodes.leader(), len(nodes.nodes())
+    leader = nodes.leader()
+    count = len(nodes.nodes())
 
     def totals() -> tuple[float, ...]:
         return status.completed, system_stats.cpu_seconds(leader.pid), *system_stats.device_writes(nodes.folder)
@@ -58,7 +59,8 @@ def _measure(nodes: cluster.Cluster, status: fleet.FleetStatus, rate: int, secon
         with system_stats.sampled(lambda: system_stats.anonymous_bytes([leader.pid])) as heap:
             time.sleep(seconds)
         jobs, cores, writes, written = ((now - then) / seconds for now, then in zip(totals(), before, strict=True))
-    daily_gb, backlog_gb = written / count * 86_400 / 1e9, rate * 3600 * disk_bytes / 1e9
+    daily_gb = written / count * 86_400 / 1e9
+    backlog_gb = rate * 3600 * disk_bytes / 1e9
     return rate, jobs, cores, max(heap) / 1e6, writes / count, daily_gb, backlog_gb
 
 
@@ -75,7 +77,8 @@ def _bytes_on_disk(node: cluster.Node, size: int, messages: int) -> float:
         return allocated - int(node.metric("raftq_disk_reusable_bytes"))
 
     print_progress(f"waiting messages of {size} bytes")
-    before, content = used_bytes(), {"body": bodies.ciphertext(size)}
+    before = used_bytes()
+    content = {"body": bodies.ciphertext(size)}
     with Connection(node.api_url) as connection:
         for _ in range(messages):
             connection.json("POST", f"/v1/queues/waiting-{size}/messages", content)
