@@ -103,7 +103,8 @@ async def _enqueue(request: SqsRequest, key: str, prepared: Sequence[_PreparedMe
     if reply.count != len(prepared):  # the reply to another call with this id, from before `versions.SDK_REQUESTS`
         command = commands.Enqueue(key, parts, auto_create=False)
         reply, committed = await propose(request.ctx, command, replies.Enqueued, key)
-    view, sent = None, []
+    view = None
+    sent = []
     for entry, (queue_number, priority, number, duplicate) in zip(prepared, reply.messages(), strict=True):
         enqueued_at_ms = None
         # A duplicate or a retry must get the SQS message id of the original message. That id contains the original's

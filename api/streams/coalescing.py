@@ -103,7 +103,8 @@ class CoalescedEnqueue:
             ctx, message_options.enqueue_command(ctx, ctx.queue, messages, parts, request, first.auto_create)
         )
         self.bytes = len(ctx.body)
-        self.count, self.plain_bytes = len(messages), sum([message_format.plain_blob_size(part.blob) for part in parts])
+        self.count = len(messages)
+        self.plain_bytes = sum([message_format.plain_blob_size(part.blob) for part in parts])
         self.operations = operations
         self._ctx = ctx
 
@@ -112,7 +113,8 @@ class CoalescedEnqueue:
 
         The arguments describe the stream's earlier enqueues that have no outcome yet.
         """
-        view, queue = self._ctx.node.replica.stale(), self.command.queue
+        view = self._ctx.node.replica.stale()
+        queue = self.command.queue
         settings = view.settings(queue)
         if settings is None or (settings.max_messages is None and settings.max_bytes is None):
             return False

@@ -58,7 +58,8 @@ LEASES_MAX = 16
 COALESCED_BYTES_MAX = 256 * 1024
 #: `LoopThrottle` limits the work in each iteration of the event loop. These are the costs, as fractions of one
 #: throttled call, of dispatching one operation, and of each of its messages or receipts.
-_OPERATION_WEIGHT, _MESSAGE_WEIGHT = 0.1, 0.01
+_OPERATION_WEIGHT = 0.1
+_MESSAGE_WEIGHT = 0.01
 
 _HANDLERS: dict[type[Any], Handler] = {
     frames.Lease: leases.lease,
@@ -109,7 +110,8 @@ class Stream(StreamWriter):
     async def serve(self) -> None:
         """Run the stream's reader and writer, and return when the stream has closed."""
         self.open_sockets.add(self)
-        reader, writer = self.run(self._read()), self.run(self.write())
+        reader = self.run(self._read())
+        writer = self.run(self.write())
         try:
             if self.node.stopping:
                 self.stop()
@@ -194,7 +196,8 @@ class Stream(StreamWriter):
     # Operations that are coalesced: enqueues and settlements
 
     def _propose_pending(self) -> None:
-        operations, self._pending = self._pending, []
+        operations = self._pending
+        self._pending = []
         self._pending_key = None
         self._pending_count = self._pending_bytes = 0
         if operations:

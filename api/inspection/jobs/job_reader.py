@@ -67,7 +67,8 @@ class JobReader:
 
     async def finished(self, key: str, **conditions: Any) -> FinishedPage:
         """Return finished jobs of a queue or partition. `conditions` are fields of `Query`."""
-        ctx, archive = self._ctx, self._ctx.shared.archive
+        ctx = self._ctx
+        archive = self._ctx.shared.archive
         assert archive is not None
         view = ctx.node.replica.stale()
         whole, partition = archived_name(view, key)

@@ -42,7 +42,8 @@ def _without_grant(ctx: RequestContext, messages: Iterable[MessageRequest]) -> l
 
     Invalid names are skipped, because the handler refuses them.
     """
-    batches, pending = set[str](), list(messages)
+    batches = set[str]()
+    pending = list(messages)
     for message in pending:
         if message.batch is not None:
             batches.add(message.batch)
@@ -58,7 +59,8 @@ def _without_grant(ctx: RequestContext, messages: Iterable[MessageRequest]) -> l
 
 
 def _require_worker(ctx: RequestContext, view: View, batches: list[str]) -> None:
-    token, namespace = ctx.token, identifiers.namespace()
+    token = ctx.token
+    namespace = identifiers.namespace()
     assert token is not None
     refused = set[str]()
     for batch in batches:

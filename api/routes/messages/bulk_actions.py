@@ -145,7 +145,9 @@ async def _propose_in_chunks(ctx: RequestContext, full_command: commands.ManageM
 
     Return one status byte for each message.
     """
-    rest, request, results = full_command.messages, full_command.request, b""
+    rest = full_command.messages
+    request = full_command.request
+    results = b""
     sizes = await _record_sizes(ctx, full_command.queue, rest)
     while rest:
         count = max(bisect_right([*accumulate(sizes[len(results) :])], _READ_BYTES_MAX), 1)
@@ -201,7 +203,8 @@ async def end(ctx: RequestContext) -> Response:
     view = await linearizable_view(ctx)
     partitions = require_queue(view, ctx.queue).partitions
     queues = [ctx.queue] if partitions is None else [f"{ctx.queue}.{index}" for index in range(partitions)]
-    last_lease, ended = view.last_lease, list[str]()
+    last_lease = view.last_lease
+    ended = list[str]()
     ctx.leader_wait_seconds = leader_retries.LEADER_WAIT_SECONDS
     with ctx.shared.scanner.permit(ctx):
         for queue in queues:
@@ -230,7 +233,8 @@ async def _release_matching(
 
     Raises ReplicaError or Problem.
     """
-    replica, cursor = ctx.node.replica, None
+    replica = ctx.node.replica
+    cursor = None
 
     def read() -> tuple[int, list[LeasedMessage], str | None]:
         view = replica.stale()

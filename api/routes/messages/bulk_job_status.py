@@ -89,7 +89,8 @@ def _job_state(ctx: RequestContext, message_id: str, position: MessagePosition) 
     state = view.state_of(position)
     if state is None:
         return JobState(id=message_id, state="unknown"), 0
-    job, record = JobState(id=message_id, state=state), view.job(position)
+    job = JobState(id=message_id, state=state)
+    record = view.job(position)
     if record is not None:
         job.progress = message_content.response_value(record.progress, ctx.response_type)
         job.cancelled = record.cancelled

@@ -44,7 +44,8 @@ async def put(ctx: RequestContext) -> Response:
     body = await ctx.read(ctx.node.limits.body_bytes)
     kind = message_format.BINARY
     if media == JSON:
-        body, kind = await run_in_steps(value_conversion.json_text(body)), message_format.JSON
+        body = await run_in_steps(value_conversion.json_text(body))
+        kind = message_format.JSON
         message_content.check_size(body, "body", ctx.node.limits)  # converting to UTF-8 may have enlarged the body
     parts = compressed_parts(ctx, [MessageRequest()], [message_format.pack_message(body, kind=kind)])
     reply, _ = await propose(ctx, commands.Enqueue(queue, parts), replies.Enqueued, queue)
@@ -72,7 +73,8 @@ async def take_one(ctx: RequestContext) -> Response:
     )
     if committed is None or not committed.details:
         return Response(status=204, content_type="")
-    reply, [delivery] = committed.reply, committed.details
+    reply = committed.reply
+    [delivery] = committed.details
     headers = [
         ("Raftq-Id", identifiers.message_id(reply.queue_number, delivery.priority, delivery.number)),
         ("Raftq-Deliveries", str(delivery.deliveries)),

@@ -83,7 +83,10 @@ def _check_order(view: View, key: str, original: UnpackedMessage) -> None:
 
 async def _content(ctx: RequestContext, original: UnpackedMessage, payload: EditMessageRequest) -> bytes:
     """Return the packed body, attributes and group key of the copy. Raises Problem 413 or 422."""
-    body, kind, attributes, group = original.body, original.kind, original.attributes, original.group
+    body = original.body
+    kind = original.kind
+    attributes = original.attributes
+    group = original.group
     if len(payload.body) or payload.encoding is not None:
         message = MessageRequest(body=payload.body, encoding=payload.encoding)
         await value_conversion.convert_in_steps([message], ctx.content_type)

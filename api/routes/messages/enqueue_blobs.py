@@ -57,7 +57,8 @@ def split_into_parts(
     if sender is not None:
         packed = message_format.with_sender(packed, sender)
     if len(messages) == 1 or _fits(packed):
-        priority, delay = messages[0].priority, messages[0].delay_seconds
+        priority = messages[0].priority
+        delay = messages[0].delay_seconds
         for item in messages:
             if item.priority != priority or item.delay_seconds != delay:
                 break
@@ -65,7 +66,8 @@ def split_into_parts(
                 break
         else:
             return [EnqueuePart(priority, _delay_ms(delay), message_format.pack_plain(packed))]
-    dedup_ids, replace_keys = _ids(messages, "dedup_id"), _ids(messages, "replace_key")
+    dedup_ids = _ids(messages, "dedup_id")
+    replace_keys = _ids(messages, "replace_key")
     blobs = [positions for group in _groups(messages) for positions in _split(group, packed)]
     return [
         EnqueuePart(

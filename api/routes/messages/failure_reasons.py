@@ -131,7 +131,10 @@ async def of_queue(ctx: RequestContext) -> Response:
     failure: the newest of a dead-letter queue, and the oldest of another queue. Reasons that differ only in ids, times
     and other numbers count as one, but status codes and error codes tell them apart. With `origin`, count only dead
     letters of that queue."""
-    queue, replica, scanner, origin = ctx.queue, ctx.node.replica, ctx.shared.scanner, origin_parameter(ctx)
+    queue = ctx.queue
+    replica = ctx.node.replica
+    scanner = ctx.shared.scanner
+    origin = origin_parameter(ctx)
 
     def view() -> View:
         view = replica.stale()
@@ -219,7 +222,8 @@ async def count_reasons(
     if result.newest:
         reasons.reverse()
     reasons.sort(key=lambda reason: (-reason.count, reason.first_at_ms))
-    result.reasons, result.unlisted = reasons[:REASONS_MAX], sum(reason.count for reason in reasons[REASONS_MAX:])
+    result.reasons = reasons[:REASONS_MAX]
+    result.unlisted = sum(reason.count for reason in reasons[REASONS_MAX:])
     return result
 
 

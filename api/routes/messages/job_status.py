@@ -155,7 +155,8 @@ async def _live_status(
     body = await _body_fields(ctx, live.data)
     view = ctx.node.replica.stale()
     fields = structs.asdict(message_responses.peeked_message(view, position[0], live, ctx.response_type, body))
-    job, batch = view.job(position), view.batch_of(position)
+    job = view.job(position)
+    batch = view.batch_of(position)
     progress = message_content.response_value(job.progress if job else b"", ctx.response_type)
     cancelled = job is not None and job.cancelled
     status = MessageStatus(**{**fields, "id": message_id}, progress=progress, cancelled=cancelled)

@@ -28,7 +28,8 @@ STEP_BYTES = 128 * 1024
 
 #: The keys of a large JSON object are spread over `_SHARDS` dicts. After freeing a dict with more than `_KEYS_PER_STEP`
 #: keys, the conversion yields to the event loop.
-_SHARDS, _KEYS_PER_STEP = 64, 1000
+_SHARDS = 64
+_KEYS_PER_STEP = 1000
 
 #: Pattern for the characters of a JSON string, without the closing quote. Each repeated group ends with `|(?!)`, which
 #: never matches. Without it, Python before 3.11.5 keeps the position at which the last repetition has failed.
@@ -57,7 +58,8 @@ class BodyConverter:
 
     def __init__(self, response_type: str, *, keeps_text: bool = False) -> None:
         """With `keeps_text`, a msgpack response has the stored text of all but small JSON bodies."""
-        self._response_type, self._keeps_text = response_type, keeps_text
+        self._response_type = response_type
+        self._keeps_text = keeps_text
         #: Total size of the messages since the last yield.
         self._bytes = 0
 
@@ -156,13 +158,17 @@ def _convert(text: bytes, offset: int, output: list[bytes]) -> Steps[int]:
     `offset` is just after its opening bracket. Return the offset just after its closing bracket.
     """
     keys = _DuplicateKeyTracker() if text[offset - 1] == ord("{") else None
-    header, count = len(output), 0
+    header = len(output)
+    count = 0
     output.append(b"")
     delimiter = b","
     while delimiter not in b"]}":
         end = yield from next_split(text, offset)
-        chunk, delimiter, offset = text[offset:end], text[end : end + 1], end + 1
-        index, value = len(output), None
+        chunk = text[offset:end]
+        delimiter = text[end : end + 1]
+        offset = end + 1
+        index = len(output)
+        value = None
         if delimiter in b"[{":
             if keys is not None:
                 value = [msgspec.json.decode(chunk[: chunk.rindex(b":")])]

@@ -21,7 +21,8 @@ STEP_BYTES = 64 * 1024
 _raw_decoder = msgspec.msgpack.Decoder(msgspec.Raw)
 _TRAILING_BYTES = re.compile(r"trailing characters \(byte (\d+)\)")
 #: The msgpack type bytes of array 32 and map 32.
-_ARRAY, _MAP = b"\xdd", b"\xdf"
+_ARRAY = b"\xdd"
+_MAP = b"\xdf"
 
 
 class UnstorableValue(ValueError):
@@ -95,7 +96,8 @@ def _convert(data: bytes, offset: int, output: list[bytes]) -> Steps[int]:
         end = _value_end(data, offset)
         yield from _convert_scalar(data[offset:end], output)
         return end
-    offset, count = start, left
+    offset = start
+    count = left
     output.append(b"{" if is_map else b"[")
     while left:
         count, end = _children_in_step(data, offset, min(count, left), is_map=is_map)

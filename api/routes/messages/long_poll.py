@@ -40,7 +40,8 @@ class LongPoll:
 
         Meanwhile, the request counts against the limit on long polls, instead of the limit on requests in flight.
         """
-        ctx, waiter = self._ctx, self._waiter
+        ctx = self._ctx
+        waiter = self._waiter
         wait_seconds = self._request.wait_seconds
         waits = ctx.shared.admission.long_polls
         if wait_seconds and not waits.try_acquire(ctx.client):
@@ -64,7 +65,8 @@ class LongPoll:
                     waits.release(ctx.client)
 
     async def _poll(self) -> Committed | None:
-        ctx, waiter = self._ctx, self._waiter
+        ctx = self._ctx
+        waiter = self._waiter
         command = self._request.command
         if self._can_wait_without_read():
             await ctx.shared.waiters.wait(waiter, self._deadline)
@@ -98,7 +100,8 @@ class LongPoll:
 
         Waiting tells the client nothing, so it needs no confirmation. A leader that is deposed wakes its polls.
         """
-        ctx, request = self._ctx, self._request
+        ctx = self._ctx
+        request = self._request
         replica = ctx.node.replica
         if (
             not request.wait_seconds
@@ -122,7 +125,8 @@ class LongPoll:
         return committed if committed.reply.ranges else None
 
     async def _lease_early(self) -> Committed | None:
-        ctx, command = self._ctx, self._request.command
+        ctx = self._ctx
+        command = self._request.command
         self._waiter.is_early = False
         auth.check_token_still_valid(ctx)
         try:

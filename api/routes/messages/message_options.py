@@ -174,7 +174,8 @@ async def confirm_version_for(ctx: RequestContext, messages: Sequence[MessageReq
     """Refresh the cached state machine version if one of these messages or of their follow-ups has `when` or
     `wait_for`, which only newer versions support. Raises like `confirm_version`.
     """
-    pending, version = list(messages), 0
+    pending = list(messages)
+    version = 0
     for message in pending:
         if message.wait_for is not None:
             version = commands.Waits.since

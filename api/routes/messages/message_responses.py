@@ -140,7 +140,10 @@ def leased_json(reply: Leased, receipt_prefix: bytes, messages: Sequence[Deliver
     if len(messages) == 1 and (text := _single_json(reply, receipt_prefix, messages[0])):
         return [text]
     fragments: list[bytes | memoryview] = []
-    last, template, plain, has_extra_fields = None, b"", b"", False
+    last = None
+    template = b""
+    plain = b""
+    has_extra_fields = False
     # The bytes that precede the body in the previous stored message. Most messages of a lease have the same ones.
     head = message_format.PLAIN_JSON
     for slot, message in enumerate(messages):
@@ -148,7 +151,8 @@ def leased_json(reply: Leased, receipt_prefix: bytes, messages: Sequence[Deliver
             continue
         shared = replace(message, number=0, data=b"")
         if shared != last:
-            last, has_extra_fields = shared, _has_extra_fields(message)
+            last = shared
+            has_extra_fields = _has_extra_fields(message)
             ids = reply.queue_number, message.priority, receipt_prefix, reply.lease_id
             counts = message.priority, message.deliveries, message.failures, message.enqueued_at_ms
             template = _TEMPLATE % (*ids, *counts, reply.deadline_ms)

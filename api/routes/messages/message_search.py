@@ -41,7 +41,8 @@ STATES = ("ready", "delayed", "leased", "any")
 #: In a search across queues, the number of messages searched in one queue before moving on to the next.
 _MESSAGES_PER_QUEUE_MAX = 1000
 #: A page ends after reading this many records, even if it has no matches: for one queue, and for a whole namespace.
-_QUEUE_PAGE_RECORDS_MAX, _NAMESPACE_PAGE_RECORDS_MAX = 200 * RECORDS_PER_STEP, 50 * RECORDS_PER_STEP
+_QUEUE_PAGE_RECORDS_MAX = 200 * RECORDS_PER_STEP
+_NAMESPACE_PAGE_RECORDS_MAX = 50 * RECORDS_PER_STEP
 #: Searching this many bytes for a text counts as reading one record. Otherwise a page of large messages would take
 #: longer than a client waits for it.
 _TEXT_BYTES_PER_RECORD = 2048
@@ -87,7 +88,8 @@ async def peek(ctx: RequestContext) -> Response:
     `state=leased`. With `state=any`, `wait` delays the response until the queue has a message after the cursor.
     `newest=true` begins with the newest message, and needs the state `ready` or `any`. Its pages may be empty too.
     """  # noqa: E501 - the route cannot be wrapped
-    queue, replica = ctx.queue, ctx.node.replica
+    queue = ctx.queue
+    replica = ctx.node.replica
     state = ctx.query.get("state", "ready")
     if state not in STATES:
         raise problems.invalid("query.state", f"give one of {', '.join(STATES)}")
@@ -216,9 +218,12 @@ class _Page:
 
     def __init__(self, ctx: RequestContext, limit: int, records: int, *, newest: bool = False) -> None:
         self._newest = newest
-        self._ctx, self._matcher = ctx, _Matcher(ctx)
+        self._ctx = ctx
+        self._matcher = _Matcher(ctx)
         #: Remaining budget: messages and bytes that still fit into the response, and records that may still be read.
-        self._messages_left, self._bytes_left, self._records_left = limit, PAGE_BYTES_MAX, records
+        self._messages_left = limit
+        self._bytes_left = PAGE_BYTES_MAX
+        self._records_left = records
         #: True if the request has no search conditions, so that every message matches.
         self.matches_all = self._matcher.matches_all
 
@@ -276,7 +281,8 @@ class _NamespacePage(_Page):
         self.cursor: str | None = None
 
     def may_read(self, key: str) -> bool:
-        (namespace, name), token = identifiers.split_key(key), self._ctx.token
+        namespace, name = identifiers.split_key(key)
+        token = self._ctx.token
         is_readable = token is None or grants.allows(self._ctx.node, token, "read", namespace, name)
         return is_readable and namespace == self._namespace
 
@@ -303,7 +309,8 @@ class _NamespacePage(_Page):
     def _read_queue(self, queue: QueueCounters) -> Iterator[int]:
         result = _QueueHits(queue.key)
         self.hits.append(result)
-        seen, count = 0, sum(queue.values[: len(COUNTS) - 1])
+        seen = 0
+        count = sum(queue.values[: len(COUNTS) - 1])
         cursor: str | None = None
         while seen < min(count, _MESSAGES_PER_QUEUE_MAX) and not self.is_full:
             try:
@@ -327,7 +334,9 @@ class _Matcher:
     """
 
     def __init__(self, ctx: RequestContext) -> None:
-        text, filter_text, reason = ctx.query.get("text", ""), ctx.query.get("filter", "{}"), ctx.query.get("reason")
+        text = ctx.query.get("text", "")
+        filter_text = ctx.query.get("filter", "{}")
+        reason = ctx.query.get("reason")
         if reason is not None and not 0 < len(reason.encode("utf-8", "replace")) <= REASON_BYTES_MAX:
             raise problems.invalid("query.reason", f"give 1 to {REASON_BYTES_MAX:,} bytes of text")
         self._search = text_search.TextSearch(tuple(search_forms(text))) if text else None
@@ -345,7 +354,8 @@ class _Matcher:
             identifiers.checked_id(f"query.{name}", ctx.query[name]) if name in ctx.query else None
             for name in ("group", "batch")
         )
-        self._worker, self._origin = ctx.query.get("worker"), failure_reasons.origin_parameter(ctx)
+        self._worker = ctx.query.get("worker")
+        self._origin = failure_reasons.origin_parameter(ctx)
         self.has_text = bool(text)
         self.matches_all = self._filter.matches_all and not (
             text or reason or self._group or self._batch or self._worker or self._origin

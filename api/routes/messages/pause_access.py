@@ -37,11 +37,13 @@ def delay_instead(payload: R) -> R:
 
 
 def _may_pause(ctx: RequestContext, queue: str) -> bool:
-    token, name = ctx.token, identifiers.queue_name(queue)
+    token = ctx.token
+    name = identifiers.queue_name(queue)
     whole, _, number = name.rpartition(".")
     if token is None or not (whole and number.isdecimal()) or grants.partitioned_name(token, "consume", name):
         return True
-    view, namespace = ctx.node.replica.stale(), queue.partition("/")[0]
+    view = ctx.node.replica.stale()
+    namespace = queue.partition("/")[0]
     if view.queue(queue) is None:
         return False  # this node is behind, and cannot tell whether the queue is a partition
     partitions = [f"{whole}.{offset}" for offset in range(view.partitions(f"{namespace}/{whole}") or 0)]

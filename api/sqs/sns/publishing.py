@@ -133,36 +133,37 @@ async def _publish(request: SqsRequest, topic: str, messages: Sequence[_Message]
 
     As on AWS, one invalid message fails the whole request.
     """
-    view, idempotency_key = await _view_for_publish(request, topic, messages), request.idempotency_key()
+    view = await _view_for_publish(request, topic, messages)
+    idempotency_key = request.idempotency_key()
     # Derive the message ids from the idempotency key, so that all retries of an SDK request return the same ids.
     ids = _message_ids(request.invocation + request.content_hash or uuid4().hex, len(messages))
-    metadata, now_ms = view.topic_metadata(topic), time.time_ns() // 1_000_000
+    metadata = view.topic_metadata(topic)
+    now_ms = time.time_ns() // 1_000_000
     _check_size(messages, metadata)
     strips_raw_copies = view.version >= commands.PublishStripped.since
-    options, packed, filter_values = [], [], {}
+    options = []
+    packed = []
+    filter_values = {}
     for index, (item, message_id) in enumerate(zip(messages, ids, strict=True)):
         entry = "" if isinstance(item, PublishInput) else f"publishBatchRequestEntries.{index + 1}.member."
-        text, attributes = (
-            _message_text(item),
-            message_attributes.validate(item.MessageAttributes, f"{entry}messageAttributes"),
-        )
+        text = _message_text(item)
+        attributes = message_attributes.validate(item.MessageAttributes, f"{entry}messageAttributes")
         if len((item.MessageGroupId or "").encode()) > _GROUP_BYTES_MAX:
             raise invalid_parameter(f"MessageGroupId Reason: it is longer than {_GROUP_BYTES_MAX} bytes")
         # Only a FIFO topic deduplicates. AWS refuses a dedup id for a standard topic, but raftq accepts the id and
         # never drops a message because of it.
         dedup_id = _dedup_id(item, metadata) if topic.endswith(FIFO_SUFFIX) else None
         visible_dedup_id = dedup_id or item.MessageDeduplicationId or ""
-        extras, name, subject = (
-            message_codec.SqsExtras(dedup_id=visible_dedup_id),
-            identifiers.queue_name(topic),
-            item.Subject or "",
-        )
+        extras = message_codec.SqsExtras(dedup_id=visible_dedup_id)
+        name = identifiers.queue_name(topic)
+        subject = item.Subject or ""
         extras.trace = request.ctx.request.headers.get("X-Amzn-Trace-Id", "")
         notification = None
         if strips_raw_copies:
             notification = message_codec.Notification(name, subject, message_id, now_ms)
         else:  # older nodes read topic and subject only from the SQS extras
-            extras.topic, extras.subject = name, subject
+            extras.topic = name
+            extras.subject = subject
         packed.append(message_codec.encode(text, attributes, item.MessageGroupId or "", extras, notification))
         if typed := message_attributes.filter_values(attributes, extras):
             filter_values[index] = typed
