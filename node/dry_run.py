@@ -171,10 +171,12 @@ class _Request(RequestContext):
     disconnected = False
 
     def __init__(self, node: DryRun, method: str, target: str, body: bytes) -> None:
-        state, connection = WriteState(cast("Node", node)), cast("ClientConnection", _NoConnection())
+        state = WriteState(cast("Node", node))
+        connection = cast("ClientConnection", _NoConnection())
         state.version = VERSION_MAX
         state.admission.large_commands = _OpenGate()
-        head, headers = CommonHead(method, target, keep_alive=False), CIMultiDictProxy(CIMultiDict[str]())
+        head = CommonHead(method, target, keep_alive=False)
+        headers = CIMultiDictProxy(CIMultiDict[str]())
         request = BufferedRequest(connection, head, body, method, target, headers, len(body), keep_alive=False)
         super().__init__(cast("SharedState", state), connection, request)
         self.arrived_at = 0.0

@@ -51,7 +51,9 @@ class Node:
     """A running node: storage, replica and HTTP API. Implements `api.interfaces.Node`."""
 
     def __init__(self, config: Config, environment: Environment, identity: Identity, security: Security) -> None:
-        self.config, self.environment, self.security = config, environment, security
+        self.config = config
+        self.environment = environment
+        self.security = security
         self._bootstraps_alone = second_cluster.can_start_alone(config)
         self.version = raftq.__version__
         self.limits = _limits(config, resource.getrlimit(resource.RLIMIT_NOFILE)[0])
@@ -62,7 +64,8 @@ class Node:
         self.leaders_met = 0
         #: Future whose result is the fatal error, if the node fails.
         self.failed: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
-        self.folder, self._node_uuid = environment.folder, identity.node_uuid
+        self.folder = environment.folder
+        self._node_uuid = identity.node_uuid
         self._role = "follower"
         self._leader: str | None = None
         self._api = Api(self)
@@ -93,7 +96,8 @@ class Node:
         self._first_tokens = first_token.FirstTokens(self, self._api.shared.activity.add)
         self._api.shared.is_first_token_pending = self._first_tokens.is_pending
         members = self._api.shared.members
-        members.own, members.on_report = self._report, self._old_site.on_report
+        members.own = self._report
+        members.on_report = self._old_site.on_report
         self.replica.fail_if_folder_is_empty()
         self._background_tasks: list[asyncio.Future[None]] = []
         self._backups = Backups(environment.folder, self.replica.backup, self.replica.stream_backup, self._spare_bytes)
@@ -222,7 +226,8 @@ class Node:
             self.leaders_met += 1
             self._api.shared.members.poll_soon()
             _log.info("ready" if self.leaders_met == 1 else "new leader", leader=leader, term=term, role=role)
-        self._role, self._leader = role, leader
+        self._role = role
+        self._leader = leader
         self._api.shared.has_lost_files = self.replica.has_lost_files
         self._api.on_role(role, leader, term)
 

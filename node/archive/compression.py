@@ -13,7 +13,8 @@ _ZLIB_START: Final = b"\x78"
 _LEVEL: Final = 1
 _PAYLOAD_BYTES_MIN: Final = 1024
 #: Encrypted bodies take the most time and gain little, so a sample must first shrink to this share of its size.
-_SAMPLE_BYTES, _SAMPLE_SHARE_MAX = 4096, 0.7
+_SAMPLE_BYTES = 4096
+_SAMPLE_SHARE_MAX = 0.7
 
 
 def compress(payload: bytes) -> bytes:

@@ -42,11 +42,13 @@ from raftq.queues.views.text_search import search_for
 _WORK_MAX: Final = 32 << 20
 _RESULT_BYTES: Final = 2 << 20
 #: The work of reading a chunk or the head of a chunk, and of testing one message.
-_CHUNK_WORK, _MESSAGE_WORK = 2048, 1024
+_CHUNK_WORK = 2048
+_MESSAGE_WORK = 1024
 #: Searching a byte for a text is this many times the work of reading it.
 _SEARCH_WORK: Final = 4
 #: The lists of chunks of full files stay in memory up to these limits. Those of the file that was read last always do.
-_CACHED_SEGMENTS, _CACHED_CHUNKS = 6, 25_000
+_CACHED_SEGMENTS = 6
+_CACHED_CHUNKS = 25_000
 
 _DECODERS: Final[dict[int, Callable[[bytes], Sequence[Record]]]] = {
     FINISHED: msgspec.msgpack.Decoder(list[KeyedCopy]).decode,
@@ -82,7 +84,8 @@ class Scanner:
         return Result(is_unreadable=True) if has_holes else result
 
     def _collect(self, query: Query) -> Result:
-        result, size = Result(), 0
+        result = Result()
+        size = 0
         series = [self._items(query, Series(kind, query.queue)) for kind in query.kinds]
         for position, item in merge(*series, key=itemgetter(0), reverse=query.newest_first):
             if item is not None:
@@ -98,7 +101,8 @@ class Scanner:
         """Yield the matching items in the query's order. Between chunks, yield positions without an item."""
         step = -1 if query.newest_first else 1
         for segment in self._store.segments[stream_of(series.kind)][::step]:
-            first, last = (segment.span.after + 1, 0), (segment.span.last, AFTER_ENTRY - 1)
+            first = (segment.span.after + 1, 0)
+            last = (segment.span.last, AFTER_ENTRY - 1)
             if last <= query.low or query.high <= first:
                 continue
             try:
@@ -137,7 +141,8 @@ class Scanner:
         was_cached = segment.chunks is not None
         chunks = segment.chunks_of(series, file)
         if not was_cached:
-            count, cached = sum(map(len, (segment.chunks or {}).values())), self._cached
+            count = sum(map(len, (segment.chunks or {}).values()))
+            cached = self._cached
             self.work += _CHUNK_WORK * count
             while cached and (len(cached) >= _CACHED_SEGMENTS or sum([n for _, n in cached]) + count > _CACHED_CHUNKS):
                 cached.popleft()[0].drop_chunks()

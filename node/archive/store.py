@@ -74,7 +74,10 @@ class Store:
         if not budget.seconds:
             with suppress(OSError, ValueError):
                 budget = budget._replace(seconds=float((folder / _SECONDS_FILE).read_text()))
-        self._folder, self._budget, self._free_bytes, self._wall = folder, budget, free_bytes, wall
+        self._folder = folder
+        self._budget = budget
+        self._free_bytes = free_bytes
+        self._wall = wall
         self._bytes_max = {FINISHED: budget.finished_bytes, PURGED: budget.purged_bytes}
         #: The files of each stream, the oldest first. A list is replaced and never modified, for the reading threads.
         self.segments: dict[int, list[Segment]] = {stream: self._load(name) for stream, name in _STREAM_NAMES.items()}
@@ -83,9 +86,11 @@ class Store:
         found = []
         for path in sorted(self._folder.glob(f"{name}-*{SUFFIX}")):
             try:
-                segment, cause = Segment.load(path), "its header is damaged"
+                segment = Segment.load(path)
+                cause = "its header is damaged"
             except OSError as error:
-                segment, cause = None, str(error)
+                segment = None
+                cause = str(error)
             if segment is not None:
                 found.append(segment)
                 continue
@@ -229,7 +234,8 @@ def _chunks(batch: Batch, stream: int, forgotten: Mapping[str, Forgotten]) -> It
             size += RECORD_BYTES + len(record.block) if isinstance(record, Messages) else RECORD_BYTES
             if end == len(kept) or (size >= _CHUNK_BYTES and kept[end].index != record.index):
                 yield series, _describe(kept[start:end]), _encode(kept[start:end])
-                start, size = end, 0
+                start = end
+                size = 0
 
 
 def _describe(found: list[Record]) -> Chunk:

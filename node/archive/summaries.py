@@ -15,7 +15,8 @@ from xxhash import xxh3_64_intdigest
 
 from raftq.queues.archive.records import Series
 
-_FILTER_BYTES_PER_QUEUE, _FILTER_BYTES_MAX = 16, 4096
+_FILTER_BYTES_PER_QUEUE = 16
+_FILTER_BYTES_MAX = 4096
 #: An encoded `Summary`: a msgpack array of eight unsigned integers.
 _ENCODED_SUMMARY: Final = re.compile(rb"\x98(?:[\x00-\x7f]|\xcc.|\xcd.{2}|\xce.{4}|\xcf.{8}){8}", re.DOTALL)
 

@@ -417,7 +417,9 @@ def find_conflict(config: Config) -> str | None:
 
 
 def _address_conflict(config: Config) -> str | None:
-    own, url, peer = config.node_id, config.public_url, config.public_peer_address
+    own = config.node_id
+    url = config.public_url
+    peer = config.public_peer_address
     if config.join and not set(config.members) - {own}:
         return "to join, members must name at least one node of the cluster: add node=host:port"
     if config.members and own not in config.members and not config.join:
