@@ -95,7 +95,10 @@ class SecretState(NamedTuple):
     @property
     def old_fingerprint(self) -> str | None:
         """The fingerprint of the secret that the rotation retires. None outside a rotation."""
-        return None if self.stage == "single" else list(self.aws_keys)[0 if self.stage == "added" else 1]
+        if self.stage == "single":
+            return None
+        position = 0 if self.stage == "added" else 1
+        return list(self.aws_keys)[position]
 
 
 class BackupRefused(Exception):

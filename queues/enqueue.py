@@ -116,6 +116,7 @@ def count_packed(part: EnqueuePart) -> int:
 
 @handles(Enqueue, weight=weight)
 def enqueue(state: State, meta: Meta, command: Enqueue) -> tuple[Enqueued | Refused, list[Effect]]:
+    """Store all messages of the command, or refuse them all. The effects wake the long polls of the queue."""
     counts = count_per_part(command.parts)
     if 0 in counts:
         return malformed(counts), []
@@ -129,9 +130,9 @@ def enqueue(state: State, meta: Meta, command: Enqueue) -> tuple[Enqueued | Refu
     refusal = check_limits(state, meta, queue, command.parts, counts)
     if refusal is not None:
         return refusal, []
-    ready = queue.leasable
+    leasable_before = queue.leasable
     reply = store(state, meta, queue, command.parts, counts)
-    return reply, ready_effects(state, queue, ready)
+    return reply, ready_effects(state, queue, leasable_before)
 
 
 def count_per_part(parts: list[EnqueuePart]) -> list[int]:
@@ -145,7 +146,9 @@ def _count(part: EnqueuePart) -> int:
         return 0
     if part.dedup_ids is not None and len(part.dedup_ids) != count:
         return 0
-    return 0 if part.replace_keys is not None and len(part.replace_keys) != count else count
+    if part.replace_keys is not None and len(part.replace_keys) != count:
+        return 0
+    return count
 
 
 def malformed(counts: list[int]) -> Refused:
@@ -209,11 +212,16 @@ def _put_all(state: State, meta: Meta, queue: QueueRecord, part: EnqueuePart, co
     hooks = state.hooks
     first = queue.next_number
     features = hooks.by_queue[queue.number] if part.replace_keys is None else hooks.features
-    marks_by_feature = features and {
-        feature: marks for feature in features if (marks := feature.mark_new_messages(queue, part)) is not None
-    }
+    # A feature marks the messages that it has to track, for example by their group. It gives one mark or None for each.
+    marks_by_feature = {}
+    for feature in features:
+        marks = feature.mark_new_messages(queue, part)
+        if marks is not None:
+            marks_by_feature[feature] = marks
     if not marks_by_feature:
         return _put(state, meta, queue, part, part.blob, count)
+
+    # Each run of consecutive messages with equal marks becomes one block.
     messages = message_format.unpack(part.blob) if count > 1 else []
     marked = list(zip(*marks_by_feature.values(), strict=True))
     start = 0
@@ -251,7 +259,7 @@ def _put(
     """
     first = queue.next_number
     blob_size = message_format.plain_blob_size(blob)
-    size = blob_size - 4 - 4 * count
+    size = blob_size - 4 - 4 * count  # without the blob's header: its count, and four bytes for each message
     queue.next_number = first + count
     queue.enqueued += count
     queue.bytes += size
@@ -289,8 +297,10 @@ def _put_parts(
             first = _put_all(state, meta, queue, part, count)
             positions += [(part.priority, number, False) for number in range(first, first + count)]
             queue_numbers += [queue.number] * count
-    differ = any(number != queue.number for number in queue_numbers)
-    return in_request_order(parts, positions), in_request_order(parts, queue_numbers) if differ else None
+    positions = in_request_order(parts, positions)
+    if all(number == queue.number for number in queue_numbers):
+        return positions, None
+    return positions, in_request_order(parts, queue_numbers)
 
 
 def in_request_order(parts: list[EnqueuePart], items: list[Item]) -> list[Item]:
@@ -336,6 +346,10 @@ def subset(part: EnqueuePart, indexes: list[int], count: int) -> EnqueuePart:
         return part
     messages = message_format.unpack(part.blob)
     blob = message_format.pack([messages[offset] for offset in indexes])
-    dedup_ids = part.dedup_ids and [part.dedup_ids[offset] for offset in indexes]
-    replace_keys = part.replace_keys and [part.replace_keys[offset] for offset in indexes]
+    dedup_ids = part.dedup_ids
+    if dedup_ids:
+        dedup_ids = [dedup_ids[offset] for offset in indexes]
+    replace_keys = part.replace_keys
+    if replace_keys:
+        replace_keys = [replace_keys[offset] for offset in indexes]
     return EnqueuePart(part.priority, part.delay_ms, blob, None, dedup_ids, replace_keys)

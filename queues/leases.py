@@ -247,8 +247,10 @@ def weight(state: State, command: Lease) -> int:
         return 1
     name = state.partitioned.get(command.queue)
     queues = [state.queues.peek(key) for key in ([command.queue] if name is None else name.queues)]
-    ready = sum([leasable(state, queue) for queue in queues if queue is not None]) if command.max >= 4 else command.max
-    count = min(command.max, ready)
+    count = command.max
+    if count >= 4:
+        ready = sum([leasable(state, queue) for queue in queues if queue is not None])
+        count = min(count, ready)
     return 1 + count // 4 + int(count * _weight_per_message(state, command.queue))
 
 
@@ -276,6 +278,7 @@ def leasable(state: State, queue: QueueRecord, whole_groups: bool = False) -> in
 
 @handles(Lease, LeaseBy, weight=weight)
 def lease(state: State, meta: Meta, command: Lease) -> tuple[Leased | Refused, list[Effect]]:
+    """Lease the next ready messages, or ack them at once with `settle`. The reply has positions, and no bodies."""
     queue = state.queues.get_flushed(command.queue)
     if queue is None:
         return unknown_queue(command.queue), []
@@ -441,11 +444,14 @@ def _count_slots(leases: Sequence[LeaseSlots]) -> int:
 
 @handles(Ack, weight=settle_weight)
 def ack(state: State, meta: Meta, command: Ack) -> tuple[Settled | Refused, list[Effect]]:
+    """Remove the messages that the receipts still hold. The reply has DONE or GONE for each receipt."""
     queue = state.queues.get_flushed(command.queue)
     if queue is None:
         return unknown_queue(command.queue), []
     # Only through a feature can an ack make other messages leasable.
-    ready = queue.leasable if state.hooks.by_queue[queue.number] or state.hooks.pending_flush else None
+    leasable_before = None
+    if state.hooks.by_queue[queue.number] or state.hooks.pending_flush:
+        leasable_before = queue.leasable
     results = []
     for receipts in command.leases:
         lease = find(state, queue, command.queue_number, receipts)
@@ -454,7 +460,9 @@ def ack(state: State, meta: Meta, command: Ack) -> tuple[Settled | Refused, list
         else:
             results.append(_ack_slots(state, meta, queue, receipts, lease))
     state.queues.mark_changed(queue)
-    return Settled(results), [] if ready is None else ready_effects(state, queue, ready)
+    if leasable_before is None:
+        return Settled(results), []
+    return Settled(results), ready_effects(state, queue, leasable_before)
 
 
 def _results_without_record(state: State, queue: QueueRecord, queue_number: int, receipts: LeaseSlots) -> bytes:
@@ -470,7 +478,11 @@ def _results_without_record(state: State, queue: QueueRecord, queue_number: int,
 
 
 def _ack_slots(state: State, meta: Meta, queue: QueueRecord, receipts: LeaseSlots, lease: LeaseRecord) -> bytes:
-    """Like `_settle_slots`, but idempotent: a message that this lease has acked before gets DONE again."""
+    """Ack the messages that `receipts` names in one lease, and return one byte for each: DONE or GONE.
+
+    A message that this lease has acked before gets DONE again. In the bitmaps, bit i is the lease's i-th message:
+    `slots` are named by the receipts, `held` are named and still leased, and `done` are acked now or were before.
+    """
     lease_id = receipts.lease_id
     hooks = state.hooks
     is_whole = not (lease.settled or lease.acked) and receipts.slots == _SLOTS[: lease.count]
@@ -481,7 +493,11 @@ def _ack_slots(state: State, meta: Meta, queue: QueueRecord, receipts: LeaseSlot
         held = slots & ~decode_bits(lease.settled)
         done = held | decode_bits(lease.acked)
     if held:
-        worker, since_ms = (lease.worker, lease.since_ms) if type(lease) is WorkerLeaseRecord else (None, None)
+        worker = None
+        since_ms = None
+        if type(lease) is WorkerLeaseRecord:
+            worker = lease.worker
+            since_ms = lease.since_ms
         lease.acked = encode_bits(done)
         ranges = end_slots(state, queue, lease_id, lease, held)
         for observer in hooks.observers:
@@ -492,7 +508,9 @@ def _ack_slots(state: State, meta: Meta, queue: QueueRecord, receipts: LeaseSlot
         queue.acked += held.bit_count()
         if not state.open_leases:
             store_settled(state, queue.number, lease_id, lease)
-    return _DONE * len(receipts.slots) if is_whole else _results(receipts.slots, lease.count, slots, done)
+    if is_whole:
+        return _DONE * len(receipts.slots)
+    return _results(receipts.slots, lease.count, slots, done)
 
 
 def store_settled(state: State, queue_number: int, lease_id: int, lease: LeaseRecord) -> None:
@@ -740,7 +758,9 @@ def end_slots(state: State, queue: QueueRecord, lease_id: int, lease: LeaseRecor
     for feature in state.hooks.by_queue[queue.number]:
         feature.on_lease_end(queue, ranges)
     queue.leased -= slots.bit_count()
-    settled = decode_bits(lease.settled) | slots if lease.settled else slots
+    settled = slots
+    if lease.settled:
+        settled |= decode_bits(lease.settled)
     lease.settled = encode_bits(settled)
     if settled == all_slots:
         lease.ranges = []

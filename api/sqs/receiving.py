@@ -266,8 +266,8 @@ async def delete_message(request: SqsRequest, params: shapes.DeleteMessageReques
         checked = receipt_checks.with_numbers(ctx, leases[0].lease_id, leases[0].slots, [handle.number])
         return commands.Ack(key, queue_number, [checked])
 
-    results, _, _ = await settle(ctx, [handle.receipt], make)
-    if results[0] == replies.GONE and (error := await _delete_expired(request, name, handle)) is not None:
+    outcome = await settle(ctx, [handle.receipt], make)
+    if outcome.statuses[0] == replies.GONE and (error := await _delete_expired(request, name, handle)) is not None:
         raise error
 
 
@@ -324,7 +324,8 @@ async def _settle(request: SqsRequest, handles: list[ReceiptHandle], make: Settl
         return replace(make(queue_number, slots), leases=[checked(queue_number, lease) for lease in slots])
 
     receipts = list(numbers)
-    results, *_ = await settle(request.ctx, receipts, make_checked)
+    outcome = await settle(request.ctx, receipts, make_checked)
+    results = outcome.statuses
     return {receipt for receipt, result in zip(receipts, results, strict=True) if result == replies.GONE}
 
 

@@ -224,10 +224,6 @@ class JsonFormat(FrameFormat):
     def item(self, operation_id: int | str | None, kind: bytes, body: bytes) -> bytes:
         return b'{"id":%b,"%b":%b}' % (msgspec.json.encode(operation_id), kind, body)
 
-    def push(self, subscription_id: int | str, fragments: list[bytes | memoryview]) -> bytes:
-        """Like `item`, but join the body's fragments in place, so that a large message is copied once."""
-        return b"".join((b'{"id":%b,"push":' % msgspec.json.encode(subscription_id), *fragments, b"}"))
-
     def enqueued(self, operation_id: int | str, message_id: bytes, duplicate: bool, index: int) -> bytes:
         return b'{"id":%b,"answer":{"messages":[{"id":"%b","duplicate":%b}],"index":%d}}' % (
             b"%d" % operation_id if type(operation_id) is int else msgspec.json.encode(operation_id),

@@ -20,7 +20,7 @@ from raftq.api.request.reads import linearizable_view, require_queue
 from raftq.api.routes.messages import leases
 from raftq.api.routes.messages.pending_lease import PendingLease, release_undelivered
 from raftq.api.state.loop_throttle import wake
-from raftq.api.streams.frames import CREDIT_MAX, AddCredit, Extend, JsonFormat, Settlement, Subscribe, Unsubscribe
+from raftq.api.streams.frames import CREDIT_MAX, AddCredit, Extend, Settlement, Subscribe, Unsubscribe
 from raftq.api.streams.operation_context import OperationContext
 from raftq.api.streams.stream_writer import StreamWriter
 from raftq.queues import commands
@@ -207,15 +207,12 @@ class Subscriptions:
         lookahead = None
         with suppress(NotLeader):  # a snapshot is replacing the tables
             lookahead = ctx.node.replica.stale().lookahead(ctx.queue)
-        if isinstance(stream.format, JsonFormat):
-            item = stream.format.push(subscription.id, leases.json_fragments(ctx, [committed], lookahead))
-        else:
-            item = stream.format.item(
-                subscription.id, b"push", (await leases.lease_response(ctx, committed, lookahead=lookahead)).body
-            )
+        response = await leases.lease_response(ctx, committed, lookahead=lookahead)
+        item = stream.format.item(subscription.id, b"push", response.body)
         # Drop the messages, which `item` now contains in encoded form. Otherwise they would be in memory twice while a
         # slow client reads.
         committed.details = None
+        del response
         try:
             await stream.deliver(item)
         except ConnectionError:

@@ -65,6 +65,7 @@ class LongPoll:
                     waits.release(ctx.client)
 
     async def _poll(self) -> Committed | None:
+        """Repeat until the deadline: read a confirmed view, lease if it is this poll's turn, or wait to be woken."""
         ctx = self._ctx
         waiter = self._waiter
         command = self._request.command
@@ -103,12 +104,10 @@ class LongPoll:
         ctx = self._ctx
         request = self._request
         replica = ctx.node.replica
-        if (
-            not request.wait_seconds
-            or not ctx.node.leads()
-            or ctx.shared.elected_term
-            or not replica.accepts_commands()
-        ):
+        if not request.wait_seconds:
+            return False
+        is_established_leader = ctx.node.leads() and not ctx.shared.elected_term and replica.accepts_commands()
+        if not is_established_leader:
             return False
         view = replica.stale()
         try:
