@@ -23,7 +23,7 @@ import raftq
 from raftq.api.app import Api
 from raftq.api.interfaces import Backup, BackupRefused, Limits, NodeMetric, SecretState
 from raftq.api.request import advertised_urls
-from raftq.api.state.member_reports import CertificateExpiry, MemberReport
+from raftq.api.trackers.member_reports import CertificateExpiry, MemberReport
 from raftq.node import damage, listen_sockets, log_buffer, second_cluster, startup_checks
 from raftq.node.archive.archive import Archive
 from raftq.node.archive.store import Budget

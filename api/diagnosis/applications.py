@@ -13,8 +13,8 @@ from raftq.api.diagnosis.cause_types import format_time
 from raftq.api.history.version_marks import PEER_CALL as STARTS_CALL
 from raftq.api.interfaces import Node
 from raftq.api.request.peer_client import query_peers
-from raftq.api.state.consumer_records import HANDLERS_CALL, ConsumerTracker
-from raftq.api.state.worker_starts import WorkerStart, deployments
+from raftq.api.trackers.consumer_records import HANDLERS_CALL, ConsumerTracker
+from raftq.api.trackers.worker_starts import WorkerStart, deployments
 
 #: These names only add detail, so a node that hangs must not delay the diagnosis for long.
 _TIMEOUT_SECONDS = 0.5

@@ -45,17 +45,17 @@ from raftq.api.history.activity_log import ActivityLog, query_last_pauses
 from raftq.api.history.stats_history import MINUTE_MS, StatsHistory
 from raftq.api.http import identifiers
 from raftq.api.interfaces import Node
-from raftq.api.state.consumer_records import ConsumerTracker
 from raftq.api.state.incremental_scans import RECORDS_PER_STEP, Scanner
-from raftq.api.state.lease_sampler import LeaseSampler
-from raftq.api.state.member_reports import MemberReports
-from raftq.api.state.producer_records import ProducerTracker
+from raftq.api.trackers.consumer_records import ConsumerTracker
+from raftq.api.trackers.lease_sampler import LeaseSampler
+from raftq.api.trackers.member_reports import MemberReports
+from raftq.api.trackers.producer_records import ProducerTracker
 from raftq.queues.active_leases import ActiveLease
 from raftq.queues.features.batches.part_reads import PendingPart
 from raftq.queues.features.quarantine.quarantines import HOLDING_SUFFIX
 from raftq.queues.replies import BatchState
 from raftq.queues.views.diagnostics import QueueDiagnostics
-from raftq.queues.views.incidents import IncidentReads
+from raftq.queues.views.trackers.incidents import IncidentReads
 from raftq.queues.views.view import View
 from raftq.replication.replica import NotLeader
 

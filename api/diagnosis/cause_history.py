@@ -22,7 +22,7 @@ from raftq.api.diagnosis.cause_types import Cause, Finding
 from raftq.api.http import identifiers
 from raftq.api.http.response_schemas import Action
 from raftq.api.interfaces import Node
-from raftq.api.state.monitoring_file import MonitoringFile
+from raftq.api.trackers.monitoring_file import MonitoringFile
 from raftq.queues.views.view import View
 from raftq.replication.replica import ReplicaError
 

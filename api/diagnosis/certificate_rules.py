@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from raftq.api.diagnosis.cause_types import Finding, format_duration, format_time, make_finding
-from raftq.api.state.member_reports import MemberReport
+from raftq.api.trackers.member_reports import MemberReport
 
 WARNING_MS: Final = 30 * 86_400_000
 

@@ -9,7 +9,7 @@ import msgspec
 
 from raftq.api.interfaces import Node
 from raftq.api.request.peer_client import query_peers
-from raftq.api.state.consumer_records import ActivePeriod, ConsumerTracker, usual_wait
+from raftq.api.trackers.consumer_records import ActivePeriod, ConsumerTracker, usual_wait
 
 #: A node that has been unreachable for this long cannot have served a worker recently. So workers can be judged as
 #: alive or not without that node's records.

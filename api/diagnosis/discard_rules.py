@@ -8,8 +8,8 @@ from typing import Final
 
 from raftq.api.diagnosis.cause_types import Finding, format_count, format_list, format_time, make_finding, shorten
 from raftq.api.http import identifiers
-from raftq.queues.views.discards import EPISODE_GAP_MS, QueueDiscards
-from raftq.queues.views.incidents import IncidentReads
+from raftq.queues.views.trackers.discards import EPISODE_GAP_MS, QueueDiscards
+from raftq.queues.views.trackers.incidents import IncidentReads
 from raftq.queues.views.view import View
 
 SHOWN_MS: Final = 86_400_000

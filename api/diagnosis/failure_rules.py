@@ -24,7 +24,7 @@ from raftq.api.diagnosis.cause_types import (
     shorten,
 )
 from raftq.api.http import identifiers
-from raftq.queues.views.failure_streaks import (
+from raftq.queues.views.trackers.failure_streaks import (
     QUEUE_IDLE_MS,
     SPAN_MS_MIN,
     WORKER_IDLE_MS,

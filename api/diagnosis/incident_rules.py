@@ -23,11 +23,11 @@ from raftq.api.diagnosis.cause_types import (
     shorten,
 )
 from raftq.api.http import identifiers
-from raftq.queues.views.discards import QueueDiscards
-from raftq.queues.views.failure_shares import QueueShares
-from raftq.queues.views.incidents import CrashLoop, IncidentReads
-from raftq.queues.views.run_time_trends import Slowdown
-from raftq.queues.views.wait_outcomes import QueueWaits
+from raftq.queues.views.trackers.discards import QueueDiscards
+from raftq.queues.views.trackers.failure_shares import QueueShares
+from raftq.queues.views.trackers.incidents import CrashLoop, IncidentReads
+from raftq.queues.views.trackers.run_time_trends import Slowdown
+from raftq.queues.views.trackers.wait_outcomes import QueueWaits
 from raftq.requests import EXPIRED_TASK, INVALID_BODY
 
 _OTHER_HANDLERS_MAX: Final = 3

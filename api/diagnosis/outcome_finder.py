@@ -16,11 +16,11 @@ from raftq.api.diagnosis.failure_rules import FailureFacts
 from raftq.api.diagnosis.incident_rules import IncidentFacts
 from raftq.api.diagnosis.peer_discards import query_discards
 from raftq.api.interfaces import Node
-from raftq.api.state.consumer_records import ConsumerTracker
 from raftq.api.state.incremental_scans import Scanner
+from raftq.api.trackers.consumer_records import ConsumerTracker
 from raftq.queues.views.celery_queues import is_consumer_register
-from raftq.queues.views.failure_streaks import FailureReads
-from raftq.queues.views.incidents import IncidentReads
+from raftq.queues.views.trackers.failure_streaks import FailureReads
+from raftq.queues.views.trackers.incidents import IncidentReads
 
 #: Number of queues whose runs of consecutive failed jobs are examined before yielding to the event loop. The number is
 #: small because each queue may have such a run for each of 200 workers.

@@ -10,8 +10,8 @@ from msgspec.structs import replace
 
 from raftq.api.interfaces import Node
 from raftq.api.request.peer_client import query_peers
-from raftq.queues.views.discards import EPISODE_GAP_MS, QueueDiscards
-from raftq.queues.views.incidents import IncidentReads
+from raftq.queues.views.trackers.discards import EPISODE_GAP_MS, QueueDiscards
+from raftq.queues.views.trackers.incidents import IncidentReads
 
 PEER_CALL: Final = "discards"
 #: A node that hangs must not delay the diagnosis for long.

@@ -18,7 +18,7 @@ from raftq.api.http import identifiers
 from raftq.api.interfaces import Node
 from raftq.api.request.peer_client import query_peers
 from raftq.api.state.incremental_scans import Scanner
-from raftq.api.state.producer_records import SENDS_MAX, SILENCE_MS_MIN, NodeSends, ProducerTracker, Sends
+from raftq.api.trackers.producer_records import SENDS_MAX, SILENCE_MS_MIN, NodeSends, ProducerTracker, Sends
 from raftq.queues.views.celery_queues import is_consumer_register
 
 PEER_CALL: Final = "producer-sends"

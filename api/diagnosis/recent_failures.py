@@ -6,8 +6,8 @@ from typing import Final
 
 from raftq.api.http import identifiers
 from raftq.api.http.response_schemas import Count, Milliseconds, ResponseStruct
-from raftq.queues.views.failure_shares import linger_ms
-from raftq.queues.views.incidents import IncidentReads
+from raftq.queues.views.trackers.failure_shares import linger_ms
+from raftq.queues.views.trackers.incidents import IncidentReads
 from raftq.queues.views.view import View
 
 _WINDOW_MS: Final = 60_000

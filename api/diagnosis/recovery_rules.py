@@ -7,7 +7,7 @@ from typing import Final
 
 from raftq.api.diagnosis.cause_types import Finding, format_list, format_time, make_finding
 from raftq.api.diagnosis.node_rules import LEADERLESS_SECONDS
-from raftq.api.state.member_reports import MemberReport, OtherNode
+from raftq.api.trackers.member_reports import MemberReport, OtherNode
 from raftq.replication.network.wire import Recovery
 from raftq.replication.replica import Status
 

@@ -10,7 +10,7 @@ from raftq.api.diagnosis.queue_rules import format_waiting
 from raftq.api.history.stats_history import MINUTE_MS
 from raftq.api.http import identifiers
 from raftq.queues.views.diagnostics import QueueDiagnostics
-from raftq.queues.views.failure_streaks import FailureReads
+from raftq.queues.views.trackers.failure_streaks import FailureReads
 from raftq.queues.views.view import View
 
 _RELEASES_MIN: Final = 20

@@ -22,8 +22,8 @@ from raftq.api.diagnosis.worker_rules import LeaseFacts
 from raftq.api.history.stats_history import MINUTE_MS, StatsHistory
 from raftq.api.http import identifiers
 from raftq.api.interfaces import Node
-from raftq.api.state.consumer_records import ConsumerTracker
 from raftq.api.state.incremental_scans import Scanner
+from raftq.api.trackers.consumer_records import ConsumerTracker
 from raftq.queues.features.quarantine.quarantines import HOLDING_SUFFIX
 from raftq.queues.views.diagnostics import QueueDiagnostics
 from raftq.queues.views.view import View

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 from raftq.api.diagnosis.cause_types import Finding, format_duration, format_time, make_finding
-from raftq.api.state.member_reports import MemberReport
+from raftq.api.trackers.member_reports import MemberReport
 from raftq.queues.views.view import View
 
 

@@ -7,7 +7,7 @@ from typing import Final
 
 from raftq.api.diagnosis.cause_types import Finding, format_count, format_time, make_finding
 from raftq.api.diagnosis.recovery_rules import replaced_by
-from raftq.api.state.member_reports import MemberReport
+from raftq.api.trackers.member_reports import MemberReport
 from raftq.replication.replica import Status
 
 #: A cluster that grows from one node to three has two voters for a moment.

@@ -19,7 +19,7 @@ from raftq.api.diagnosis.cause_types import (
 from raftq.api.diagnosis.consumer_activity import ConsumerActivity
 from raftq.api.diagnosis.job_progress import Progress
 from raftq.api.http import identifiers
-from raftq.api.state.lease_sampler import HandlerPace
+from raftq.api.trackers.lease_sampler import HandlerPace
 from raftq.queues.active_leases import ActiveLease
 from raftq.queues.features.message_history import DeliveryAttempt
 from raftq.queues.views.view import View

@@ -21,7 +21,7 @@ from raftq.api.history.time_series import FIELDS, HOUR_MS, Resolution, Series, V
 from raftq.api.http.response_schemas import Milliseconds, ResponseStruct
 from raftq.api.interfaces import Node
 from raftq.api.state.incremental_scans import RECORDS_PER_STEP, Scanner
-from raftq.api.state.monitoring_file import MonitoringFile
+from raftq.api.trackers.monitoring_file import MonitoringFile
 from raftq.queues.counters import COUNTS, TOTALS
 from raftq.replication.replica import NotLeader
 

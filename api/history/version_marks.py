@@ -12,7 +12,7 @@ from raftq.api.http import identifiers
 from raftq.api.request import grants
 from raftq.api.request.context import RequestContext
 from raftq.api.request.peer_client import query_peers
-from raftq.api.state.worker_starts import WorkerStart, deployments
+from raftq.api.trackers.worker_starts import WorkerStart, deployments
 
 PEER_CALL: Final = "worker-starts"
 #: The deployments of one version to several queues within this time get one mark.

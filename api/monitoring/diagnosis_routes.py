@@ -37,7 +37,7 @@ from raftq.api.request.reads import local_view, require_queue
 from raftq.api.state.incremental_scans import RECORDS_PER_STEP
 from raftq.queues import commands, replies
 from raftq.queues.features.tokens import TokenRecord
-from raftq.queues.views.incidents import IncidentReads
+from raftq.queues.views.trackers.incidents import IncidentReads
 from raftq.replication.replica import ChangeRefused, NotLeader, ReplicaError
 
 #: How long a follower waits for the leader's diagnosis. The leader's first search through 100,000 queues takes minutes

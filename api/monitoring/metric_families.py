@@ -19,9 +19,9 @@ from raftq.api.diagnosis.cause_types import TEMPLATES, CauseType, Level
 from raftq.api.request.shared_state import SharedState
 from raftq.api.routes.stats import age_seconds
 from raftq.queues.commands import Ack, Enqueue, LeaseBy
-from raftq.queues.views.discards import RECENT_MINUTES
-from raftq.queues.views.incidents import IncidentReads
-from raftq.queues.views.job_timings import Timings
+from raftq.queues.views.trackers.discards import RECENT_MINUTES
+from raftq.queues.views.trackers.incidents import IncidentReads
+from raftq.queues.views.trackers.job_timings import Timings
 from raftq.replication.replica import NotLeader, Status
 from raftq.replication.stage_metrics import BOUNDS, Histogram
 

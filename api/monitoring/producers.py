@@ -13,7 +13,7 @@ from raftq.api.request import grants
 from raftq.api.request.context import RequestContext
 from raftq.api.request.peer_client import query_peers
 from raftq.api.request.shared_state import SharedState
-from raftq.api.state.producer_records import Producer
+from raftq.api.trackers.producer_records import Producer
 
 #: Maximum number of producers in one response.
 _PRODUCERS_MAX = 1_000

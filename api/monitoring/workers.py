@@ -18,8 +18,8 @@ from raftq.api.request import grants
 from raftq.api.request.context import RequestContext
 from raftq.api.request.peer_client import query_peers
 from raftq.api.request.reads import local_view, require_queue
-from raftq.api.state import consumer_records
 from raftq.api.state.incremental_scans import RECORDS_PER_STEP
+from raftq.api.trackers import consumer_records
 from raftq.queues.active_leases import ActiveLease
 
 #: Maximum number of workers in one response.

@@ -21,7 +21,7 @@ from typing import Any, Final
 import structlog
 from msgspec.structs import replace
 
-from raftq.api.state.member_reports import MemberReport, OtherNode
+from raftq.api.trackers.member_reports import MemberReport, OtherNode
 from raftq.node.old_site import records
 from raftq.replication.network.peers import Peers
 from raftq.replication.network.wire import Hello, Recovery, Refusal

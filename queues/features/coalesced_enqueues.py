@@ -1,6 +1,6 @@
 """One command for the single enqueues of several concurrent requests, which costs far less than one command for each.
 
-`api/state/coalescer.py` builds the command. It covers only the common case, in which every request is new and
+`api/coalescing/coalescer.py` builds the command. It covers only the common case, in which every request is new and
 succeeds. In any other case it is refused as a whole, and the API proposes each request's own `Enqueue`.
 
 Invariant: unless it is refused, the command has the effects and the replies of these `Enqueue` commands in their order.

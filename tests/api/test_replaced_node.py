@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from raftq.api.state.member_reports import MemberReport
+from raftq.api.trackers.member_reports import MemberReport
 from tests.api.conftest import Client
 from tests.api.diagnosis.helpers import RECOVERY, peer
 from tests.support.waiting import until

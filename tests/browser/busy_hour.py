@@ -16,7 +16,7 @@ import msgspec
 
 from raftq.api.history.stats_history import CLUSTER_RESOLUTION, QUEUE_RESOLUTION, SavedHistory
 from raftq.api.history.time_series import HOUR_MS, Resolution, Series, empty_series
-from raftq.api.state.monitoring_file import MonitoringFile
+from raftq.api.trackers.monitoring_file import MonitoringFile
 from raftq.client.models import NewMessage
 from raftq.client.sync import Client
 from tests.browser.troubles import PastCluster, make_troubles

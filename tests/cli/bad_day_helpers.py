@@ -16,7 +16,7 @@ from raftq import AsyncClient, NewMessage
 from raftq.api import queue_copy
 from raftq.api.archive import purge_cache
 from raftq.api.archive.targets import Target
-from raftq.api.state.member_reports import MemberReport
+from raftq.api.trackers.member_reports import MemberReport
 from raftq.client.connection.transport import AiohttpTransport
 from raftq.client.errors import NotFound
 from raftq.node.exit_codes import Exit

@@ -9,7 +9,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from raftq import AsyncClient, NewMessage
-from raftq.api.state.member_reports import MemberReport
+from raftq.api.trackers.member_reports import MemberReport
 from raftq.cli.backups import restore_queue, stranded_messages
 from raftq.client.connection.loop_lag import LoopLag
 from raftq.queues.features.queue_export import QueueCopy

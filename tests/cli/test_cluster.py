@@ -11,7 +11,7 @@ import click
 import msgspec
 import pytest
 
-from raftq.api.state.member_reports import MemberReport
+from raftq.api.trackers.member_reports import MemberReport
 from raftq.cli.cluster import cluster_members
 from raftq.cli.cluster.restart_safety import check_restarts
 from raftq.cli.common import copy_progress

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from raftq.api.state.member_reports import MemberReport
+from raftq.api.trackers.member_reports import MemberReport
 from raftq.cli.backups import restore_queue, stranded_messages
 from raftq.client.models import NewMessage
 from raftq.node.exit_codes import Exit

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from raftq.api.state.member_reports import MemberReport, OtherNode
+from raftq.api.trackers.member_reports import MemberReport, OtherNode
 from raftq.cli.main import run
 from raftq.common.free_ports import free_port_range
 from raftq.node.exit_codes import Fatal

@@ -21,9 +21,9 @@ from raftq.api.http.response_schemas import Action
 from raftq.api.monitoring.peer_handlers import NodeInfo
 from raftq.api.monitoring.restart_safety import Restart
 from raftq.api.monitoring.secret_status import NodeSecrets
-from raftq.api.state.consumer_records import Consumer
-from raftq.api.state.member_reports import MemberReport
-from raftq.api.state.producer_records import Producer
+from raftq.api.trackers.consumer_records import Consumer
+from raftq.api.trackers.member_reports import MemberReport
+from raftq.api.trackers.producer_records import Producer
 from raftq.queues import commands, replies
 from raftq.queues.archive.queries import Query, Result, Span
 from raftq.queues.views.view import Delivery

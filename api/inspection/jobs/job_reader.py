@@ -16,8 +16,8 @@ from raftq.api.inspection.jobs.job_rows import ListedJob, finished_job
 from raftq.api.request import grants
 from raftq.api.request.context import RequestContext
 from raftq.api.request.peer_client import query_peers
-from raftq.api.state.consumer_records import HANDLERS_CALL, KINDS_CALL
 from raftq.api.state.incremental_scans import RECORDS_PER_STEP
+from raftq.api.trackers.consumer_records import HANDLERS_CALL, KINDS_CALL
 from raftq.queues import message_format
 from raftq.queues.archive.queries import Position, Query
 from raftq.queues.archive.records import FINISHED

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from raftq import AsyncClient, NewMessage
-from raftq.api.state.member_reports import MemberReport
+from raftq.api.trackers.member_reports import MemberReport
 from raftq.client.errors import Refused
 from raftq.client.models import NextMessage
 from raftq.queues import message_format

@@ -18,7 +18,7 @@ from raftq.api.diagnosis.cause_history import (
     condense,
 )
 from raftq.api.monitoring import diagnosis_routes
-from raftq.api.state.monitoring_file import MonitoringFile
+from raftq.api.trackers.monitoring_file import MonitoringFile
 from raftq.replication.replica import PeerStatus
 from tests.api.conftest import Client, Serve
 from tests.api.fake_node import LocalNode

@@ -10,11 +10,11 @@ import pytest
 from structlog.testing import capture_logs
 
 from raftq.api.history.version_marks import PEER_CALL as STARTS_CALL
-from raftq.api.state.consumer_records import HANDLERS_CALL
+from raftq.api.trackers.consumer_records import HANDLERS_CALL
 from raftq.queues import commands
 from raftq.queues.features import signals
-from raftq.queues.views import failure_shares, observer
-from raftq.queues.views.failure_shares import FailureShares
+from raftq.queues.views.trackers import failure_shares, observer
+from raftq.queues.views.trackers.failure_shares import FailureShares
 from raftq.replication.replica import NotLeader
 from tests.api.conftest import Client, Serve
 from tests.api.diagnosis.helpers import causes_by_type as causes

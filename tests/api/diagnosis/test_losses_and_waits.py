@@ -9,7 +9,7 @@ import pytest
 
 from raftq.api.diagnosis import dead_letter_reasons, peer_discards, producer_rules
 from raftq.api.request.peer_client import PeerResponses
-from raftq.api.state.producer_records import Producer, ProducerTracker
+from raftq.api.trackers.producer_records import Producer, ProducerTracker
 from raftq.queues.expiry import Expire
 from raftq.requests import EXPIRED_TASK
 from tests.api.conftest import Client, Serve

@@ -8,8 +8,8 @@ import pytest
 from raftq.api.diagnosis import certificate_rules, node_rules, recovery_rules
 from raftq.api.diagnosis.older_nodes import ALL_TYPES, OLDER_TYPES
 from raftq.api.diagnosis.voter_rules import VoterWatch
-from raftq.api.state import member_reports
-from raftq.api.state.member_reports import CertificateExpiry, MemberReport, OtherNode
+from raftq.api.trackers import member_reports
+from raftq.api.trackers.member_reports import CertificateExpiry, MemberReport, OtherNode
 from raftq.replication.replica import ChangeRefused
 from tests.api.conftest import Client
 from tests.api.diagnosis.helpers import NOW_MS, RECOVERY, peer, status

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftq.api.state import lease_sampler
+from raftq.api.trackers import lease_sampler
 from tests.api.token_helpers import bearer, guarded
 
 JOBS = "/v1/queues/jobs"

@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from raftq.api.diagnosis import cause_finder, metrics_summary, queue_rules
 from raftq.api.diagnosis.cause_types import Finding
 from raftq.api.monitoring import diagnosis_routes, metrics
-from raftq.api.state import consumer_records
-from raftq.api.state.consumer_records import ConsumerTracker, usual_wait
+from raftq.api.trackers import consumer_records
+from raftq.api.trackers.consumer_records import ConsumerTracker, usual_wait
 from raftq.queues.commands import DefineQueueWithOptions, QueueSettings
 from raftq.queues.views.view import Delivery
 from raftq.replication.replica import OutcomeUnknown

@@ -13,7 +13,7 @@ from prometheus_client import Metric
 from prometheus_client.parser import text_string_to_metric_families
 
 from raftq.api.monitoring import metric_families, metrics
-from raftq.api.state import oldest_message
+from raftq.api.trackers import oldest_message
 from raftq.node.metrics import METRICS
 from raftq.queues import commands
 from raftq.queues.commands import Enqueue, EnqueuePart

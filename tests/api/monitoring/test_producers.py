@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raftq.api.state.producer_records import Producer, ProducerTracker
+from raftq.api.trackers.producer_records import Producer, ProducerTracker
 from tests.api.conftest import Serve
 from tests.api.token_helpers import bearer, guarded
 

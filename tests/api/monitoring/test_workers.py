@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from raftq.api.monitoring import workers
-from raftq.api.state import worker_starts
-from raftq.api.state.consumer_records import ConsumerTracker
+from raftq.api.trackers import worker_starts
+from raftq.api.trackers.consumer_records import ConsumerTracker
 from raftq.replication.replica import PeerStatus
 from tests.api.conftest import Client, Serve
 from tests.api.token_helpers import bearer, guarded

@@ -236,7 +236,7 @@ async def test_a_node_is_not_ready_while_its_leader_commits_nothing(
     client.replica.status = lambda: status
 
     async def is_ready_at(seconds: float) -> bool:
-        monkeypatch.setattr("raftq.api.state.commit_watch.monotonic", lambda: seconds)
+        monkeypatch.setattr("raftq.api.trackers.commit_watch.monotonic", lambda: seconds)
         return (await client("GET", "/readyz")).status == 200
 
     assert [await is_ready_at(0), await is_ready_at(100)] == [True, True]  # idle

@@ -7,8 +7,8 @@ from unittest.mock import patch
 
 import pytest
 
-from raftq.queues.views import job_timings
-from raftq.queues.views.job_timings import JobTimings
+from raftq.queues.views.trackers import job_timings
+from raftq.queues.views.trackers.job_timings import JobTimings
 from tests.api.conftest import Client
 from tests.api.observed_machine import restart
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raftq.queues.views.failure_streaks import FailureReads
+from raftq.queues.views.trackers.failure_streaks import FailureReads
 from tests.queues.swarm.workload import Workload
 
 

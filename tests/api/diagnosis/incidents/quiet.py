@@ -9,7 +9,7 @@ import math
 from functools import partial
 from random import Random
 
-from raftq.api.state.producer_records import Producer
+from raftq.api.trackers.producer_records import Producer
 from raftq.queues import leases, message_format, records
 from raftq.queues.enqueue_part import EnqueuePart
 from raftq.queues.features.message_options import EnqueueWithOptions

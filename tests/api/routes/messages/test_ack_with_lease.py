@@ -5,8 +5,8 @@ import asyncio
 import msgspec
 import pytest
 
+from raftq.api.coalescing.job_rounds import JobRounds
 from raftq.api.interfaces import Limits
-from raftq.api.state.job_rounds import JobRounds
 from raftq.queues import commands, versions
 from raftq.replication.replica import OutcomeUnknown, Overloaded
 from tests.api.conftest import Client, Serve

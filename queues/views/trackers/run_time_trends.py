@@ -14,8 +14,8 @@ from statistics import median
 from typing import Final, NamedTuple
 
 from raftq.queues.state import State
-from raftq.queues.views.failure_shares import linger_ms
-from raftq.queues.views.observer import QueueObserver
+from raftq.queues.views.trackers.failure_shares import linger_ms
+from raftq.queues.views.trackers.observer import QueueObserver
 
 #: A period ends when it has this length and this many samples.
 _PERIOD_MS: Final = 15_000

@@ -13,7 +13,7 @@ from raftq.queues.state import State
 from raftq.queues.typing_compat import override
 from raftq.queues.views.celery_queues import is_celery_queue
 from raftq.queues.views.handler_names import handler_of
-from raftq.queues.views.observer import QueueObserver, guarded
+from raftq.queues.views.trackers.observer import QueueObserver, guarded
 from raftq.replication.state_machine import Meta
 
 #: After this long without a discard, the counts of a queue start again.

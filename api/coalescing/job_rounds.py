@@ -16,10 +16,10 @@ from functools import partial
 from msgspec import Struct
 from msgspec.structs import replace
 
+from raftq.api.coalescing.coalescer import NO_EFFECT, REQUESTS_MAX, Coalescer, Outcome, Round, UnknownEffect
 from raftq.api.http.responses import SMALL_BYTES
 from raftq.api.interfaces import Node
 from raftq.api.state.admission import LeaseSizeEstimator
-from raftq.api.state.coalescer import NO_EFFECT, REQUESTS_MAX, Coalescer, Outcome, Round, UnknownEffect
 from raftq.queues.commands import Ack, Attempt, WorkerLease
 from raftq.queues.features.tokens import TokenRecord
 from raftq.queues.views.next_lease_estimate import Lookahead

@@ -19,8 +19,8 @@ from typing import Any, Final, Self
 
 from msgspec import Struct
 
+from raftq.api.coalescing.shared_commands import Kind
 from raftq.api.interfaces import Node
-from raftq.api.state.shared_commands import Kind
 from raftq.queues import message_format
 from raftq.queues.commands import Attempt, Guarded
 from raftq.queues.features.tokens import TokenRecord

@@ -1,6 +1,6 @@
 """Which consumers a node forgets at its limit."""
 
-from raftq.api.state.consumer_records import ConsumerTracker
+from raftq.api.trackers.consumer_records import ConsumerTracker
 
 
 def test_a_flood_of_worker_names_evicts_no_worker_of_another_queue():

@@ -9,10 +9,10 @@ from typing import NamedTuple
 from raftq.queues.features.message_history import DeliveryAttempt, MessageHistory
 from raftq.queues.reads import Reads
 from raftq.queues.records import MessagePosition
-from raftq.queues.views.discards import Discards, QueueDiscards
-from raftq.queues.views.failure_shares import CRASHES_MIN, FailureShares, QueueShares
-from raftq.queues.views.run_time_trends import RunTimeTrends, Slowdown
-from raftq.queues.views.wait_outcomes import QueueWaits, WaitOutcomes
+from raftq.queues.views.trackers.discards import Discards, QueueDiscards
+from raftq.queues.views.trackers.failure_shares import CRASHES_MIN, FailureShares, QueueShares
+from raftq.queues.views.trackers.run_time_trends import RunTimeTrends, Slowdown
+from raftq.queues.views.trackers.wait_outcomes import QueueWaits, WaitOutcomes
 
 
 class CrashLoop(NamedTuple):

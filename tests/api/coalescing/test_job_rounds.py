@@ -11,8 +11,8 @@ from raftq.api.http.responses import SMALL_BYTES
 from raftq.api.interfaces import Limits
 from raftq.queues import commands, replies
 from raftq.queues.commands import AckSingles, Grant, LeaseSingles
+from tests.api.coalescing.helpers import accepted_connections, post, send_together
 from tests.api.routes.messages.helpers import LEASE, proposed
-from tests.api.state.helpers import accepted_connections, post, send_together
 from tests.api.token_helpers import header
 from tests.support.waiting import until
 

@@ -16,7 +16,7 @@ import msgspec
 from msgspec.structs import replace
 
 from raftq.api.interfaces import Node
-from raftq.api.state.expiring_tokens import ExpiringTokens
+from raftq.api.trackers.expiring_tokens import ExpiringTokens
 from raftq.replication.network.wire import Recovery
 from raftq.replication.replica import ReplicaError
 

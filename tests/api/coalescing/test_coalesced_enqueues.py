@@ -15,9 +15,9 @@ from raftq.queues import commands, message_format
 from raftq.queues.commands import DefineQueue, Enqueue, EnqueuePart, EnqueueSingles, Grant, QueueSettings, RequestKey
 from raftq.queues.replies import Refused
 from raftq.replication.replica import NotLeader, OutcomeUnknown, Overloaded, Quarantined, TokenRefused
+from tests.api.coalescing.helpers import accepted_connections, post, send_together
 from tests.api.conftest import Client, Connect, Serve
 from tests.api.raw_http_client import Answered
-from tests.api.state.helpers import accepted_connections, post, send_together
 from tests.queues.conftest import QUEUE, blob
 from tests.support.waiting import until
 
@@ -201,7 +201,7 @@ async def trickle(client: Client, numbers: range, sender: str = "a") -> list[asy
 async def test_only_the_requests_of_a_crowd_wait_for_the_commands_in_flight(
     serve: Serve, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftq.api.state.coalescer._WAIT_SECONDS_MAX", 3600)
+    monkeypatch.setattr("raftq.api.coalescing.coalescer._WAIT_SECONDS_MAX", 3600)
     client = await started(serve)
     client.replica.gate = asyncio.Event()
     futures = await trickle(client, range(8)) + await trickle(client, range(8, 9), "another client")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftq.queues.views.run_time_trends import Trend
+from raftq.queues.views.trackers.run_time_trends import Trend
 
 
 @pytest.mark.parametrize(

@@ -8,9 +8,9 @@ from threading import Event, Thread
 import pytest
 from structlog.testing import capture_logs
 
-from raftq.api.state import monitoring_file
-from raftq.api.state.consumer_records import SavedConsumers
-from raftq.api.state.monitoring_file import MonitoringFile
+from raftq.api.trackers import monitoring_file
+from raftq.api.trackers.consumer_records import SavedConsumers
+from raftq.api.trackers.monitoring_file import MonitoringFile
 
 
 def test_a_node_that_stops_during_a_write_keeps_the_newer_data(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

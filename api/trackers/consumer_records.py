@@ -12,9 +12,9 @@ from pathlib import Path
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from raftq.api.state import worker_starts
-from raftq.api.state.monitoring_file import MonitoringFile
-from raftq.api.state.worker_starts import WorkerStart
+from raftq.api.trackers import worker_starts
+from raftq.api.trackers.monitoring_file import MonitoringFile
+from raftq.api.trackers.worker_starts import WorkerStart
 from raftq.queues.views.view import Delivery
 
 #: The peer request for `ConsumerTracker.handlers`.

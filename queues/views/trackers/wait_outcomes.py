@@ -13,8 +13,8 @@ import msgspec
 
 from raftq.queues.records import QueueRecord
 from raftq.queues.state import State
-from raftq.queues.views.failure_shares import linger_ms
-from raftq.queues.views.observer import QueueObserver, guarded
+from raftq.queues.views.trackers.failure_shares import linger_ms
+from raftq.queues.views.trackers.observer import QueueObserver, guarded
 
 #: Thresholds for the timeouts and unused signals since a signal last woke a job.
 _TIMEOUTS_MIN: Final = 5

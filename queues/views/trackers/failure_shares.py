@@ -21,7 +21,7 @@ from raftq.queues.records import MessagePosition, MessageRange, QueueRecord, dec
 from raftq.queues.state import State
 from raftq.queues.typing_compat import override
 from raftq.queues.views.handler_names import handler_of
-from raftq.queues.views.observer import QueueObserver, guarded
+from raftq.queues.views.trackers.observer import QueueObserver, guarded
 from raftq.replication.state_machine import Meta
 
 #: This many acks offset one failure: ln(20 / 2) / ln(98 / 80).

@@ -129,7 +129,7 @@ async def test_the_coalescer_is_busy_while_a_command_is_pending_and_after_a_crow
 
 
 async def test_clients_that_send_again_at_once_join_the_waiting_group(monkeypatch):
-    monkeypatch.setattr("raftq.api.state.coalescer._WAIT_SECONDS_MAX", 3600)
+    monkeypatch.setattr("raftq.api.coalescing.coalescer._WAIT_SECONDS_MAX", 3600)
     node = started()
     node.replica.gate = asyncio.Event()
     crowd = propose(node, [ENQUEUE] * 6)

@@ -11,9 +11,9 @@ from raftq.api.http import token_format
 from raftq.queues import commands, versions
 from raftq.queues.commands import AckSingles, Grant, LeaseSingles
 from raftq.replication.replica import OutcomeUnknown
+from tests.api.coalescing.helpers import accepted_connections, post, send_together
 from tests.api.conftest import Client, Connect
 from tests.api.routes.messages.helpers import LEASE, proposed
-from tests.api.state.helpers import accepted_connections, post, send_together
 from tests.support.waiting import until
 
 ACK = "/v1/queues/jobs/ack"
@@ -109,7 +109,7 @@ async def test_different_lease_times_share_no_command(client: Client, connect: C
 async def test_requests_beyond_the_byte_limit_lease_by_themselves(
     client: Client, connect: Connect, monkeypatch
 ) -> None:
-    monkeypatch.setattr("raftq.api.state.shared_commands._LEASED_BYTES_MAX", 1)
+    monkeypatch.setattr("raftq.api.coalescing.shared_commands._LEASED_BYTES_MAX", 1)
     await client.enqueue(*range(6))
     assert sorted(bodies(await send(client, connect, [request(LEASE)] * 6))) == list(range(6))
     assert proposed(client, LeaseSingles)
