@@ -141,7 +141,7 @@ def groups(queue: str) -> None:
             ]
             if has_pauses:
                 row.append(format_pause(item.pause) if item.pause else "")
-            rows.append(row)
+            rows.append(tuple(row))
         head = ("group", *counts, "waits since", "first", "worker", "since", *(["paused"] if has_pauses else []))
         print_table([head, *rows], head=True)
     else:
