@@ -60,7 +60,7 @@ def test_each_style_of_worker_is_compared_with_the_peers_that_have_it():
         for scenario in broker_comparison_jobs.SCENARIOS
     }
     result = broker_comparison_jobs.build_result(2, 3, found)
-    assert [threshold.value for threshold in result.thresholds] == [1.5, 0.5, 0.5, 0.5, 0.5]
+    assert [threshold.value for threshold in result.thresholds] == [1.5, *[0.5] * 8]
     assert "two requests per job | raftq and NATS | - | 1.50 (1.50 to 1.50) | 300 |" in result.body
     assert "one request per job | only raftq | 0.500 (0.500 to 0.500) | 1.50 (1.50 to 1.50) | 300 |" in result.body
     assert (

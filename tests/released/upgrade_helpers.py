@@ -39,12 +39,13 @@ NODES = ("n1", "n2", "n3")
 class Installation:
     """A version of raftq, as a command in a folder of its own."""
 
-    def __init__(self, source: Path, folder: Path) -> None:
+    def __init__(self, source: Path, folder: Path, python: str = sys.executable) -> None:
         folder.mkdir()
         command = folder / "raftq"
-        command.write_text(f'#!/bin/sh\nexec {shlex.quote(sys.executable)} -P -m raftq.cli "$@"\n')
+        command.write_text(f'#!/bin/sh\nexec {shlex.quote(python)} -P -m raftq.cli "$@"\n')
         command.chmod(0o700)
         self.folder = folder
+        self.command = str(command)
         self.environ = {name: value for name, value in os.environ.items() if not name.startswith("RAFTQ_")}
         self.environ |= {"PYTHONPATH": str(source / "src"), "PATH": f"{folder}{os.pathsep}{os.environ['PATH']}"}
         # Without cached bytecode, each of the many processes would spend most of its time compiling.
@@ -74,11 +75,11 @@ class Nodes:
         self._starts += 1
         flags = [*self._layout.flags[node], *self._flags, "--log-format=json"]
         log = self._folder / f"{node}-{self._starts}.log"
-        self._running[node] = spawn_node(flags, log, env=installation.environ), log
+        self._running[node] = spawn_node(flags, log, raftq=[installation.command], env=installation.environ), log
 
-    def wait_until_ready(self) -> None:
+    def wait_until_ready(self, seconds: float = 120) -> None:
         for process, log in self._running.values():
-            wait_until_ready(process, log, 120)
+            wait_until_ready(process, log, seconds)
 
     def wait_until_missed(self, node: str, by: str) -> None:
         def is_missed() -> bool:

@@ -1,0 +1,31 @@
+#!/usr/bin/env bash
+# Usage: arm64.sh FOLDER. Creates FOLDER/bin/python: Debian's Python for arm64 under qemu-user, with this checkout and
+# the wheels for arm64. Needs Debian's mmdebstrap and qemu-user-static, but no binfmt_misc.
+set -euo pipefail
+command -v mmdebstrap >/dev/null && command -v qemu-aarch64-static >/dev/null ||
+  { echo "this suite needs more packages: apt-get install mmdebstrap qemu-user-static" >&2; exit 1; }
+
+mkdir -p "$1/bin"
+folder=$(realpath "$1")
+packages=$folder/lib/python3.11/site-packages
+
+if [[ ! -d $folder/root ]]; then
+  apt-config dump | grep ^Acquire >"$folder/apt.conf"
+  rm -rf "$folder/root.new"
+  mmdebstrap --quiet --variant=extract --architectures=arm64 --aptopt="$folder/apt.conf" \
+    --include=python3,libstdc++6 bookworm "$folder/root.new"
+  mv "$folder/root.new" "$folder/root"
+fi
+
+.venv/bin/uv pip install --quiet --target "$packages" --python-version 3.11 --python-platform aarch64-manylinux_2_36 \
+  --requirements pyproject.toml --extra server --extra dev
+.venv/bin/uv pip install --quiet --target "$packages" --no-deps --editable .
+
+echo "home = $folder/root/usr/bin" >"$folder/pyvenv.cfg"
+echo "include-system-site-packages = false" >>"$folder/pyvenv.cfg"
+# With -0, this script is `sys.executable`, so child processes are emulated too.
+cat >"$folder/bin/python" <<END
+#!/bin/sh
+exec qemu-aarch64-static -cpu neoverse-n1 -L "$folder/root" -0 "$folder/bin/python" "$folder/root/usr/bin/python3.11" "\$@"
+END
+chmod +x "$folder/bin/python"
