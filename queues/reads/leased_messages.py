@@ -5,7 +5,7 @@ from __future__ import annotations
 from heapq import merge
 from typing import NamedTuple
 
-from raftq.queues import keys, records
+from raftq.queues import keys, message_format, records
 from raftq.queues.active_leases import ActiveLease, LeasedMessageInfo
 from raftq.queues.reads import peeked_message
 from raftq.queues.reads.base import PAGE_BYTES_MAX, BaseReads
@@ -110,7 +110,7 @@ class LeaseReads(BaseReads):
                 if len(found) >= limit or found_bytes >= bytes_max:
                     return found, f"{lease_id}-{slot}"
                 found.append(LeasedMessage(lease_id, slot, self._leased(queue, lease, slot, message_range, number)))
-                found_bytes += len(found[-1].message.data)
+                found_bytes += message_format.plain_size(found[-1].message.data)
         return found, None
 
     def _leased_message(

@@ -205,7 +205,7 @@ def _page(messages: Iterator[WaitingMessage], limit: int, bytes_max: int) -> tup
         if len(found) >= limit or size >= bytes_max:
             return found, f"{message.priority}-{message.number}"
         found.append(message.read())
-        size += len(found[-1].data)
+        size += message_format.plain_size(found[-1].data)
     return found, None
 
 

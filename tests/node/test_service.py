@@ -42,6 +42,7 @@ def test_a_running_node_imports_only_from_the_standard_library():
     files = dict(line.split(" ", 1) for line in output.splitlines())
     source = "".join(Path(file).read_text() for name, file in files.items() if name.startswith("raftq"))
     late = set(re.findall(r"(?m)^ +import ([\w.]+)(?:$|  #| as )", source))
+    late |= set(re.findall(r'import_module\("([\w.]+)"\)', source))
     for module, names in re.findall(r"(?m)^ +from ([\w.]+) import ([\w, ]*)", source):
         is_package = module.startswith("raftq") and files.get(module, "").endswith("__init__.py")
         late |= {f"{module}.{name.strip()}" for name in names.split(",")} if is_package else {module}

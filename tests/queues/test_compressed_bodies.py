@@ -118,3 +118,13 @@ def test_an_expired_backlog_is_dead_lettered_and_redriven_without_lz4(driver, mo
             driver.do(Expire())
     assert sum(map(len, driver.txn.values.values())) < driver.info().bytes / 50
     assert driver.bodies(driver.lease()) == bodies
+
+
+@pytest.mark.parametrize("state", ["ready", "delayed", "leased", "any"])
+def test_a_page_is_limited_by_its_plain_size(driver, state):
+    delay_ms = 60_000 if state == "delayed" else 0
+    driver.do(Enqueue(QUEUE, [EnqueuePart(0, delay_ms, pack([compress(pack_message(TEXT))] * 5))]))
+    if state == "leased":
+        driver.lease()
+    page, _ = driver.machine.view().peek(QUEUE, state, 5, None, 2 * len(TEXT))
+    assert len(page) == 2
