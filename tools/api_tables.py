@@ -29,6 +29,17 @@ from raftq.api.route_table import ROUTES
 _COMMON_FIELDS = {"request_id", "request_seconds"}
 #: A table of routes does not list the fields of larger objects.
 _LISTED_FIELDS_MAX = 11
+#: Objects whose fields are described after the table of their routes.
+_DESCRIBED_BELOW = {
+    req.BatchRequest,
+    req.CreateTokenRequest,
+    req.EditMessageRequest,
+    req.RedriveRequest,
+    resp.Batch,
+    resp.MoveStep,
+    resp.Redrive,
+    resp.Schedule,
+}
 
 
 def _table(header: tuple[str, ...], rows: Iterable[tuple[str, ...]]) -> str:
@@ -43,7 +54,16 @@ def _quoted(names: Iterable[str]) -> str:
 def routes(pattern: str) -> str:
     """Describe the routes whose path matches the regular expression."""
     matching = [route for route in ROUTES if route.method != "HEAD" and re.search(pattern, route.pattern)]
-    return _table(("Route", "Effect", "Fields"), map(_route_row, matching))
+    rows = [_route_row(route) for route in matching]
+    return _table(("Route", "Effect", "Fields"), _merge_equal_rows(rows))
+
+
+def _merge_equal_rows(rows: Iterable[tuple[str, ...]]) -> list[tuple[str, ...]]:
+    """Join the rows that differ only in their first cell."""
+    names: dict[tuple[str, ...], list[str]] = {}
+    for name, *cells in rows:
+        names.setdefault(tuple(cells), []).append(name)
+    return [("<br>".join(merged), *cells) for cells, merged in names.items()]
 
 
 def _route_row(route: Route) -> tuple[str, ...]:
@@ -66,6 +86,8 @@ def _outline(body: Any) -> str:
         return "No body."
     if isinstance(body, resp.MediaBody):
         return body.description + (f" Headers: {_quoted(body.headers)}" if body.headers else "")
+    if body in _DESCRIBED_BELOW:
+        return "See below."
     if len(body.__struct_fields__) > _LISTED_FIELDS_MAX:
         return " ".join(inspect.cleandoc(body.__doc__).split()).partition(". ")[0].removesuffix(".") + "."
     return ", ".join(

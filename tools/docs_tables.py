@@ -28,7 +28,7 @@ _NORMAL_EXITS = {Exit.STOPPED: "", Exit.NOT_ALL: "this is the normal end of a `r
 def exit_codes() -> str:
     lines = ["| Code | Meaning | Run it again? |", "|---|---|---|"]
     for code in Exit:
-        again = _NORMAL_EXITS.get(code, "not until an operator has checked" if needs_operator(code) else "yes")
+        again = _NORMAL_EXITS.get(code, "check first" if needs_operator(code) else "yes")
         lines.append(f"| {code:d} | {code.meaning} | {again} |")
     return "\n".join(lines)
 
@@ -63,7 +63,6 @@ class _Facts(dict[str, str]):
 _MORE_WORKERS = "Start more workers, unless a limit of the queue holds them back."
 #: A typical value of the placeholder `advice`, which depends on the situation.
 _TYPICAL_ADVICE: dict[CauseType, str] = {
-    "long-lease": "The handler may be hanging. Check the log of that worker, and restart the worker.",
     "blocked-group": "Restart that worker.",
     "failing-message": "If you set `max_failures` and a dead-letter queue, such messages leave the queue "
     "automatically.",
@@ -73,28 +72,12 @@ _TYPICAL_ADVICE: dict[CauseType, str] = {
     "long-wait": _MORE_WORKERS,
     "starved-priority": _MORE_WORKERS,
     "stopped-producer": "If this is a scheduler such as Celery's beat, read its log, and start it again.",
-    "discarded-jobs": "Set a dead-letter queue. [List and replay](archive.md) the messages with `--outcome dropped` "
-    "and `--outcome expired`.",
-    "quarantined": "See [a queue is quarantined](halts.md#a-queue-is-quarantined).",
-    "silent-node": "Start it again, or look at its machine. If it is lost, replace it: `raftq cluster replace NODE "
-    "NEW`.",
-    "other-cluster": "Shut down these nodes and the workers that use them, and keep their data folders.",
-    "damaged-node": "Its log says what is damaged, and whether the node repairs itself. If it does not, start it with"
-    " an empty folder and `--join`, then `raftq cluster replace NODE NODE`.",
-    "differing-nodes": "Start the nodes that are down, then run `raftq cluster verify`. If they still differ, save a "
-    "backup from each, and replace the nodes that you do not trust.",
-    "no-majority": "More than half of the voters must reach each other. Start what is down, or repair the network.",
-    "halted": "Start the missing node, or [skip the entry without that node](halts.md#when-the-cluster-has-halted).",
-    "disk": "",
-    "slow-disk": "",
     "discarded-messages": "[Replay them](archive.md) with `--outcome expired`, or redrive them from the dead-letter "
     "queue.",
-    "lagging-standby": "Check its link, its disk and its process. See [monitor a standby](standby.md#monitor-the-lag).",
     "failed-copy": "Enlarge its disk, delete other files there, or reduce the backlog. The copy then starts by "
     "itself. After another failure, search the node's log for `snapshot not loaded`.",
     "reseed": "The node keeps asking the leader. If you know that the other nodes have the right data, run `raftq "
     "cluster replace NODE NODE`.",
-    "clock": "Correct the clock, and enable NTP.",
 }
 #: The causes that are described in the runbook of an alert. causes.md describes all others.
 CAUSES_BY_ALERT: dict[str, list[CauseType]] = {
@@ -108,9 +91,11 @@ def causes(names: Iterable[CauseType]) -> str:
     sections = []
     for name in names:
         row = TEMPLATES[name]
-        facts = _Facts(whole_queue="QUEUE", advice=_TYPICAL_ADVICE.get(name, ""))
-        advice = row.help.format_map(facts).strip()
-        sections.append(f"### `{name}`\n\nLevel `{row.level}`. {row.condition}\n\n**Advice:** {advice}\n")
+        sections.append(f"### `{name}`\n\nLevel `{row.level}`. {row.condition}\n")
+        has_own_runbook = row.alert not in {None, "RaftqStuck"}
+        if not has_own_runbook:  # a runbook gives the advice under "Fix"
+            facts = _Facts(whole_queue="QUEUE", advice=_TYPICAL_ADVICE.get(name, ""))
+            sections.append(f"**Advice:** {row.help.format_map(facts).strip()}\n")
     return "\n".join(sections)
 
 

@@ -29,7 +29,7 @@ _struct_fields = cache(msgspec.structs.fields)
 def generate(page: str) -> str:
     """Return the page with its list items rewritten, and with the types that the listed names take or return."""
     listed = [pkgutil.resolve_name(name) for name, _ in ENTRY.findall(page)]
-    others = "\n".join(_item(kind.__name__, kind) for kind in data_types(listed))
+    others = "\n".join(_other_type(kind) for kind in data_types(listed))
     return replace_table(ENTRY.sub(lambda found: entry(found[1]), page), "other types", others)
 
 
@@ -38,9 +38,21 @@ def entry(name: str) -> str:
     return _item(name, pkgutil.resolve_name(name))
 
 
-def _item(name: str, value: Any) -> str:
+def _other_type(kind: Any) -> str:
+    """Return the list item of a type that is not exported. A response gets only the names of its fields."""
+    is_response = issubclass(kind, msgspec.Struct) and hasattr(kind, "keys")
+    if not is_response:
+        return _item(kind.__name__, kind)
+    return f"- {_link(kind.__name__, kind)}: " + ", ".join(f"`{name}`" for name in members(kind))
+
+
+def _link(name: str, value: Any) -> str:
     source = Path(inspect.getfile(inspect.unwrap(value))).resolve().relative_to(ROOT).as_posix()
-    link = f"[`{name}`](../../{source})"
+    return f"[`{name}`](../../{source})"
+
+
+def _item(name: str, value: Any) -> str:
+    link = _link(name, value)
     if value.__module__ == "raftq.client.sync":
         return f"- {link}: The blocking form of `{value.__orig_bases__[0].__args__[0].__name__}`."
     if inspect.isclass(value) and issubclass(value, Exception) and value.__base__ is not Exception:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any, NamedTuple
 
 import msgspec
@@ -32,7 +33,8 @@ def markdown() -> str:
         if row.required:
             default = "required"
         names = "<br>".join(f"`{name}`" for name in (row.name, variable(row.name), flag(row.name)))
-        cells = (names, row.kind, default, row.help)
+        kind = re.sub(r", or a (duration|size) such as \w+", "", row.kind)  # the page explains the units once
+        cells = (names, kind, default, row.help)
         lines.append(f"| {' | '.join(cells)} |")
     return "\n".join(lines)
 

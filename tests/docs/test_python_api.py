@@ -80,7 +80,7 @@ def test_examples_are_valid_python() -> None:
 
 def test_the_reference_shows_models_and_dictionaries_as_what_they_are() -> None:
     page = (ROOT / "docs/reference/python-api.md").read_text(encoding="utf-8")
-    assert "reasons: list[Reason]" in page
+    assert "reasons: list[Reason]" in python_api_page.entry("raftq.client.models.Reasons")
     assert re.search(r"Stats`\]\S+ \(a `dict`", page)
 
 
