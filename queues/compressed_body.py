@@ -32,8 +32,6 @@ def library() -> ModuleType:
 
 def compress(body: memoryview) -> bytes | None:
     """Return the compressed body, or None if compression gains too little."""
-    if len(body) < BYTES_MIN:
-        return None
     stored = library().lz4.compress_block(body, store_size=True)
     if len(stored) > _SHARE_MAX * len(body):
         return None

@@ -34,7 +34,7 @@ BINARY = 1
 #: Flag in the `kind` byte: the message has an `Extension` before its body.
 EXTENDED = 0x80
 #: Flag in the `kind` byte: the body is compressed. No client controls this byte.
-_COMPRESSED = 0x40
+COMPRESSED = 0x40
 
 #: Maximum plain size of a blob of several messages. A single message may be larger.
 BLOB_BYTES_MAX = 64 * 1024
@@ -222,60 +222,58 @@ def plain_prefix(data: bytes) -> bytes | None:
 def unpack_message(data: bytes) -> UnpackedMessage:
     kind, group, attributes, fields, body = _split_fields(data)
     extension = _decode_extension(fields) if fields else _NO_EXTENSION
-    return UnpackedMessage(kind & ~_COMPRESSED, group.decode(), attributes, body, extension, kind >= _COMPRESSED)
+    return UnpackedMessage(kind & ~COMPRESSED, group.decode(), attributes, body, extension, kind >= COMPRESSED)
 
 
 def plain_size(data: bytes) -> int:
     """Return the size that a packed message has without compression."""
-    if not data or not data[0] & _COMPRESSED:
+    if not data or not data[0] & COMPRESSED:
         return len(data)
     offset = body_offset(data, 0)
     return offset + compressed_body.plain_size(data, offset)
 
 
-def total_plain_size(messages: Iterable[bytes]) -> int:
-    """Return the sum of `plain_size`, without a call for each small message."""
-    total = 0
-    for data in messages:
-        total += plain_size(data) if data[0] & _COMPRESSED else len(data)
-    return total
-
-
 def plain_header(data: bytes, start: int = 0) -> bytes:
     """Return the bytes before the body of the message at `start`, as they are without compression."""
-    return bytes([data[start] & ~_COMPRESSED]) + data[start + 1 : body_offset(data, start)]
+    return b"%c%b" % (data[start] & ~COMPRESSED, data[start + 1 : body_offset(data, start)])
 
 
 def expand(data: bytes) -> bytes:
     """Return the packed message with a plain body. Raises DamagedBody."""
-    if not data[0] & _COMPRESSED:
+    if not data[0] & COMPRESSED:
         return data
     header = plain_header(data)
     return header + compressed_body.expand(memoryview(data)[len(header) :])
 
 
 def compress(data: bytes) -> bytes:
-    """Return a plain packed message with a compressed body, if that gains enough. Not for the state machine."""
-    return _try_compress(data, 0, len(data)) or data
+    """Like `compress_blob`, for one packed message."""
+    return unpack(compress_blob(pack_plain([data])))[0]
 
 
 def compress_blob(blob: bytes) -> bytes:
-    """Apply `compress` to each message of a plain blob."""
-    bounds = list(_bounds(blob, 0))
-    results = [_try_compress(blob, start, stop) for start, stop in bounds]
-    if not any(results):
-        return blob
-    messages = [result or blob[start:stop] for result, (start, stop) in zip(results, bounds, strict=True)]
-    plain_table = blob[4 : 4 + 4 * len(messages)]
-    return pack_plain(messages) + plain_table
+    """Return a plain blob with its large bodies compressed. Not for the state machine.
 
-
-def _try_compress(data: bytes, start: int, stop: int) -> bytes | None:
-    offset = body_offset(data, start)
-    body = compressed_body.compress(memoryview(data)[offset:stop])
-    if body is None:
-        return None
-    return bytes([data[start] | _COMPRESSED]) + data[start + 1 : offset] + body
+    Neighbours tend to be alike, so the blob stays plain if its first large body gains too little.
+    """
+    number = _COUNT.unpack_from(blob)[0]
+    base = start = 4 + 4 * number
+    view = memoryview(blob)
+    messages = []
+    has_gained = False
+    for (end,) in _COUNT.iter_unpack(view[4:base]):
+        stop = base + end
+        offset = body_offset(blob, start)
+        is_large = stop - offset >= compressed_body.BYTES_MIN
+        if is_large and (body := compressed_body.compress(view[offset:stop])):
+            messages.append(b"%c%b%b" % (blob[start] | COMPRESSED, blob[start + 1 : offset], body))
+            has_gained = True
+        elif is_large and not has_gained:
+            return blob
+        else:
+            messages.append(blob[start:stop])
+        start = stop
+    return pack_plain(messages) + blob[4:base] if has_gained else blob
 
 
 def _join_fields(kind: int, group: bytes, attributes: bytes, extension: bytes, body: bytes) -> bytes:
@@ -369,7 +367,7 @@ def pack(messages: Sequence[bytes]) -> bytes:
     """Combine packed messages into a blob."""
     blob = pack_plain(messages)
     for data in messages:
-        if data and data[0] & _COMPRESSED:
+        if data and data[0] & COMPRESSED:
             return blob + _encode_table(map(plain_size, messages))
     return blob
 
@@ -416,21 +414,19 @@ def count(blob: bytes | memoryview, offset: int = 0) -> int:
     return int(_COUNT.unpack_from(blob, offset)[0])
 
 
-def is_single(blob: bytes) -> bool:
-    """Return whether the blob has exactly one message."""
-    return blob[:4] == _ONE
+def single_blob_size(blob: bytes) -> int | None:
+    """Return `plain_blob_size` if the blob has exactly one message, and otherwise None."""
+    if blob[:4] != _ONE:
+        return None
+    return plain_blob_size(blob) if blob[_SINGLE.size] & COMPRESSED else len(blob)
 
 
 def unpack(blob: bytes, offset: int = 0) -> list[bytes]:
     """Return the packed messages of the blob at `offset`."""
-    return [blob[start:stop] for start, stop in _bounds(blob, offset)]
-
-
-def _bounds(blob: bytes, offset: int) -> Iterable[tuple[int, int]]:
     ends = end_offsets(blob, offset)
     base = offset + 4 + 4 * len(ends)
     stops = [base + end for end in ends]
-    return zip([base, *stops], stops, strict=False)
+    return [blob[start:stop] for start, stop in zip([base, *stops], stops, strict=False)]
 
 
 def without_removed(blob: bytes, removed: int, offset: int = 0) -> bytes:
@@ -459,7 +455,7 @@ def count_valid(blob: bytes) -> int:
 def join_singles(blobs: Sequence[bytes]) -> bytes:
     """Like `join`, but faster, for blobs that have one message each."""
     start = _SINGLE.size
-    return pack([blob[start:-4] if blob[start] & _COMPRESSED else blob[start:] for blob in blobs])
+    return pack([blob[start:-4] if blob[start] & COMPRESSED else blob[start:] for blob in blobs])
 
 
 def join(blobs: Sequence[bytes]) -> bytes:

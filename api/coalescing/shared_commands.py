@@ -38,10 +38,10 @@ class Kind(NamedTuple):
 
 def _describe_enqueue(command: Enqueue) -> tuple[Hashable, int] | None:
     part = command.parts[0]
-    if len(command.parts) > 1 or part.replace_keys or not message_format.is_single(part.blob):
+    if len(command.parts) > 1 or part.replace_keys:
         return None
-    size = message_format.plain_blob_size(part.blob)
-    if size > _MESSAGE_BYTES_MAX:
+    size = message_format.single_blob_size(part.blob)
+    if size is None or size > _MESSAGE_BYTES_MAX:
         return None
     return (part.priority, part.delay_ms, part.dedup_ids is None), size
 

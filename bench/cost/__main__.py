@@ -52,7 +52,9 @@ def count(cluster: CountedCluster, loads: Sequence[Load]) -> baseline.Results:
     cluster.end_warm_up()
     cluster.count(PRIMER.run)
     totals = [cluster.count(load.run) for load in loads]
-    idle = cluster.count(lambda _: None)
+    # One of the idle counts may include a node's rare periodic work.
+    idle_counts = [cluster.count(lambda _: None) for _ in range(2)]
+    idle = min(idle_counts, key=lambda counts: sum(counts["leader"].values()))
     return {
         load.name: {
             role: {key: (total[role][key] - idle[role][key]) / load.messages for key in total[role] | idle[role]}

@@ -34,7 +34,7 @@ def test_a_compressed_block_has_the_sizes_and_the_content_of_the_plain_one(messa
     blob = message_format.compress_blob(pack(messages))
     assert message_format.count_valid(blob) == len(messages)
     assert message_format.plain_blob_size(blob) == len(pack(messages))
-    singles = [pack([compress(message)]) for message in messages]
+    singles = [pack([message]) for message in unpack(blob)]
     assert blob == pack(unpack(blob)) == message_format.join(singles) == message_format.join_singles(singles)
     plain = Block(encode_block(7, pack(messages)))
     block = Block(encode_block(7, blob))

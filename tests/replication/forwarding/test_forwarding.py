@@ -438,3 +438,11 @@ async def test_followers_pass_changes_of_the_cluster_on(tmp_path):
         while "n3" in [peer.id for peer in follower.status().peers]:
             with suppress(ChangeUnderway):  # the new leader has just begun
                 await follower.remove("n3")
+
+
+async def test_a_follower_counts_the_plain_size_of_leased_messages(tmp_path):
+    async with pair(tmp_path) as (_, _leader, follower):
+        command = enqueue(bytes(100_000))
+        command.parts[0].blob = message_format.compress_blob(command.parts[0].blob)
+        await follower.propose(command)
+        assert (await follower.propose(lease(1))).size == len(message_format.pack_message(bytes(100_000)))
