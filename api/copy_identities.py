@@ -12,9 +12,12 @@ from typing import Final
 
 import msgspec
 
+from raftq.queues import message_format
 from raftq.queues.features.queue_export import MessageCopy
 
 _HASH_BYTES: Final = 10
+#: The highest bit of the sequence number, which no queue reaches.
+_HAS_SIGNAL: Final = 0x80
 
 
 @lru_cache(256)
@@ -31,9 +34,15 @@ def of_copy(copy: MessageCopy, cluster_id: str, queue: str, salt: str) -> bytes:
     """Return the identity of an exported message. `queue` is the key of its whole queue.
 
     A message that is itself a copy stands for its original. A `salt` other than "" makes a new identity.
+
+    So does a signal: an earlier copy may lack its value. That change is a bit, so a copy of the copy keeps it.
     """
     message = copy.message
     identity = copy.identity or of_position(
         cluster_id, queue, copy.queue_number, message.number, message.enqueued_at_ms
     )
+    if message_format.extension_of(message.data).signal not in (None, message_format.TIMED_OUT):
+        marked = bytearray(identity)
+        marked[_HASH_BYTES] |= _HAS_SIGNAL
+        identity = bytes(marked)
     return _hash(identity[:_HASH_BYTES], salt) + identity[_HASH_BYTES:] if salt else identity

@@ -11,7 +11,7 @@ from raftq import AsyncClient
 from raftq.api.http.request_schemas import Schema
 from raftq.api.routes.messages import copies
 from raftq.node.exit_codes import Exit
-from raftq.queues import versions
+from raftq.queues import message_format, versions
 from raftq.queues.features import queue_moves, signal_copies, signals
 from raftq.replication.commands import SetVersion, Void
 from tests.api.archive.conftest import cluster  # noqa: F401 - a fixture
@@ -243,3 +243,30 @@ async def test_a_node_that_knows_no_source_of_copies_restores_waiting_jobs(site,
     await site.cause_need_for("restore")
     await site.repair("restore")
     assert await site.client.signal("jobs", "a") == "delivered"
+
+
+@pytest.mark.parametrize(("timeout", "keep"), [(60, 3600), (3600, 60)], ids=["wait ended", "signal expired"])
+async def test_a_job_that_has_got_its_signal_returns_although_a_restore_has_brought_it_without(site, timeout, keep):
+    await site.send(wait_for="approval", delay_seconds=timeout)
+    site.back_up()
+    await site.client.signal("jobs", "approval", "yes", keep_seconds=keep)
+    await site.client.delete_queue("jobs")
+    site.replica.clock_ms += 120_000
+    site.cluster.expire()
+    for tool in "restore", "undo of a deletion":
+        await site.repair(tool)
+    signals = [message_format.extension_of(copy.message.data).signal for copy in site.copy("jobs").messages]
+    assert signals.count(b'"yes"') == 1
+
+
+async def test_a_job_with_its_signal_is_recognized_also_as_the_copy_of_a_copy(site) -> None:
+    await wait_for(site, "a")
+    await send_signals(site, "a")
+    site.back_up()
+    for _ in range(2):
+        await site.client.purge_queue("jobs")
+        site.cluster.expire()
+        await site.repair("undo of a purge")
+    assert (await site.client.stats("jobs"))["ready"] == 1
+    assert (await site.repair("restore")).code == 0
+    assert await outcomes(site, "jobs") == ["value of a"]
