@@ -24,8 +24,9 @@ fi
 echo "home = $folder/root/usr/bin" >"$folder/pyvenv.cfg"
 echo "include-system-site-packages = false" >>"$folder/pyvenv.cfg"
 # With -0, this script is `sys.executable`, so child processes are emulated too.
+# -R limits the address space, so that raftq takes a small map: qemu keeps a record for each mapped page.
 cat >"$folder/bin/python" <<END
 #!/bin/sh
-exec qemu-aarch64-static -cpu neoverse-n1 -L "$folder/root" -0 "$folder/bin/python" "$folder/root/usr/bin/python3.11" "\$@"
+exec qemu-aarch64-static -cpu neoverse-n1 -R 12G -L "$folder/root" -0 "$folder/bin/python" "$folder/root/usr/bin/python3.11" "\$@"
 END
 chmod +x "$folder/bin/python"

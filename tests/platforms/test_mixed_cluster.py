@@ -8,7 +8,7 @@ from contextlib import closing
 
 import pytest
 
-from raftq import Client
+from raftq import Client, NewMessage
 from raftq.bench.system_stats import metric
 from raftq.node.local.polling import wait_until
 from tests.cluster.client import ask
@@ -30,7 +30,7 @@ def compact_log(nodes, leader):
     with Client(nodes.urls[leader]) as client:
         last_index = read(nodes, leader, "raftq_raft_commit_index")
         while read(nodes, leader, "raftq_raft_first_index") <= last_index + 1:
-            client.queue("filler").enqueue_many([os.urandom(1_000_000)] * 4)
+            client.queue("filler").enqueue_many([NewMessage(body=os.urandom(1_000_000))] * 4)
             client.purge_queue("filler")
 
 

@@ -18,7 +18,7 @@ PLATFORMS = "aarch64-manylinux_2_28", "aarch64-unknown-linux-musl", "x86_64-unkn
 #: These are published only as source, and have no dependencies.
 PURE_PYTHON = "openapi-ui-bundles", "pysyncobj"
 #: The page on stability says that these need a compiler.
-COMPILED = {"aarch64-unknown-linux-musl": ["lmdb"]}
+COMPILED = {"aarch64-unknown-linux-musl": ["lmdb"], "x86_64-unknown-linux-musl": ["lmdb"]}
 
 
 @pytest.mark.parametrize("python", PYTHONS)
@@ -28,7 +28,7 @@ def test_the_newest_version_of_each_dependency_has_a_wheel(platform, python):
     excepted = (*PURE_PYTHON, *COMPILED.get(platform, ()))
     requirements = "\n".join(line for line in wanted if not line.startswith(excepted))
     command = [Path(sys.executable).with_name("uv"), "pip", "compile", "-", "--no-header", "--no-annotate"]
-    command += [f"--python-platform={platform}", f"--python-version={python}"]
+    command += [f"--python-platform={platform}", f"--python-version={python}", "--no-python-downloads"]
     environment = {name: value for name, value in os.environ.items() if name != "SSL_CERT_FILE"}
 
     def resolve(*flags):
