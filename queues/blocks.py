@@ -337,7 +337,7 @@ class BlockStore:
         `size` is the blob's plain size. Small enqueues are coalesced with the preceding messages.
         """
         if size > COALESCE_BYTES_MAX:
-            self.store(keys.BLOCK, queue, priority, first, blob, enqueued_at_ms)
+            self.store(keys.BLOCK, queue, priority, first, blob, size, enqueued_at_ms)
             return
         block = self.open.get(queue)
         if (
@@ -352,11 +352,14 @@ class BlockStore:
         block.bytes += size
         block.next = first + count
 
-    def store(self, table: bytes, queue: int, priority: int, first: int, blob: bytes, enqueued_at_ms: int) -> None:
+    def store(
+        self, table: bytes, queue: int, priority: int, first: int, blob: bytes, size: int, enqueued_at_ms: int
+    ) -> None:
+        """Write a block. `size` is at least the blob's plain size."""
         key = keys.position_key(table, queue, priority, first)
         value = encode_block(enqueued_at_ms, blob)
         self._txn.put(key, value)
-        if self._cluster.version >= versions.OUTLINES and (outline := outline_of(value)):
+        if size > OUTLINED_BYTES and self._cluster.version >= versions.OUTLINES and (outline := outline_of(value)):
             self._txn.put(outline_key(key), outline)
         elif len(value) > _LARGE_BYTES:
             self._compute_stats(key, Block(value))
@@ -374,8 +377,7 @@ class BlockStore:
         block = self.open.pop(queue, None)
         if block is not None:
             blob = message_format.join(block.blobs)
-            key = keys.position_key(keys.BLOCK, queue, block.priority, block.first)
-            self._txn.put(key, encode_block(block.enqueued_at_ms, blob))  # its messages are too small for an outline
+            self.store(keys.BLOCK, queue, block.priority, block.first, blob, block.bytes, block.enqueued_at_ms)
 
     def flush(self) -> None:
         """Write all buffered blocks and bitmaps to the tables."""
@@ -676,7 +678,8 @@ class BlockStore:
         added = message_format.plain_size(data) - message_range.bytes
         self._delete(queue, message_range)
         blob = message_format.pack([data])
-        self.store(keys.SIDE_BLOCK, queue, message_range.priority, message_range.block, blob, enqueued_at_ms)
+        size = message_format.plain_blob_size(blob)
+        self.store(keys.SIDE_BLOCK, queue, message_range.priority, message_range.block, blob, size, enqueued_at_ms)
         message_range.bytes += added
         return added
 

@@ -15,6 +15,9 @@ from typing import Final
 BYTES_MIN: Final = 1024
 #: A body stays plain unless it shrinks to this share of its size.
 _SHARE_MAX: Final = 0.75
+#: From this size on, a sample decides whether the whole body is worth trying.
+_SAMPLED_BYTES_MIN: Final = 128 * 1024
+_SAMPLE_BYTES: Final = 8 * 1024
 #: No LZ4 block expands by a larger factor.
 _EXPANSION_MAX: Final = 255
 _SIZE: Final = struct.Struct("<I")
@@ -32,10 +35,17 @@ def library() -> ModuleType:
 
 def compress(body: memoryview) -> bytes | None:
     """Return the compressed body, or None if compression gains too little."""
+    if len(body) >= _SAMPLED_BYTES_MIN and not _sample_shrinks(body):
+        return None
     stored = library().lz4.compress_block(body, store_size=True)
     if len(stored) > _SHARE_MAX * len(body):
         return None
     return bytes(stored)
+
+
+def _sample_shrinks(body: memoryview) -> bool:
+    middle = len(body) // 2
+    return len(library().lz4.compress_block(body[middle : middle + _SAMPLE_BYTES])) < _SAMPLE_BYTES
 
 
 def plain_size(data: bytes | memoryview, offset: int = 0) -> int:

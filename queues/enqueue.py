@@ -270,7 +270,7 @@ def _put(
         if queue.settings.retention_ms is not None:
             state.waiting.bring_retention_forward(queue, meta.wall_ms)
     else:
-        state.blocks.store(keys.SIDE_BLOCK, queue.number, part.priority, first, blob, meta.wall_ms)
+        state.blocks.store(keys.SIDE_BLOCK, queue.number, part.priority, first, blob, blob_size, meta.wall_ms)
         message_range = MessageRange(part.priority, first, True, count, first, count, size, 0, 0)
         if delay_ms > 0:
             state.waiting.delay(queue, message_range, keys.after(meta.wall_ms, delay_ms))

@@ -423,6 +423,9 @@ def single_blob_size(blob: bytes) -> int | None:
 
 def unpack(blob: bytes, offset: int = 0) -> list[bytes]:
     """Return the packed messages of the blob at `offset`."""
+    if blob[offset : offset + 4] == _ONE:
+        start = offset + _SINGLE.size
+        return [blob[start : start + _SINGLE.unpack_from(blob, offset)[1]]]
     ends = end_offsets(blob, offset)
     base = offset + 4 + 4 * len(ends)
     stops = [base + end for end in ends]

@@ -72,7 +72,11 @@ def test_a_changed_message_keeps_its_body_compressed(change):
     assert message_format.plain_size(changed) == len(change(plain))
 
 
-@pytest.mark.parametrize("body", [TEXT[:1_023], NOISE, NOISE + bytes(400)], ids=["small", "random", "mostly random"])
+@pytest.mark.parametrize(
+    "body",
+    [TEXT[:1_023], NOISE, NOISE + bytes(400), random.Random(1).randbytes(200_000)],
+    ids=["small", "random", "mostly random", "sampled"],
+)
 def test_a_body_that_gains_little_stays_plain(body):
     assert compress(pack_message(body)) == pack_message(body)
 

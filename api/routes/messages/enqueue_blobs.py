@@ -13,7 +13,7 @@ from raftq.api.http.request_schemas import MessageRequest, milliseconds
 from raftq.api.request.context import RequestContext
 from raftq.api.request.proposals import read_before_change
 from raftq.api.routes.messages import body_compression
-from raftq.queues import message_format, versions
+from raftq.queues import compressed_body, message_format, versions
 from raftq.queues.commands import EnqueuePart
 from raftq.queues.features.unique_jobs import HELD_PREFIX, PREFIXES
 
@@ -42,7 +42,8 @@ def compressed_parts(
     """Return `split_into_parts` for the request's sender, with large bodies compressed."""
     parts = split_into_parts(messages, packed, sender_name(ctx))
     for part in parts:
-        body_compression.compress(ctx, part)
+        if len(part.blob) >= compressed_body.BYTES_MIN:  # spares most enqueues the call
+            body_compression.compress(ctx, part)
     return parts
 
 

@@ -14,10 +14,11 @@ from raftq.api.state.admission import LARGE_BYTES
 from raftq.queues import commands
 from tests.api.conftest import Client
 from tests.api.routes.messages.helpers import Raw, proposed
+from tests.support.bodies import incompressible
 from tests.support.waiting import until
 
 MESSAGES = "/v1/queues/jobs/messages"
-LARGE = {"body": "x" * LARGE_BYTES}
+LARGE = {"body": incompressible(LARGE_BYTES)}
 
 
 @pytest.mark.parametrize("form", [msgspec.json, msgspec.msgpack])
