@@ -278,7 +278,10 @@ def leasable(state: State, queue: QueueRecord, whole_groups: bool = False) -> in
 
 @handles(Lease, LeaseBy, weight=weight)
 def lease(state: State, meta: Meta, command: Lease) -> tuple[Leased | Refused, list[Effect]]:
-    """Lease the next ready messages, or ack them at once with `settle`. The reply has positions, and no bodies."""
+    """Lease the next ready messages, or ack them at once if `command.settle` is set.
+
+    The reply has positions, and no bodies. If nothing can be leased, it has no ranges, and its lease id is 0.
+    """
     queue = state.queues.get_flushed(command.queue)
     if queue is None:
         return unknown_queue(command.queue), []
@@ -293,6 +296,7 @@ def lease(state: State, meta: Meta, command: Lease) -> tuple[Leased | Refused, l
         _auto_ack(state, meta, queue, selection, count)
     else:
         _store_lease(state, meta, queue, selection, count, lease_ms, getattr(command, "worker", None))
+    # The client gets a wall time. The lease expires by the stored deadline, which is on the lease clock.
     deadline_ms = keys.after(meta.wall_ms, lease_ms)
     return Leased(queue.number, state.cluster.last_lease, merge_ranges(selection.ranges), deadline_ms), []
 
@@ -351,7 +355,7 @@ def _store_lease(
     worker: str | None,
 ) -> None:
     lease_id = state.cluster.last_lease
-    deadline_ms = keys.after(meta.lease_ms, lease_ms)
+    deadline_ms = keys.after(meta.lease_ms, lease_ms)  # the lease clock's current time, plus the duration
     key = keys.lease(queue.number, lease_id)
     if worker is None:
         lease = LeaseRecord(count, selection.ranges, [(deadline_ms, b"")])
@@ -506,7 +510,7 @@ def _ack_slots(state: State, meta: Meta, queue: QueueRecord, receipts: LeaseSlot
             feature.on_ack(meta, queue, ranges, lease_id, held)
         state.waiting.free(queue, *ranges)
         queue.acked += held.bit_count()
-        if not state.open_leases:
+        if not state.open_leases:  # a transaction stores its leases itself, after its last operation
             store_settled(state, queue.number, lease_id, lease)
     if is_whole:
         return _DONE * len(receipts.slots)

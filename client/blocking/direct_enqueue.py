@@ -111,7 +111,11 @@ class DirectEnqueues:
         return DirectAttempt(sender, connection, request)
 
     def _send_attempt(self, queue: str, attempt: DirectAttempt) -> EnqueuedMessage | None:
-        """Return None if nothing was sent, because another call or `close` came first."""
+        """Send the first attempt from this thread, and return the result of the enqueue.
+
+        If the attempt is no plain success, or the event loop has adopted the call meanwhile, wait for the loop to
+        complete the call. Return None if nothing was sent, because another call or `close` came first.
+        """
         producer = self._client._producer
         thread = threading.get_ident()
         call = producer.create_direct_call(queue, partial(self._continue_in_loop, attempt), attempt.handed_over.set)

@@ -73,8 +73,8 @@ class JobAttempt:
 
         Raises the errors of the settlement, and CancelledError if the worker stops.
 
-        after_lone_job: called when the function has ended. It is given if all other jobs were stopped for this one, so
-        an open circuit breaker must not defer it.
+        after_lone_job: called when the function has ended. It is given if this job may have crashed a worker, and
+        therefore runs alone. All other jobs were stopped for it, so the circuit breaker must not defer it.
         """
         handler = self._handler
         delivery = self._delivery
@@ -83,6 +83,7 @@ class JobAttempt:
 
         breaker = self._circuit_breaker()
         if breaker is not None:
+            # A closed breaker may postpone a retry, so that new messages run first. An open breaker defers jobs.
             is_postponed = breaker.postpones(delivery)
             is_admitted = not is_postponed and breaker.admit()
             runs_alone = after_lone_job is not None
@@ -102,6 +103,7 @@ class JobAttempt:
             if after_lone_job is not None:
                 after_lone_job()
 
+            # In an outage, a failed job's message is released, and counts no failure.
             is_outage = breaker is not None and breaker.after_job(delivery, outcome.error)
             settled = await handler.settler.settle(
                 delivery, outcome, self._retries, context, self._on_work_done, is_outage
