@@ -41,7 +41,7 @@ def of_copy(copy: MessageCopy, cluster_id: str, queue: str, salt: str) -> bytes:
     identity = copy.identity or of_position(
         cluster_id, queue, copy.queue_number, message.number, message.enqueued_at_ms
     )
-    if message_format.extension_of(message.data).signal not in (None, message_format.TIMED_OUT):
+    if message_format.has_signal(message.data):
         marked = bytearray(identity)
         marked[_HASH_BYTES] |= _HAS_SIGNAL
         identity = bytes(marked)

@@ -197,6 +197,11 @@ def _with_sender(data: bytes, sender: str, extension: bytes) -> bytes:
     return _join_fields(kind, group, attributes, extension, body)
 
 
+def has_signal(data: bytes) -> bool:
+    """Return whether a signal, and not a timeout, has ended the wait of a packed message."""
+    return extension_of(data).signal not in (None, TIMED_OUT)
+
+
 def with_signal(data: bytes, signal: bytes) -> bytes:
     """Return the packed message, which has `wait_for`, with the outcome of its wait."""
     return _with_field(data, "signal", signal)

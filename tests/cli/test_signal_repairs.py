@@ -246,8 +246,11 @@ async def test_a_node_that_knows_no_source_of_copies_restores_waiting_jobs(site,
 
 
 @pytest.mark.parametrize(("timeout", "keep"), [(60, 3600), (3600, 60)], ids=["wait ended", "signal expired"])
-async def test_a_job_that_has_got_its_signal_returns_although_a_restore_has_brought_it_without(site, timeout, keep):
-    await site.send(wait_for="approval", delay_seconds=timeout)
+@pytest.mark.parametrize("dedup_id", [None, "order-1"])
+async def test_a_job_that_has_got_its_signal_returns_although_a_restore_has_brought_it_without(
+    site, timeout, keep, dedup_id
+):
+    await site.send(wait_for="approval", delay_seconds=timeout, dedup_id=dedup_id)
     site.back_up()
     await site.client.signal("jobs", "approval", "yes", keep_seconds=keep)
     await site.client.delete_queue("jobs")

@@ -8,6 +8,7 @@ from raftq.chaos.simulation.reference.queue_model import enqueue
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.refusals import UNKNOWN_QUEUE
 from raftq.chaos.simulation.reference.queue_state import Queue, ReceivedCopy, split_into_singles
+from raftq.queues import message_format
 from raftq.queues.commands import EnqueueCopies, EnqueuePart, Origin
 from raftq.queues.features import copy_records
 from raftq.queues.features.copies import DUPLICATE, REPEATED, REPLACED, WITHOUT_ID, WITHOUT_KEY
@@ -98,7 +99,9 @@ def _decide(model: ModelState, copy: _Copy, earlier: list[_Copy]) -> int:
     [dedup_id] = part.dedup_ids or [None]
     if dedup_id is not None and enqueue.dedup_applies(queue, dedup_id):
         holder = enqueue.find_duplicate(model, queue, dedup_id)
-        if holder is not None and not dedup_id.startswith(HELD_PREFIX) and _is_repetition(queue, dedup_id, first_ms):
+        [data] = message_format.unpack(part.blob)
+        always_stays = dedup_id.startswith(HELD_PREFIX) or message_format.has_signal(data)
+        if holder is not None and not always_stays and _is_repetition(queue, dedup_id, first_ms):
             copy.position = holder[:2]
             return DUPLICATE
         if holder is not None or any(other.part.dedup_ids == [dedup_id] for other in before):
