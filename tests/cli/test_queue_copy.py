@@ -125,7 +125,7 @@ async def test_messages_have_every_field_again(scene: Scene) -> None:
     ]
     assert before[1].expires_ms == before[1].message.enqueued_at_ms + 900_000
     await scene.lose()
-    assert await scene.restore() == {}
+    assert await scene.restore() == {"signal_repeat": 1}
     assert list(map(without_place, scene.copy().messages)) == list(map(without_place, before))
     options = {
         "InBatch",

@@ -273,3 +273,13 @@ async def test_a_job_with_its_signal_is_recognized_also_as_the_copy_of_a_copy(si
     assert (await site.client.stats("jobs"))["ready"] == 1
     assert (await site.repair("restore")).code == 0
     assert await outcomes(site, "jobs") == ["value of a"]
+
+
+@pytest.mark.parametrize("tool", [tool for tool in TOOLS if tool != "move"])
+async def test_a_repair_warns_that_a_job_can_return_from_before_and_after_its_signal(site, tool) -> None:
+    await site.send()
+    for name in "ab":
+        await wait_for(site, name)
+    await send_signals(site, "a")
+    await site.cause_need_for(tool)
+    assert "a job runs twice if repairs copy it from before and after): 2" in (await site.repair(tool)).out
