@@ -54,7 +54,7 @@ def test_saving_again_replaces_the_section_alone(tmp_path: Path) -> None:
 @pytest.mark.parametrize("name", BENCHMARKS)
 def test_a_published_table_is_on_the_page_that_its_benchmark_writes(name: str) -> None:
     page = ROOT / build_parser().parse_args([name]).page
-    pages = [Path(__file__).parents[2] / each for each in ("bench/DESIGN.md", "docs/reference/benchmarks.md")]
+    pages = [ROOT / each for each in ("bench/DESIGN.md", "docs/reference/benchmarks.md")]
     published = [each for each in pages if f"<!-- {name}: generated," in each.read_text(encoding="utf-8")]
     assert published in ([], [page])
 

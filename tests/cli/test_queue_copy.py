@@ -82,7 +82,10 @@ FIELDS: dict[Any, dict[str, str]] = {
         "attempts": "deliveries failures nack_reason",
         "lease": "state deadline_ms worker leased_at_ms",
     },
-    message_format.UnpackedMessage: {RESTORED: "kind group attributes body", INTERNAL: "extension"},
+    message_format.UnpackedMessage: {
+        RESTORED: "kind group attributes stored_body",
+        INTERNAL: "extension is_compressed",
+    },
     message_format.Extension: {
         RESTORED: "dead traceback wait_for signal",
         "attempts": "redriven nack_reason",

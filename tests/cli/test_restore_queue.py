@@ -25,7 +25,10 @@ def shown(info: QueueInfo) -> Any:
 
 def content(found: Sequence[PeekedMessage]) -> list[Any]:
     """Return what a message keeps. The time until a delayed one is ready counts by the clock of the client."""
-    return [(one.priority, message_format.unpack_message(one.data)[:4], one.due_ms is None) for one in found]
+    return [
+        (one.priority, message_format.unpack_message(message_format.expand(one.data))[:4], one.due_ms is None)
+        for one in found
+    ]
 
 
 @pytest.mark.parametrize("queue", ["jobs", "fair", "grouped", "later", "parted", "orders"])
@@ -37,6 +40,10 @@ async def test_a_queue_has_its_settings_and_messages_again(
     namespace = ["--namespace", "other"] if queue == "orders" else []
     key = f"{namespace[-1] if namespace else 'default'}/{queue}"
     with restore_queue.open_backup(BACKUP) as view:
+        # The recorded delays have ended by the real clock.
+        recorded_ms = view.wall_ms
+        monkeypatch.setattr("time.time", lambda: recorded_ms / 1000)
+        monkeypatch.setattr("time.time_ns", lambda: recorded_ms * 1_000_000)
         known = view.queue(key)
         assert known is not None
         keys = [key] if known.partitions is None else [f"{key}.{at}" for at in range(known.partitions)]
