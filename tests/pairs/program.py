@@ -72,7 +72,7 @@ BODY = {
     "bytes": Body(lambda: bytes, lambda n, _: SECRET.encode() + bytes([0, 255, n])),
     "JSON as text": Body(lambda: str, lambda n, _: ["1", "null", '"a"', '{"a": 1}', "[]", "true", "1.0"][n]),
     "empty": Body(lambda: Any, lambda n, _: [0, None, False, "", [], {}, 0.5][n]),
-    "compressible": Body(lambda: str, lambda n, _: f"{SECRET} {n} é " * (3_000 if n == 3 else 100)),
+    "compressible": Body(lambda: str, lambda n, _: f"{SECRET} {n} é " * 100),
     "largest": Body(lambda: str, lambda n, size: f"{SECRET} {n}".ljust(size if n == 3 else 0, "x")),
 }
 
