@@ -39,6 +39,7 @@ LOADS: Final = {
     "1": Load("1 connection", ("-connections=1",)),
     "256": Load("256 connections", ("-connections=256",)),
     "workers": Load("32 workers, one job at a time", ("-kind=workers", "-connections=32")),
+    "2": Load("JSON of 2 KiB", ("-kind=cycle", "-bulk=100"), json_kib=2),
     "20": Load("JSON of 20 KiB", ("-kind=cycle", "-bulk=12"), json_kib=20),
     "250": Load("JSON of 250 KiB", ("-kind=cycle", "-bulk=1"), json_kib=250),
     "varied-20": Load("Varied JSON of 20 KiB", ("-kind=cycle", "-bulk=12"), json_kib=20, body=bodies.varied_order),
