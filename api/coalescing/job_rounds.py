@@ -27,7 +27,7 @@ from raftq.replication.replica import Committed, ReplicaError
 
 
 class JobOutcome(Struct):
-    """What the two commands of a round have done for one request."""
+    """The outcomes of the ack and the lease of one request in a job round."""
 
     ack: Outcome
     lease: Outcome
