@@ -16,6 +16,7 @@ import requests
 from raftq import Client
 from raftq.client.models import Grant
 from raftq.testing import Server
+from tests.support.network import host_network
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.extended, pytest.mark.timeout(900)]
 
@@ -32,11 +33,13 @@ def run(*command: str | Path) -> str:
     return ended.stdout
 
 
+@host_network()
 def pip_install(package: str) -> None:
     run(UV, "venv", "--python", sys.executable, "venv")
     run(UV, "pip", "install", "--python", "venv", package)
 
 
+@host_network()
 def npm_install(*packages: str) -> None:
     options = "--prefix=.", "--no-audit", "--no-fund", "--ignore-scripts"
     run("npm", "install", *options, "typescript@5.9.3", "@types/node@20.19.0", *packages)

@@ -21,6 +21,7 @@ from botocore.config import Config
 from raftq.node.local.local_cluster import LocalCluster
 from raftq.node.local.polling import wait_until
 from tests.docs import blocks
+from tests.support.network import host_network
 
 # The programs know one follower: it must not lead by the time the leader is killed.
 pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("lasting_leader")]
@@ -75,14 +76,15 @@ def finishes(process: subprocess.Popen[str], cluster: LocalCluster) -> None:
 
 def test_other_sdks_and_protocols(cluster: LocalCluster, run: Run, tmp_path: Path) -> None:
     uv = Path(sys.executable).with_name("uv")
-    subprocess.run([uv, "pip", "install", "--quiet", "--target", tmp_path / "query", *QUERY], check=True)
+    with host_network():
+        subprocess.run([uv, "pip", "install", "--quiet", "--target", tmp_path / "query", *QUERY], check=True)
+        subprocess.run(["npm", "install", "--silent", "--no-audit", "--no-fund", NODE], cwd=tmp_path, check=True)
     url, _ = followers(cluster)
     old = run(sys.executable, PROGRAMS / "work.py", url, "old", MESSAGES, PYTHONPATH=str(tmp_path / "query"))
     finishes(old, cluster)
     url, _ = followers(cluster)
     finishes(run(sys.executable, PROGRAMS / "work.py", url, "new", MESSAGES), cluster)
     shutil.copy(PROGRAMS / "work.mjs", tmp_path)
-    subprocess.run(["npm", "install", "--silent", "--no-audit", "--no-fund", NODE], cwd=tmp_path, check=True)
     url, _ = followers(cluster)
     finishes(run("node", tmp_path / "work.mjs", url, "node", MESSAGES), cluster)
 

@@ -17,6 +17,7 @@ from raftq.node.credentials import first_token
 from raftq.node.local.polling import wait_until
 from raftq.testing import Server
 from tests.pairs.program import NEVER_SECONDS
+from tests.support.aws import forget_accounts
 
 #: The deadline of each wait. Only a failing scenario reaches it.
 WAIT_SECONDS = float(os.environ.get("PAIRS_WAIT_SECONDS", "120"))
@@ -88,12 +89,7 @@ def django_database(services: Services) -> str:
 def _aws_session() -> Any:
     import boto3
 
-    # The session must use neither the settings of the developer nor the metadata service of a cloud.
-    for name in [name for name in os.environ if name.startswith("AWS_")]:
-        del os.environ[name]
-    os.environ.update(
-        AWS_EC2_METADATA_DISABLED="true", AWS_CONFIG_FILE=os.devnull, AWS_SHARED_CREDENTIALS_FILE=os.devnull
-    )
+    forget_accounts()
     return boto3.Session(region_name="us-east-1")
 
 
