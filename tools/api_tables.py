@@ -88,6 +88,9 @@ def _outline(body: Any) -> str:
         return body.description + (f" Headers: {_quoted(body.headers)}" if body.headers else "")
     if body in _DESCRIBED_BELOW:
         return "See below."
+    if issubclass(body, resp.Counts):
+        own_fields = [name for name in body.__struct_fields__ if name not in resp.Counts.__struct_fields__]
+        return f"The stats below, with {_quoted(own_fields)}"
     if len(body.__struct_fields__) > _LISTED_FIELDS_MAX:
         return " ".join(inspect.cleandoc(body.__doc__).split()).partition(". ")[0].removesuffix(".") + "."
     return ", ".join(
