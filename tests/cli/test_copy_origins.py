@@ -372,3 +372,50 @@ async def test_a_restore_brings_back_a_message_whose_successor_has_finished(site
     assert bodies(site) == []
     await site.repair("restore")
     assert bodies(site) == [1]
+
+
+@pytest.fixture
+def before_upgrade(monkeypatch):
+    monkeypatch.setattr("tests.api.archive.conftest.VERSION_MAX", versions.COPY_ORIGINS - 1)
+
+
+@pytest.mark.usefixtures("before_upgrade")
+@pytest.mark.parametrize("has_run", [False, True])
+async def test_a_job_that_an_older_release_has_restored_does_not_replace_its_signalled_version(site, has_run):
+    await site.send(wait_for="approval", delay_seconds=60, replace_key="order")
+    site.back_up()
+    await site.client.signal("jobs", "approval", "yes")
+    await site.client.delete_queue("jobs")
+    site.replica.clock_ms += 120_000
+    site.cluster.expire()
+    await site.repair("restore")
+    if has_run:
+        [message] = await site.client.lease("jobs")
+        await site.client.ack("jobs", [message.receipt])
+    site.cluster.apply(SetVersion(versions.COPY_ORIGINS))
+    assert "even if a newer one exists" in (await site.repair("undo of a deletion")).error
+    assert "yes" in [message.signal for message in await site.client.lease("jobs", max=10)]
+
+
+@pytest.mark.usefixtures("before_upgrade")
+async def test_a_restore_by_an_older_release_before_the_purge_lets_a_newer_message_win(site):
+    await site.send(replace_key="price")
+    await site.cause_need_for("restore")
+    await site.repair("restore")
+    site.cluster.apply(SetVersion(versions.COPY_ORIGINS))
+    await site.cause_need_for("undo of a purge")
+    site.replica.clock_ms += 1000
+    await site.client.enqueue("jobs", [NewMessage(body=2, replace_key="price")])
+    assert "a newer one had replaced: 1" in (await site.repair("undo of a purge")).out
+    assert bodies(site) == [2]
+
+
+@pytest.mark.usefixtures("before_upgrade")
+async def test_a_restore_warns_that_copies_by_an_older_release_can_pass_for_newer_messages(site, monkeypatch):
+    await site.send(replace_key="price")
+    await site.cause_need_for("restore")
+    await site.repair("restore")
+    site.cluster.apply(SetVersion(versions.COPY_ORIGINS))
+    as_backup_of(monkeypatch, site.replica.status().cluster_id, "a")
+    ended = await site.repair("restore")
+    assert "can also pass for newer messages" in ended.out + ended.error
