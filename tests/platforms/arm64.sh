@@ -23,10 +23,11 @@ fi
 
 echo "home = $folder/root/usr/bin" >"$folder/pyvenv.cfg"
 echo "include-system-site-packages = false" >>"$folder/pyvenv.cfg"
+# qemu keeps a record for each mapped page, so LMDB gets maps of 2 GiB. Python reads .pth files in alphabetical order.
+echo "import raftq.storage.address_space as space; space.largest_map_bytes = lambda: 2 << 30" >"$packages/small_maps.pth"
 # With -0, this script is `sys.executable`, so child processes are emulated too.
-# -R limits the address space, so that raftq takes a small map: qemu keeps a record for each mapped page.
 cat >"$folder/bin/python" <<END
 #!/bin/sh
-exec qemu-aarch64-static -cpu neoverse-n1 -R 12G -L "$folder/root" -0 "$folder/bin/python" "$folder/root/usr/bin/python3.11" "\$@"
+exec qemu-aarch64-static -cpu neoverse-n1 -L "$folder/root" -0 "$folder/bin/python" "$folder/root/usr/bin/python3.11" "\$@"
 END
 chmod +x "$folder/bin/python"
