@@ -33,6 +33,8 @@ _STEP_SECONDS: Final = 0.002
 #: When another simulated thread is due, a random number of calls of `thread_switch_point` pass before it runs. That
 #: number is below this bound.
 _SWITCH_POINTS_MAX: Final = 6
+#: Finished tasks are dropped when the list of tasks has doubled, and is longer than this.
+_TASKS_KEPT: Final = 64
 
 T = TypeVar("T")
 
@@ -205,6 +207,7 @@ class NodeLoop(asyncio.AbstractEventLoop):
         self._thread_event: Event | None = None
         self._switch_points_left = 0
         self._tasks: list[asyncio.Task[Any]] = []
+        self._tasks_max = _TASKS_KEPT
         #: Called once when the process has died, after the callback that was running has returned.
         self.on_closed: Callable[[], None] = lambda: None
 
@@ -347,8 +350,9 @@ class NodeLoop(asyncio.AbstractEventLoop):
             coro.close()
             raise RuntimeError("the process is gone")
         task: asyncio.Task[T] = asyncio.Task(coro, loop=self, name=name or "task", context=context)
-        if len(self._tasks) > 64:
+        if len(self._tasks) > self._tasks_max:
             self._reap_tasks()
+            self._tasks_max = max(_TASKS_KEPT, 2 * len(self._tasks))
         self._tasks.append(task)
         return task
 
