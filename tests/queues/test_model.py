@@ -1135,7 +1135,8 @@ class MachineModel(
 
 
 @pytest.mark.timeout(600 + EXAMPLES)
-def test_the_state_machine_equals_the_model_through_crashes(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("examples", [50, pytest.param(EXAMPLES, marks=pytest.mark.extended)])
+def test_the_state_machine_equals_the_model_through_crashes(examples: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftq.queues.blocks.COMPACTION_DELAY_MS", 500)
     monkeypatch.setattr("raftq.queues.blocks.SWEEP_INTERVAL_MS", 5_000)
     monkeypatch.setattr("raftq.queues.retries.MOVED_BYTES_MAX", 1_500)
@@ -1163,4 +1164,4 @@ def test_the_state_machine_equals_the_model_through_crashes(monkeypatch: pytest.
     monkeypatch.setattr("raftq.queues.features.batches.commands.PARTS_MAX", 20)
     monkeypatch.setattr("raftq.queues.features.batches.commands.RESULTS_MS_MAX", 5_000)
     monkeypatch.setattr("raftq.queues.features.batches.commands.THEN_BYTES_MAX", 500)
-    state_machines.run(MachineModel, examples=EXAMPLES, steps=60)
+    state_machines.run(MachineModel, examples=examples, steps=60)

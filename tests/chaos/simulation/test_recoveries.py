@@ -12,7 +12,7 @@ from tests.chaos.simulation import recoveries
 pytestmark = pytest.mark.long
 
 
-@pytest.mark.extended  # `.ci/run` checks the same seeds with `make simulate`
+@pytest.mark.extended  # `.ci/run` checks the first seed with `make simulate`
 def test_the_recovered_and_the_stranded_messages_cover_all_that_were_confirmed() -> None:
     counts = Counter()
     for seed in range(2):

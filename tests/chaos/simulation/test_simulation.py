@@ -58,12 +58,17 @@ def test_a_run_meets_faults_and_ends_well_and_leaves_nothing_behind() -> None:
 
 
 @pytest.mark.parametrize("weather", FAULT_PROFILES)
+def test_a_cluster_survives_the_faults_of_a_chosen_weather(weather: str) -> None:
+    result = simulation.run(11, msgspec.structs.replace(SHORT, weather=weather))
+    assert result.failure is None
+    assert {fault.kind for fault in result.schedule} <= {*FAULT_PROFILES[weather].weights, "lossy", "slow_network"}
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("weather", FAULT_PROFILES)
 def test_a_chosen_weather_repeats_exactly(weather: str) -> None:
     options = msgspec.structs.replace(SHORT, weather=weather)
-    result = simulation.run(11, options)
-    assert result.failure is None
-    assert simulation.run(11, options).trace_hash == result.trace_hash
-    assert {fault.kind for fault in result.schedule} <= {*FAULT_PROFILES[weather].weights, "lossy", "slow_network"}
+    assert simulation.run(11, options).trace_hash == simulation.run(11, options).trace_hash
 
 
 @pytest.mark.parametrize(
@@ -127,6 +132,7 @@ def test_a_node_that_ends_by_itself_is_a_violation(monkeypatch: pytest.MonkeyPat
     assert "a mistake of ours" in result.failure.details
 
 
+@pytest.mark.extended
 def test_an_error_of_the_simulator_is_reported_with_the_seed(monkeypatch: pytest.MonkeyPatch) -> None:
     def failing(_self: Any, *_arguments: Any) -> None:
         raise RuntimeError("a mistake of the simulator")

@@ -12,15 +12,21 @@ from tests.queues.swarm import limits, messages
 from tests.queues.swarm.run import Run
 from tests.queues.swarm.workload import GENERATORS
 
-#: They take about 60 seconds of CPU time.
 SEEDS = range(120)
 _SEEDS_PER_TEST = 20
-#: These runs accept the rarest commands. Trying them first only saves time.
-_RARE_COMMAND_SEEDS = 73, 104
+_FIRST_EXTENDED_SEED = 40
+#: Together, these runs accept every command. Trying them first only saves time.
+_COVERING_SEEDS = 5, 117, 35, 42, 44, 104, 13, 23, 73
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("first", SEEDS[::_SEEDS_PER_TEST])
+@pytest.mark.parametrize(
+    "first",
+    [
+        *SEEDS[:_FIRST_EXTENDED_SEED:_SEEDS_PER_TEST],
+        *(pytest.param(first, marks=pytest.mark.extended) for first in SEEDS[_FIRST_EXTENDED_SEED::_SEEDS_PER_TEST]),
+    ],
+)
 def test_random_commands_with_small_limits_keep_the_invariants(first: int) -> None:
     for seed in range(first, first + _SEEDS_PER_TEST):
         Run(seed).check()
@@ -30,7 +36,7 @@ def test_random_commands_with_small_limits_keep_the_invariants(first: int) -> No
 def test_every_command_is_generated_and_accepted() -> None:
     missing = set(commands.COMMANDS)
     assert missing - GENERATORS.keys() == set(), "write a generator with @generates in tests/queues/swarm"
-    for seed in dict.fromkeys([*_RARE_COMMAND_SEEDS, *SEEDS]):
+    for seed in dict.fromkeys([*_COVERING_SEEDS, *SEEDS]):
         run = Run(seed)
         run.check()
         if not (missing := missing - run.load.accepted):
