@@ -419,3 +419,17 @@ async def test_a_restore_warns_that_copies_by_an_older_release_can_pass_for_newe
     as_backup_of(monkeypatch, site.replica.status().cluster_id, "a")
     ended = await site.repair("restore")
     assert "can also pass for newer messages" in ended.out + ended.error
+
+
+@pytest.mark.usefixtures("before_upgrade")
+async def test_an_older_releases_copy_in_another_queue_does_not_replace_a_message_that_was_purged_later(site):
+    await site.send(replace_key="price")
+    site.back_up()
+    site.replica.clock_ms += 1000
+    await site.client.enqueue("jobs", [NewMessage(body=2, replace_key="price")])
+    site.replica.clock_ms += 1000
+    await site.raftq("restore", BACKUP, "--queue", "jobs", "--as", "other")
+    site.cluster.apply(SetVersion(versions.COPY_ORIGINS))
+    await site.cause_need_for("undo of a purge")
+    await site.repair("undo of a purge", "--to", "other")
+    assert [message.body for message in await site.client.lease("other", max=10)] == [1, 2]
