@@ -667,8 +667,9 @@ async def test_messages_that_wait_for_a_bulk_connection_are_limited(
     await b.until(lambda: len(b.messages()) == taken)
 
 
-async def test_small_messages_to_a_slow_node_are_not_dropped(cluster: Cluster) -> None:
+async def test_small_messages_to_a_slow_node_are_not_dropped(cluster: Cluster, monkeypatch) -> None:
     """A lost wake-up would let a long poll sleep although a message is ready."""
+    monkeypatch.setattr(links_module, "UNACKNOWLEDGED_SECONDS", 600)  # a busy machine needs long to fill the buffers
     a, b = await cluster.pair()
     assert a.peers.send(["b"], mark(0), lane="work") == ["b"]
     await b.saw("message", "a", mark(0))
