@@ -1,4 +1,4 @@
-"""A broker URL is enough: an application needs no import. `make test SUITE=celery` runs these in CI."""
+"""A broker URL is enough: an application needs no import. `make test SUITE=celery` runs these."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Real Celery workers, with the smallest grants that the manual names. `make test SUITE=celery` runs these in CI."""
+"""Real Celery workers, with the smallest grants that the manual names. `make test SUITE=celery` runs these."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Seeded scenarios with real Celery workers: see "Celery" in chaos/DESIGN.md.
 
-`make test SUITE=celery` runs a few seeds in CI, and `make chaos NAME=celery` runs more.
+`make test SUITE=celery` runs a few seeds, and `make chaos NAME=celery` runs more.
 """
 
 from __future__ import annotations
