@@ -58,12 +58,12 @@ def test_a_paused_group_is_named_and_resumed(page: Any, url: str, client: Client
 
 def test_the_tab_of_the_groups_counts_those_that_are_blocked(page: Any, url: str, client: Client) -> None:
     """A worker is silent only after 5 minutes, so the cause is given."""
-    client.define_queue("parcels", {"max_leased_per_group": 1})
+    client.define_queue("crates", {"max_leased_per_group": 1})
     client.define_queue("plain")
-    cause = {"type": "blocked-group", "level": "stuck", "queue": "parcels", "text": "", "help": "", "since_ms": None}
+    cause = {"type": "blocked-group", "level": "stuck", "queue": "crates", "text": "", "help": "", "since_ms": None}
     answer = {"causes": [cause | {"group": "a"}], "muted": []}
-    page.route("**/v1/queues/parcels/causes", lambda route: route.fulfill(json=answer))
-    page.goto(f"{url}/#/queues/parcels")
+    page.route("**/v1/queues/crates/causes", lambda route: route.fulfill(json=answer))
+    page.goto(f"{url}/#/queues/crates")
     page.get_by_role("link", name="Groups 1 blocked").wait_for()
     page.goto(f"{url}/#/queues/plain")
     page.get_by_role("heading", name="plain").wait_for()

@@ -172,7 +172,8 @@ def test_do_schedules_fire(person: Person) -> None:
     cells.first.wait_for()
     _, _, times, _, _, last, ticks, _ = cells.all_inner_texts()
     assert times == "every 10 min"
-    assert re.match(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d", last)
+    assert re.fullmatch(r"\d.* ago", last)
+    assert re.match(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d", cells.nth(5).locator("time").get_attribute("title"))
     assert int(ticks) >= 1
 
 

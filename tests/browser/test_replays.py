@@ -48,8 +48,8 @@ def test_the_prompt_of_a_purge_warns_that_it_may_evict_earlier_purges(page, url,
         response = route.fetch()
         route.fulfill(response=response, json=response.json() | {"spare_purge_bytes": 0})
 
-    client.queue("parcels").enqueue("ada")
-    page.route("**/v1/queues/parcels/archive", without_room)
-    open_queue(page, url, "parcels")
+    client.queue("pallets").enqueue("ada")
+    page.route("**/v1/queues/pallets/archive", without_room)
+    open_queue(page, url, "pallets")
     choose(page, "Purge")
     see(page, "It may push earlier purges out of the archive")

@@ -97,7 +97,9 @@ def test_a_search_shows_what_it_has_found_and_stops_and_goes_on(page: Any, url: 
 def test_the_pages_about_all_queues_have_no_serious_barriers(page: Any, url: str, client: Client, theme: Any) -> None:
     axe = pytest.importorskip("axe_playwright_python.sync_playwright")
     client.enqueue("b" * 100, [NewMessage(body="barrier " * 100)])
-    client.lease("b" * 100)
+    # The row of a worker that also serves other queues would not name this one.
+    headers = {"Raftq-Worker": "only-barriers", "Raftq-Forward": "proxy"}
+    assert page.request.post(f"{url}/v1/queues/{'b' * 100}/lease", data={"max": 1}, headers=headers).ok
     client.pause("b" * 100)
     page.emulate_media(color_scheme=theme)
     for path in ("workers", "activity", "search?text=barrier"):
