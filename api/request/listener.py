@@ -6,6 +6,7 @@ import asyncio
 import ipaddress
 import socket
 import ssl
+from functools import partial
 
 import structlog
 
@@ -36,7 +37,7 @@ class Listener:
         self.limits = shared.node.limits
         self.loop = asyncio.get_running_loop()
         self.open = OpenConnections(shared, handle)
-        self._handshakes: set[asyncio.Task[None]] = set()
+        self._handshakes: dict[asyncio.Task[None], Connection] = {}
         self._bound: socket.socket | None = None
         #: True if the last `accept` failed. Only the first failure of a series is logged.
         self._accept_failing = False
@@ -60,8 +61,9 @@ class Listener:
             self.loop.remove_reader(self._bound)
             self._bound.close()
             self._bound = None
-        for task in self._handshakes:
-            task.cancel()
+        for task, connection in self._handshakes.items():
+            if task.cancel():
+                connection.close()  # uvloop would close the transport without telling the connection
 
     def connection_limit_problem(self) -> Problem:
         detail = f"The node has {self.limits.connections:,} connections, and takes no more: try another, or later."
@@ -112,8 +114,8 @@ class Listener:
             connection = Connection(self.open, address, spare=counts.connections >= limits.connections)
             self.open.add(connection)
             task = self.loop.create_task(self._handshake(accepted, connection))
-            self._handshakes.add(task)
-            task.add_done_callback(self._handshakes.discard)
+            self._handshakes[task] = connection
+            task.add_done_callback(partial(self._on_handshake_end, accepted))
 
     async def _handshake(self, accepted: socket.socket, connection: Connection) -> None:
         handshake_seconds = None if self._ssl is None else self.limits.head_seconds
@@ -121,14 +123,17 @@ class Listener:
             await self.loop.connect_accepted_socket(
                 lambda: connection, accepted, ssl=self._ssl, ssl_handshake_timeout=handshake_seconds
             )
-        except BaseException as error:
-            if not connection.established:
-                accepted.close()
-                self.open.remove(connection)
-            if isinstance(error, ConnectionAbortedError):  # the TLS handshake timed out
-                self.shared.counters.limit_hits["head_seconds_max"] += 1
-            if not isinstance(error, OSError):
-                raise
+        except ConnectionAbortedError:  # the TLS handshake timed out
+            self.shared.counters.limit_hits["head_seconds_max"] += 1
+        except OSError:
+            pass  # the client has disconnected, or its handshake is invalid
+
+    def _on_handshake_end(self, accepted: socket.socket, task: asyncio.Task[None]) -> None:
+        """Release a connection that was not established, even if its task was cancelled before it began."""
+        connection = self._handshakes.pop(task)
+        if not connection.established:
+            accepted.close()
+            self.open.remove(connection)
 
     def _limit_problem(self, limit: str, detail: str) -> Problem:
         return self.shared.counters.limit_problem(limit, detail, "too-many-connections", retry_after=1, close=True)
