@@ -191,6 +191,7 @@ def test_a_secure_cluster_restarts_without_the_token_and_stores_no_secret_in_pla
     assert [path for path in logs for each in hidden if each in path.read_text()] == []
 
 
+@pytest.mark.extended
 def test_the_tour_of_a_secure_cluster_shows_no_token(up: Callable[..., Up]) -> None:
     running = up("--secure", "--tour")
     running.wait_for(READY)

@@ -74,6 +74,7 @@ def finishes(process: subprocess.Popen[str], cluster: LocalCluster) -> None:
     cluster.start(leader)
 
 
+@pytest.mark.extended
 def test_other_sdks_and_protocols(cluster: LocalCluster, run: Run, tmp_path: Path) -> None:
     uv = Path(sys.executable).with_name("uv")
     with host_network():

@@ -94,6 +94,7 @@ def terminals(up: Callable[..., Up], tmp_path: Path, monkeypatch: pytest.MonkeyP
 
 @pytest.mark.cluster
 @pytest.mark.usefixtures("lasting_leader")
+@pytest.mark.extended
 def test_the_tutorial_works_as_printed(terminals: Terminals) -> None:
     [tokens] = [block for block in BLOCKS if block.text.startswith("raftq tokens create")]
     names, secrets = re.findall(r"create (\S+)", tokens.text), re.findall(r"rq_\S+", terminals.run(tokens.text))

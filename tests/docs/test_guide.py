@@ -35,6 +35,7 @@ def terminal(raftq_server: Server, monkeypatch: pytest.MonkeyPatch, tmp_path: Pa
 
 @pytest.mark.usefixtures("terminal")
 @pytest.mark.parametrize("page", PROGRAM_PAGES)
+@pytest.mark.extended
 def test_the_examples_of_a_page_print_what_is_shown(page: str, tmp_path: Path) -> None:
     ended = run(tmp_path, "-m", "tests.docs.reader", page)
     # On a busy machine, a client may have to wait for an answer, and says so.

@@ -55,6 +55,7 @@ def built(folder: Path, text: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("link", ["missing.md", "../../README.md#missing", "#missing"])
 def test_a_broken_link_fails_the_build(link: str, tmp_path: Path) -> None:
     ended = built(tmp_path, f"[a link]({link})")
@@ -91,6 +92,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_warnings_stand_out_and_code_has_a_copy_button(site: Path) -> None:
     page = (site / "docs/writing-jobs/workers.html").read_text()
     assert re.findall(r'<div class="(?:admonition (\w+)|(\w+) admonition)">', page) == [("warning", ""), ("note", "")]
@@ -99,6 +101,7 @@ def test_warnings_stand_out_and_code_has_a_copy_button(site: Path) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_install_commands_contain_the_url_of_the_repository(site: Path) -> None:
     page = (site / "docs/writing-jobs/workers.html").read_text()
     assert "git+https://example.org/raftq.git" in page
@@ -106,6 +109,7 @@ def test_install_commands_contain_the_url_of_the_repository(site: Path) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_pages_load_nothing_from_other_hosts(site: Path) -> None:
     texts = "".join(file.read_text() for kind in ("html", "css", "js") for file in site.rglob(f"*.{kind}"))
     loaded = re.findall(r"""(?:\bsrc=|\bfrom |\bimport\(?|@import |url\()["' ]*(?:https?:)?//[^"')]+""", texts)

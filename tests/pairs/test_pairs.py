@@ -17,13 +17,27 @@ pytestmark = pytest.mark.long
 FAILURES_MAX = 3
 
 
+def sample_of(scenarios):
+    """Return every third scenario, and as many more as it takes to include every feature."""
+    sample = scenarios[::3]
+    features = {row for rows in sample for row in rows.items()}
+    for rows in scenarios:
+        if not rows.items() <= features:
+            sample.append(rows)
+            features |= rows.items()
+    return sample
+
+
 @pytest.mark.timeout(2400)
-def test_a_message_arrives_as_it_was_sent_with_every_pair_of_features() -> None:
+@pytest.mark.parametrize("part", ["sample", pytest.param("rest", marks=pytest.mark.extended)])
+def test_a_message_arrives_as_it_was_sent_with_every_pair_of_features(part: str) -> None:
     if why := temporary_postgres.why_unavailable():
         (pytest.fail if os.environ.get("POSTGRES_TESTS") == "required" else pytest.skip)(why)
     scenarios, _ = plan.cover(2, seed=1)
     covered = {frozenset(pair) for rows in scenarios for pair in combinations(rows.items(), 2)}
     assert set(plan.wanted(2)) - covered == set(), "other exclusions leave no scenario for these pairs"
-    with closing(runner.failures([*plan.refusals(), *scenarios])) as failures:
+    sample = sample_of(scenarios)
+    parts = {"sample": [*plan.refusals(), *sample], "rest": [rows for rows in scenarios if rows not in sample]}
+    with closing(runner.failures(parts[part])) as failures:
         reports = list(islice(failures, FAILURES_MAX))
     assert not reports, "\n".join(reports)

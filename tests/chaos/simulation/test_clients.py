@@ -44,7 +44,7 @@ from raftq.replication.replica import Committed, DiskReserve, NotLeader, Outcome
 from raftq.replication.state_machine import Meta
 from tests.chaos.simulation.fakes import WALL_MS, FakeNode
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.extended]
 
 NODES = ("n1", "n2", "n3")
 
@@ -217,7 +217,6 @@ def test_a_message_that_follows_a_batch_must_come_once() -> None:
         check_batches(world.machine.view())
 
 
-@pytest.mark.extended
 def test_queues_are_emptied_about_as_fast_as_they_are_filled() -> None:
     """Otherwise long runs would become slower and slower."""
     world = World(2)
@@ -227,7 +226,6 @@ def test_queues_are_emptied_about_as_fast_as_they_are_filled() -> None:
     assert sum(queue.ready + queue.delayed + queue.leased for queue in queues if queue is not None) < 500
 
 
-@pytest.mark.extended
 def test_two_runs_of_a_seed_are_the_same() -> None:
     def told(seed: int) -> list[Op]:
         world = World(seed)

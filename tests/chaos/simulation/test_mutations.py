@@ -56,6 +56,7 @@ def test_a_mutation_is_refused_unless_its_piece_is_there_once(monkeypatch: pytes
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_the_simulator_finds_mutations() -> None:
     wanted = [row for row in mutation_runner.mutation_trials() if row.name in QUICK]
     assert len(wanted) == len(QUICK)

@@ -44,6 +44,7 @@ def exceeded(lines: list[str]) -> set[str]:
 
 @linux_only
 @pytest.mark.cluster
+@pytest.mark.extended
 def test_nodes_workers_and_producer_are_level_under_churn():
     run = run_python("-m", "tests.chaos.soak", "--rounds", "24")
     assert run.returncode == 0, run.stdout + run.stderr

@@ -33,15 +33,21 @@ def test_random_commands_with_small_limits_keep_the_invariants(first: int) -> No
 
 
 @pytest.mark.long
+@pytest.mark.extended
 def test_every_command_is_generated_and_accepted() -> None:
     missing = set(commands.COMMANDS)
-    assert missing - GENERATORS.keys() == set(), "write a generator with @generates in tests/queues/swarm"
     for seed in dict.fromkeys([*_COVERING_SEEDS, *SEEDS]):
         run = Run(seed)
         run.check()
         if not (missing := missing - run.load.accepted):
             break
     assert missing == set(), "the state machine refuses all that their generators return"
+
+
+def test_every_command_has_a_generator() -> None:
+    assert set(commands.COMMANDS) - GENERATORS.keys() == set(), (
+        "write a generator with @generates in tests/queues/swarm"
+    )
 
 
 def test_every_message_option_is_generated() -> None:
