@@ -72,7 +72,7 @@ class Connection(asyncio.Protocol):
         self.client = address
         #: True if the connection was accepted beyond the connection limit. It then serves only health checks.
         self.over_limit = spare
-        #: True once `connection_made` was called, which guarantees that `connection_lost` will be called.
+        #: True once `connection_made` was called, after which only a stop of the API omits `connection_lost`.
         self.established = False
         self.transport: asyncio.Transport | None = None
         #: True once the client has closed its side, or this node has closed the connection.

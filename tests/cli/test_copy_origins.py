@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+from contextlib import contextmanager
 from pathlib import Path
 
 import msgspec
@@ -134,10 +135,8 @@ async def test_a_finished_copy_supersedes_only_what_is_older_than_its_original(s
         assert bodies(site) == expected
 
 
-async def test_a_copy_by_an_older_release_does_not_pass_for_a_newer_message(site, monkeypatch):
-    for body in 1, 2:
-        await site.client.enqueue("jobs", [NewMessage(body=body, replace_key="price")])
-        await site.cause_need_for("undo of a purge")
+@contextmanager
+def undoing_as_an_older_release(monkeypatch):
     save = RunStore.save
 
     def as_new(copy, now_ms, identity, _first, **_):
@@ -147,9 +146,31 @@ async def test_a_copy_by_an_older_release_does_not_pass_for_a_newer_message(site
     with monkeypatch.context() as patch:
         patch.setattr(RunStore, "save", lambda store, run: save(store, msgspec.structs.replace(run, salt=None)))
         patch.setattr(queue_copy, "identified_fields", as_new)
+        patch.setattr("raftq.api.archive.purge_cache.PurgedQueue.has_successor", lambda *_, **__: False)
+        yield
+
+
+async def test_a_copy_by_an_older_release_does_not_pass_for_a_newer_message(site, monkeypatch):
+    for body in 1, 2:
+        await site.client.enqueue("jobs", [NewMessage(body=body, replace_key="price")])
+        await site.cause_need_for("undo of a purge")
+    with undoing_as_an_older_release(monkeypatch):
         await site.client.undelete_queue("jobs", purge_id=(await site.client.archived_purges("jobs")).purges[1].id)
     await site.client.undelete_queue("jobs")
     assert bodies(site) == [1, 2]
+
+
+async def test_an_older_releases_undo_into_another_queue_does_not_replace_a_later_purged_message(site, monkeypatch):
+    await site.send(replace_key="price")
+    await site.cause_need_for("undo of a purge")
+    site.replica.clock_ms += 1000
+    await site.client.enqueue("jobs", [NewMessage(body=2, replace_key="price")])
+    site.replica.clock_ms += 1000
+    with undoing_as_an_older_release(monkeypatch):
+        await site.client.undelete_queue("jobs", to="other")
+    await site.cause_need_for("undo of a purge")
+    await site.client.undelete_queue("jobs", to="other")
+    assert [message.body for message in await site.client.lease("other", max=10)] == [1, 2]
 
 
 async def test_again_repeats_a_finished_restore_and_continues_an_interrupted_one(scene, monkeypatch):
