@@ -3,6 +3,7 @@
 import asyncio
 import ssl
 import sys
+import threading
 import zipfile
 import zipimport
 from contextlib import contextmanager
@@ -78,7 +79,7 @@ async def test_only_requests_inside_a_span_are_traced(node, monkeypatch):
 
     @contextmanager
     def suppress():
-        suppressed.append(True)
+        suppressed.append(threading.get_ident())  # clients of other tests may still send from their threads
         yield
 
     utilities = SimpleNamespace(suppress_http_instrumentation=suppress)
@@ -86,9 +87,9 @@ async def test_only_requests_inside_a_span_are_traced(node, monkeypatch):
     transport, exchange = AiohttpTransport(connect_seconds=30), Exchange("GET", f"{node.url}/v1/cluster", {}, None, 60)
     with TracerProvider(shutdown_on_exit=False).get_tracer("shop").start_as_current_span("view"):
         await transport.send(exchange)
-    assert not suppressed
+    assert threading.get_ident() not in suppressed
     await transport.send(exchange)
-    assert suppressed
+    assert threading.get_ident() in suppressed
     await transport.close()
 
 
