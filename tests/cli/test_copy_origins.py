@@ -427,7 +427,7 @@ async def test_a_restore_by_an_older_release_before_the_purge_lets_a_newer_messa
     await site.cause_need_for("undo of a purge")
     site.replica.clock_ms += 1000
     await site.client.enqueue("jobs", [NewMessage(body=2, replace_key="price")])
-    assert "a newer one had replaced: 1" in (await site.repair("undo of a purge")).out
+    assert (await site.repair("undo of a purge", "--json")).json["left_out"]["replaced"]["count"] == 1
     assert bodies(site) == [2]
 
 
@@ -454,3 +454,18 @@ async def test_an_older_releases_copy_in_another_queue_does_not_replace_a_messag
     await site.cause_need_for("undo of a purge")
     await site.repair("undo of a purge", "--to", "other")
     assert [message.body for message in await site.client.lease("other", max=10)] == [1, 2]
+
+
+@pytest.mark.usefixtures("before_upgrade")
+@pytest.mark.parametrize("tool", ["undo of a purge", "restore"])
+async def test_a_repair_that_leaves_out_a_replaced_message_warns_that_an_older_copy_can_pass_for_newer(site, tool):
+    await site.client.enqueue("other", [NewMessage(body=2, replace_key="price")])
+    site.replica.clock_ms += 1000
+    await site.send(replace_key="price")
+    await site.cause_need_for(tool)
+    site.replica.clock_ms += 1000
+    assert (await site.raftq("move", "other", "--to", "jobs")).code == 0
+    site.cluster.apply(SetVersion(versions.COPY_ORIGINS))
+    ended = await site.repair(tool)
+    assert bodies(site) == [2]
+    assert "can pass for newer" in ended.out
