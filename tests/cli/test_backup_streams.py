@@ -66,8 +66,8 @@ async def test_a_terminal_gets_no_backup_and_gives_none(raftq: Raftq) -> None:
 
 
 async def test_a_restore_reads_standard_input_and_pipes(raftq: Raftq, backup: bytes) -> None:
-    ended = await raftq("restore", "-", "--data", "a", "--nodes", "2", stdin=backup)
-    assert (ended.code, "with the data of c1 at entry 4" in ended.out) == (0, True), ended
+    ended = await raftq("restore", "-", "--data", "a", "--nodes", "1", stdin=backup)
+    assert (ended.code, "of 1 node, with the data of c1 at entry 4" in ended.out) == (0, True), ended
     os.mkfifo(raftq.folder / "pipe")
     restoring = asyncio.ensure_future(raftq("restore", "pipe", "--data", "b", "--nodes", "2"))
     await asyncio.to_thread((raftq.folder / "pipe").write_bytes, backup)
