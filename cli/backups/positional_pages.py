@@ -54,7 +54,7 @@ class PositionalPages:
         stats = self.stats
         # Dedup ids are remembered even after a purge. A stranded message needs its id to meet a producer's repetition.
         self._keeps_dedup_ids = stats is None or self.is_stranded or not stats["totals"]["enqueued"]
-        self._keeps_replace_keys = stats is None or not stats["ready"] + stats["delayed"] + stats["leased"]
+        self._was_empty = stats is None or not stats["ready"] + stats["delayed"] + stats["leased"]
         #: False if the nodes are too old for the route of copies, or if the token may only enqueue.
         self._sends_copies = True
         #: For each queue number: the sequence number that the next message would have got before this run added any.
@@ -62,7 +62,7 @@ class PositionalPages:
 
     def fields(self, copy: MessageCopy) -> dict[str, Any]:
         fields = message_fields(copy, time.time() * 1000, keeps_dedup_id=self._keeps_dedup_ids)
-        if self.again and self.is_stranded and not self._keeps_replace_keys:
+        if self.again and self.is_stranded and not self._was_empty:
             fields["replace_key"] = None  # an older message would win if another backup has added it since
         return fields
 
@@ -161,8 +161,7 @@ class PositionalPages:
         for fields in copies:
             fields["dead_letter"] = None
             fields.pop("progress_json", None)
-            if not self._keeps_replace_keys:  # an ordinary enqueue would replace a newer message
-                fields["replace_key"] = None
+            fields["replace_key"] = None  # an ordinary enqueue would replace a newer message
         messages = [NewMessage(**_with_next_messages(as_new_message(fields))) for fields in copies]
         sent = await self._client.enqueue(queue, messages, request_id=request_id, request_seconds=_REQUEST_SECONDS)
         return [CopyResult("duplicate" if item.duplicate else "enqueued", item.id) for item in sent.messages]

@@ -436,6 +436,20 @@ async def test_older_nodes_get_ordinary_messages_that_replace_nothing(
     assert (await scene.restore("--add"), scene.bodies()) == ({"replace_key": 1}, [b"2", b"1"])
 
 
+async def test_a_restore_with_ordinary_enqueues_keeps_a_newer_message_that_arrives_meanwhile(scene, monkeypatch):
+    await scene.enqueue(NewMessage(body=1, replace_key="key"))
+    await scene.lose()
+
+    async def refuse_after_producer(*_arguments, **_options):
+        newer = EnqueuePart(0, 0, message_format.pack([message_format.pack_message(b"2")]), replace_keys=["key"])
+        scene.apply(Enqueue("default/jobs", [newer]))
+        raise Refused(403, {})
+
+    as_command_of_0_10(monkeypatch)
+    monkeypatch.setattr(AsyncClient, "enqueue_copies", refuse_after_producer)
+    assert (await scene.restore(), scene.bodies()) == ({"replace_key": 1}, [b"2", b"1"])
+
+
 async def test_stranded_messages_complete_the_queue_of_an_interrupted_run(scene: Scene) -> None:
     await scene.enqueue(NewMessage(body=1), NewMessage(body=2))
     await scene.client.change_queue("jobs", {"max_messages": 1})
