@@ -439,7 +439,7 @@ async def test_a_restore_warns_that_copies_by_an_older_release_can_pass_for_newe
     site.cluster.apply(SetVersion(versions.COPY_ORIGINS))
     as_backup_of(monkeypatch, site.replica.status().cluster_id, "a")
     ended = await site.repair("restore")
-    assert "can also pass for newer messages" in ended.out + ended.error
+    assert "can pass for newer" in ended.error
 
 
 @pytest.mark.usefixtures("before_upgrade")
@@ -469,3 +469,13 @@ async def test_a_repair_that_leaves_out_a_replaced_message_warns_that_an_older_c
     ended = await site.repair(tool)
     assert bodies(site) == [2]
     assert "can pass for newer" in ended.out
+
+
+@pytest.mark.parametrize("tool", ["undo of a purge", "restore"])
+@pytest.mark.parametrize("replace_key", ["price", None])
+async def test_a_repair_warns_if_a_copy_could_replace_a_message_of_its_target(site, tool, replace_key):
+    await site.send(replace_key="price")
+    await site.cause_need_for(tool)
+    await site.send(replace_key=replace_key)
+    has_warned = "raftq archive list jobs --outcome replaced" in (await site.repair(tool)).error
+    assert has_warned == (replace_key is not None)
