@@ -30,6 +30,7 @@ RELEASES = {
     "0.8.0": "92a8715e",
     "0.9.0": "2fc4513c",
     "0.10.0": "17fbdf51",
+    "0.11.0": "bc48ed93",
 }
 NEWEST = max(RELEASES, key=Version)
 TESTED = list(RELEASES) if os.environ.get("UPGRADE_TESTS") == "all" else ["0.3.0", NEWEST]

@@ -23,6 +23,7 @@ from tests.replication.frames import (
     wire_0_8_0,
     wire_0_9_0,
     wire_0_10_0,
+    wire_0_11_0,
 )
 
 #: A command of the replica itself.
@@ -67,6 +68,7 @@ WIRES = [
     wire_0_8_0,
     wire_0_9_0,
     wire_0_10_0,
+    wire_0_11_0,
 ]
 
 
