@@ -97,18 +97,16 @@ class DirectEnqueues:
         return enqueued
 
     async def _send_in_loop(self, queue: str, message: NewMessage, encoded: msgspec.Raw | None) -> EnqueuedMessage:
-        enqueued = await self._client.producer.enqueue(queue, message, encoded)
-        if _fits(encoded):
-            self._client._caller.open_direct_soon()
-        return enqueued
+        return await self._client.producer.enqueue(queue, message, encoded)
 
     def _prepare_attempt(self, queue: str, encoded: msgspec.Raw) -> DirectAttempt | None:
         sender = self._client._caller
-        connection = sender.take_direct()
-        if connection is None:
+        taken = sender.take_direct()
+        if taken is None:
             return None
+        url, connection = taken
         request = self._client._with_text_bodies(enqueue_request(queue, [encoded]))
-        return DirectAttempt(sender, connection, request)
+        return DirectAttempt(sender, url, connection, request)
 
     def _send_attempt(self, queue: str, attempt: DirectAttempt) -> EnqueuedMessage | None:
         """Send the first attempt from this thread, and return the result of the enqueue.

@@ -10,7 +10,6 @@ import asyncio
 import threading
 import time
 from collections.abc import Callable
-from urllib.parse import urlsplit
 
 from raftq.client.connection import plain_http
 from raftq.client.connection.api_request import ApiRequest
@@ -28,10 +27,10 @@ HANDOVER_SECONDS = 0.5
 class DirectAttempt:
     """Implements `BegunAttempt`. It owns the locked connection until `end` or `finish`."""
 
-    def __init__(self, sender: RequestSender, connection: DirectConnection, request: ApiRequest) -> None:
+    def __init__(self, sender: RequestSender, url: str, connection: DirectConnection, request: ApiRequest) -> None:
         self.request = request
         self.attempt_id, self._headers = sender.begin_direct()
-        self.url = connection.url
+        self.url = url
         self.began_at = time.time()
         #: Set in the event loop once the caller no longer waits on the socket.
         self.handed_over = asyncio.Event()
@@ -45,9 +44,9 @@ class DirectAttempt:
     def send(self) -> bytes | None:
         """In the calling thread: return the body of a plain success, or None if the event loop must continue."""
         connection = self._connection
-        url = urlsplit(self.url + self.request.path)
-        body = self.request.body or b""
-        connection.write(plain_http.request_head(self.request.method, url, self._headers, body) + body)
+        connection.send_request(
+            self.request.method, self.url + self.request.path, self._headers, self.request.body or b""
+        )
         deadline = time.monotonic() + WAIT_SECONDS
         response = None
         while response is None and connection.awaits_response:
@@ -86,9 +85,10 @@ class DirectAttempt:
         try:
             async with asyncio.timeout(seconds):
                 await self._take_over()
-                return await self._read_response(on_unusual_response)
+                response = await self._connection.finish(on_unusual_response)
         except OSError as error:
             raise Lost(str(error) or type(error).__name__) from error
+        return Response(response.status, response.headers, response.body)
 
     async def _take_over(self) -> None:
         timer = asyncio.get_running_loop().call_later(HANDOVER_SECONDS, self.handed_over.set)
@@ -99,15 +99,3 @@ class DirectAttempt:
         if not self._io_lock.acquire(blocking=False):
             self._connection.expire()
             raise Abandoned("the calling thread was interrupted")
-
-    async def _read_response(self, on_unusual_response: Callable[[], None]) -> Response:
-        is_reusable = False
-        try:
-            response = await self._connection.read_response(on_unusual_response)
-            is_reusable = response.is_reusable
-            return Response(response.status, response.headers, response.body)
-        finally:
-            if is_reusable:
-                self._connection.release()
-            else:
-                self._connection.close()

@@ -1,7 +1,10 @@
-"""A connection that the event loop opens, and on which a blocking caller can send from its own thread.
+"""The connection of lone enqueues, on which both the event loop and a blocking caller can send.
 
 asyncio's transports work only in their loop's thread. So this is a non-blocking socket, with TLS in memory buffers as
 in asyncio. Only the holder of `DirectConnection.lock` uses the socket, and nobody waits for that lock.
+
+Invariant: the lock is released only while no request is under way. An interrupted holder keeps it forever, so half a
+request or response never meets the next request.
 """
 
 from __future__ import annotations
@@ -14,21 +17,14 @@ import ssl
 import threading
 import time
 import weakref
+from collections.abc import Callable, Mapping
 from contextlib import suppress
-from contextvars import Context
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from urllib.parse import urlsplit
 
 from raftq.client.connection import plain_http
 
-if TYPE_CHECKING:
-    from raftq.client.connection.enqueue_connection import EnqueueConnections
-
 _READ_BYTES: Final = 16 * 1024
-#: No caller waits for a connection, so a busy node has time for the handshake.
-_OPEN_SECONDS: Final = 10.0
-#: The least time between two connections, in case they fail or a proxy closes each one.
-REOPEN_SECONDS = 1.0
 
 
 class _Tls:
@@ -75,13 +71,16 @@ class _Tls:
 
 
 class DirectConnection(plain_http.ResponseReader):
-    """The plain methods are for the calling thread. They store a network error, and the reading coroutines raise it."""
+    """The plain methods work in any thread. They store a network error, and the reading coroutines raise it."""
 
-    def __init__(self, url: str, context: ssl.SSLContext | None, connected: socket.socket) -> None:
+    def __init__(self, context: ssl.SSLContext | None, connected: socket.socket) -> None:
+        """The creator holds the lock, since a connection is opened only for a request."""
         super().__init__()
-        self.url = url
         self.context = context
         self.lock = threading.Lock()
+        self.lock.acquire()
+        #: Whether the server has kept the connection open after a response. A node at `connections_max` does not.
+        self.was_kept_alive = False
         #: The monotonic time after which the connection has been idle for too long.
         self.expires_at = time.monotonic() + plain_http.IDLE_SECONDS_MAX
         self._socket = connected
@@ -92,11 +91,11 @@ class DirectConnection(plain_http.ResponseReader):
         when_dropped = weakref.finalize(self, connected.close)
         when_dropped.atexit = False  # type: ignore[misc] # typeshed takes it for a slot
 
-    async def set_up(self) -> None:
+    async def set_up(self, host: str) -> None:
         """Raises OSError, also for a certificate that is not trusted."""
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if self.context is not None:
-            self._tls = _Tls(self.context, urlsplit(self.url).hostname or "")
+            self._tls = _Tls(self.context, host)
             await self._tls.shake_hands(self._socket)
 
     @property
@@ -110,14 +109,12 @@ class DirectConnection(plain_http.ResponseReader):
 
     def is_quiet(self) -> bool:
         """Return False if the idle connection has ended, or has received something, such as a proxy's 408."""
-        while self._error is None and not self.buffer:
-            if not self.wait_for_data(0):
-                return True
-            self.read_available()  # it may be only a session ticket of TLS
-        return False
+        self.read_available()  # it may be only a session ticket of TLS
+        return self._error is None and not self.buffer
 
-    def write(self, data: bytes) -> None:
-        """Send as much as the socket takes at once. The reading coroutines send the rest."""
+    def send_request(self, method: str, url: str, headers: Mapping[str, str], body: bytes) -> None:
+        """Send as much as the socket takes at once, and leave the rest to `finish`. Raises OSError for a bad header."""
+        data = plain_http.request_head(method, urlsplit(url), headers, body) + body
         try:
             self._unsent = data if self._tls is None else self._tls.encrypt(data)
             sent_bytes = self._socket.send(self._unsent)
@@ -137,10 +134,28 @@ class DirectConnection(plain_http.ResponseReader):
         except OSError as error:
             self._store_error(error)
 
+    async def finish(self, on_unusual_response: Callable[[], None]) -> plain_http.PlainResponse:
+        """Read the response, and then release or close the connection. Raises OSError."""
+        is_reusable = False
+        try:
+            response = await self.read_response(on_unusual_response)
+            is_reusable = response.is_reusable
+            return response
+        finally:
+            if is_reusable:
+                self.was_kept_alive = True
+                self.release()
+            else:
+                self.close()
+
     def release(self) -> None:
         """Offer the connection to the next request."""
-        self.expires_at = time.monotonic() + plain_http.IDLE_SECONDS_MAX
+        self.renew()
         self.lock.release()
+
+    def renew(self) -> None:
+        """Restart the idle time."""
+        self.expires_at = time.monotonic() + plain_http.IDLE_SECONDS_MAX
 
     def expire(self) -> None:
         """Have the connection replaced. Any thread may call this."""
@@ -150,6 +165,11 @@ class DirectConnection(plain_http.ResponseReader):
         """For the holder of the lock, which it keeps forever."""
         self.expire()
         self._socket.close()
+
+    def close_if_free(self) -> None:
+        """If a request is under way, the socket is closed after it, once nothing refers to the connection."""
+        if self.lock.acquire(blocking=False):
+            self.close()
 
     def _store_error(self, error: OSError) -> None:
         if error.errno is None:  # not from the socket: a signal handler has raised it, such as a TimeoutError
@@ -173,73 +193,3 @@ class DirectConnection(plain_http.ResponseReader):
         with suppress(ConnectionError):  # a proxy may refuse a request before its end, and that response counts
             await loop.sock_sendall(self._socket, self._unsent)
         self._unsent = b""
-
-
-class DirectConnector:
-    """Keeps one direct connection open while a program enqueues often. Only `take` may run outside the event loop."""
-
-    def __init__(self, enqueues: EnqueueConnections) -> None:
-        self._enqueues = enqueues
-        self._connection: DirectConnection | None = None
-        self._task: asyncio.Task[None] | None = None
-        self._is_opening = False
-        self._opened_at = -math.inf
-        self._wanted_at = -math.inf
-
-    def take(self, url: str) -> DirectConnection | None:
-        """Lock and return the connection, if it leads to this node and can take a request."""
-        connection = self._connection
-        if connection is None or self._enqueues.is_bypassed:
-            return None
-        if not connection.lock.acquire(blocking=False):
-            return None
-        if connection.url == url and not connection.is_expired and connection.is_quiet():
-            return connection
-        connection.close()
-        return None
-
-    def open_soon(self, url: str, context: ssl.SSLContext | None) -> None:
-        """Called after each enqueue that lacked the connection. Rare enqueues are not worth one."""
-        now = time.monotonic()
-        is_frequent = now - self._wanted_at < plain_http.IDLE_SECONDS_MAX
-        self._wanted_at = now
-        is_open = self._connection is not None and not self._connection.is_expired
-        is_too_soon = self._is_opening or now - self._opened_at < REOPEN_SECONDS
-        if is_open or is_too_soon or not is_frequent or self._enqueues.needs_aiohttp(urlsplit(url)):
-            return
-        if self._task is not None:
-            self._task.cancel()
-        self._is_opening = True
-        self._task = asyncio.create_task(self._keep_open(url, context), context=Context())
-
-    async def close(self) -> None:
-        if self._task is not None and self._task.cancel():
-            await asyncio.wait([self._task])
-
-    async def _keep_open(self, url: str, context: ssl.SSLContext | None) -> None:
-        try:
-            connection = await self._open(url, context)
-        except (OSError, ValueError):  # the event loop keeps sending the enqueues, and explains its own failures
-            return
-        finally:
-            self._is_opening = False
-            self._opened_at = time.monotonic()
-        self._connection = connection
-        try:
-            while (idle_seconds := connection.expires_at - time.monotonic()) > 0:
-                await asyncio.sleep(idle_seconds)
-        finally:
-            self._connection = None
-            if connection.lock.acquire(blocking=False):
-                connection.close()
-
-    async def _open(self, url: str, context: ssl.SSLContext | None) -> DirectConnection:
-        host, port = plain_http.host_and_port(urlsplit(url))
-        async with asyncio.timeout(_OPEN_SECONDS):
-            connection = DirectConnection(url, context, await self._enqueues.open_socket(host, port))
-            try:
-                await connection.set_up()
-            except BaseException:
-                connection.close()
-                raise
-        return connection

@@ -181,8 +181,9 @@ class Discovery:
         """
         self._reached.add(url)
         if leader is None:
-            if leads and self.needs_forwarding:
+            if leads and (self.needs_forwarding or url == self._failed_leader):
                 self.leader = url
+                self._failed_leader = None
         elif leader in self._unreachable:
             if self._forwarded_to != leader:
                 self._forwarded_to = leader

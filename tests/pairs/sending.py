@@ -14,7 +14,7 @@ from unittest import mock
 import msgspec
 
 from raftq import AsyncClient, Enqueue, OutcomeUnknown, Schedule, outbox
-from raftq.client.connection.enqueue_connection import EnqueueConnections
+from raftq.client.connection.direct_connection import DirectConnection
 from raftq.client.connection.transport import AiohttpTransport, Exchange, Lost, Response
 from raftq.outbox.schema import TABLE
 from raftq.testing import Recorder
@@ -72,9 +72,9 @@ def _in_forked_child(work: Callable[[], object]) -> None:
 
 @contextmanager
 def _expect_direct_connection() -> Iterator[None]:
-    with mock.patch.object(EnqueueConnections, "send", autospec=True, side_effect=EnqueueConnections.send) as send:
+    with mock.patch.object(DirectConnection, "finish", autospec=True, side_effect=DirectConnection.finish) as finish:
         yield
-    assert send.called, "aiohttp has sent a lone enqueue"
+    assert finish.called, "aiohttp has sent a lone enqueue"
 
 
 def _expect_fast_path(scenario: Scenario, body: Any, options: dict[str, Any]) -> AbstractContextManager[None]:

@@ -1,8 +1,10 @@
 """Makes a single blocking enqueue take the path that a program reaches only after a few of them."""
 
+import math
 from collections.abc import Iterator
 from contextlib import contextmanager
 from unittest import mock
+from urllib.parse import urlsplit
 
 from raftq import AsyncClient, Client
 from raftq.client.blocking.direct_enqueue import DirectEnqueues
@@ -14,9 +16,13 @@ async def _connect(client: AsyncClient) -> bool:
     sender = client._caller
     if sender.discovery.leader is None:
         await sender.discovery.refresh()
-    sender.open_direct_soon()
-    connection = sender.take_direct()
+    if sender.discovery.leader is None:
+        return False
+    url = urlsplit(sender.discovery.leader)
+    transport = client._transport
+    connection = await transport._open_session.enqueues.take(url, transport._context(url), math.inf)
     if connection is not None:
+        connection.was_kept_alive = True
         connection.release()
     return connection is not None
 

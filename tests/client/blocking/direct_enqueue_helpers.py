@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 
 from raftq import Client
 from raftq.client.blocking.background_loop import BackgroundLoop
-from raftq.client.connection import direct_attempt, direct_connection, discovery, enqueue_connection, plain_http
+from raftq.client.connection import direct_attempt, discovery, enqueue_connection, plain_http
 from raftq.client.connection.direct_attempt import DirectAttempt
 from raftq.node.local.polling import wait_until
 from tests.client.fake_nodes import IMPATIENT, running
@@ -103,7 +103,6 @@ def running_site(monkeypatch, tls=None):
     """No timer decides which thread sends or reads, unless the test shortens it."""
     monkeypatch.setattr(direct_attempt, "WAIT_SECONDS", 90)
     monkeypatch.setattr(direct_attempt, "HANDOVER_SECONDS", 90)
-    monkeypatch.setattr(direct_connection, "REOPEN_SECONDS", 0)
     monkeypatch.setattr(plain_http, "IDLE_SECONDS_MAX", 3600)
     monkeypatch.setattr(discovery, "_REFRESH_SECONDS", 3600)
     monkeypatch.setattr(enqueue_connection, "CONNECT_SECONDS", 90)

@@ -81,6 +81,7 @@ stream = open_stream.__enter__()
 client.queue("polled").define()
 polled = []
 AiohttpTransport.send = send_after_the_child  # type: ignore[method-assign, assignment]
+AiohttpTransport.take_direct = lambda *_: None  # otherwise the calling thread would send the pending enqueue
 calls = [
     start(lambda: polled.extend(client.lease("polled", wait_seconds=60))),
     start(lambda: sent.enqueue("pending")),

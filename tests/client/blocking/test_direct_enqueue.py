@@ -11,6 +11,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial, wraps
+from urllib.parse import urlsplit
 
 import aiohttp
 import pytest
@@ -56,7 +57,8 @@ def attempt_ids(site):
 
 
 def connection_of(client):
-    return client._wrapped._transport._open_session.direct._connection
+    [node] = client._wrapped._transport._open_session.enqueues._nodes.values()
+    return node.connection
 
 
 def test_a_plain_success_does_not_wake_the_event_loop(site, monkeypatch):
@@ -236,7 +238,9 @@ def call_with_interruption(call, position, interrupt):
     lines = itertools.count()
 
     def on_event(frame, event, _argument):
-        if not re.search(r"/(direct_(enqueue|attempt|connection)|producer)\.py", frame.f_code.co_filename):
+        if not re.search(
+            r"/(direct_(enqueue|attempt|connection)|enqueue_connection|producer)\.py", frame.f_code.co_filename
+        ):
             return None
         if event == "line" and next(lines) == position:
             interrupt()
@@ -371,4 +375,4 @@ async def test_the_connection_verifies_the_certificate(secure_site, tmp_path, wr
     with socket.create_connection(("127.0.0.1", int(url.rpartition(":")[2]))) as connected:
         connected.setblocking(False)
         with pytest.raises(ssl.SSLCertVerificationError):
-            await DirectConnection(url, create_context(ca_file), connected).set_up()
+            await DirectConnection(create_context(ca_file), connected).set_up(urlsplit(url).hostname)
