@@ -338,6 +338,10 @@ class StaleAttempt(replica.ReplicaError):
         self.epoch = epoch
 
 
+def from_error(error: Problem | replica.ReplicaError) -> Problem:
+    return error if isinstance(error, Problem) else from_replica_error(error)
+
+
 def from_replica_error(error: replica.ReplicaError) -> Problem:
     """Return the problem for an error of the replica."""
     match error:

@@ -279,7 +279,7 @@ async def handle(ctx: RequestContext) -> Response:
         response = protocol.respond_error(error)
         drop_tracebacks(error)
     except (Problem, ReplicaError) as error:
-        problem = error if isinstance(error, Problem) else problems.from_replica_error(error)
+        problem = problems.from_error(error)
         if ctx.changed and problem.kind == "unauthorized":
             problem = problems.partially_applied(problem)
         await ctx.throttle_refusal(problem)

@@ -6,7 +6,8 @@ from zlib import crc32
 
 import pytest
 
-from raftq.replication.replica import Overloaded
+from raftq.queues import commands
+from raftq.replication.replica import NotLeader, OutcomeUnknown, Overloaded
 from tests.api.conftest import Client
 
 QUEUE = "/v1/queues/jobs"
@@ -168,6 +169,74 @@ async def test_a_lease_takes_from_several_partitions_and_can_be_repeated(four: C
     assert len(await four.lease("jobs", max=9)) == 3
     reply = await four("POST", f"{QUEUE}/ack", {"receipts": receipts})
     assert [one["status"] for one in reply.json["results"]] == ["done"] * 5
+
+
+def fail_third_lease(client: Client, monkeypatch: pytest.MonkeyPatch, error: Exception) -> None:
+    """A lease with an unknown outcome is applied. The other errors prove that it was not."""
+    replica = client.replica
+    propose = replica.propose
+    leases = []
+
+    def propose_or_fail(command: Any, *more: Any) -> Any:
+        if isinstance(command, commands.Lease):
+            leases.append(command)
+            if len(leases) == 3:
+                if isinstance(error, OutcomeUnknown):
+                    replica.apply(command)
+                raise error
+        return propose(command, *more)
+
+    monkeypatch.setattr(replica, "propose", propose_or_fail)
+
+
+@pytest.fixture
+async def filled(four: Client) -> Client:
+    """Each partition has one message."""
+    for _ in range(COUNT):
+        await enqueue(four, None)
+    return four
+
+
+async def test_a_retry_gets_the_messages_of_a_partition_whose_lease_had_an_unknown_outcome(filled, monkeypatch) -> None:
+    given = {"max": 9, "request_id": "r"}
+    fail_third_lease(filled, monkeypatch, OutcomeUnknown())
+    reply = await filled("POST", f"{QUEUE}/lease", given)
+    assert (reply.status, reply.json["applied"]) == (503, "unknown")
+    assert (len(await filled.lease("jobs", **given)), sum(await ready(filled))) == (3, 1)
+
+
+@pytest.mark.parametrize("error", [Overloaded(), NotLeader(None)])
+async def test_a_retry_never_succeeds_with_a_part_of_its_messages(filled, monkeypatch, error) -> None:
+    given = {"max": 9, "request_id": "r"}
+    leased = await filled.lease("jobs", **given)
+    fail_third_lease(filled, monkeypatch, error)
+    reply = await filled("POST", f"{QUEUE}/lease", given)
+    assert (reply.status, reply.json["applied"]) == (503, "unknown")
+    assert await filled.lease("jobs", **given) == leased
+
+
+async def test_a_lease_and_its_retry_succeed_although_another_partition_is_refused_each_time(
+    filled, monkeypatch
+) -> None:
+    for _ in range(2):
+        fail_third_lease(filled, monkeypatch, Overloaded())
+        assert len(await filled.lease("jobs", max=9, request_id="r")) == 2
+
+
+async def test_without_a_request_id_a_lease_returns_the_messages_before_an_unknown_outcome(filled, monkeypatch) -> None:
+    fail_third_lease(filled, monkeypatch, OutcomeUnknown())
+    assert len(await filled.lease("jobs", max=9)) == 2
+
+
+async def test_an_ack_keeps_its_outcome_if_the_lease_of_another_partition_is_unknown(filled, monkeypatch) -> None:
+    await enqueue(filled, None)
+    [earlier] = await filled.lease("jobs")
+    given = {"max": 9, "request_id": "r", "ack": [earlier["receipt"]]}
+    fail_third_lease(filled, monkeypatch, OutcomeUnknown())
+    unknown = (await filled("POST", f"{QUEUE}/lease", given)).json
+    repeated = (await filled("POST", f"{QUEUE}/lease", given)).json
+    assert (unknown["applied"], [each["status"] for each in unknown["acked"]]) == ("unknown", ["done"])
+    assert (len(repeated["messages"]), repeated["acked"]) == (3, unknown["acked"])
 
 
 async def test_a_repeated_lease_returns_no_newer_messages(four: Client) -> None:
