@@ -3,9 +3,10 @@
 Requests go to the leader if it is known, and otherwise to the known nodes round robin. Many concurrent requests are
 spread over all nodes.
 
-One seed URL is enough to start. Each response from `/v1/cluster` replaces the list of nodes, so all nodes of a cluster
-can be replaced over time. The seeds are kept as a last resort. All of this state is only a hint: a node that is not the
-leader says so, and the client tries another.
+One seed URL is enough to start. Several seeds are first queried all at once, so that a silent one delays nothing. Each
+response from `/v1/cluster` replaces the list of nodes, so all nodes of a cluster can be replaced over time. The seeds
+are kept as a last resort. All of this state is only a hint: a node that is not the leader says so, and the client tries
+another.
 
 Nodes advertise each other by their `api_url`. If the client cannot reach the leader at that URL, for example because
 Docker publishes other ports or a route has failed, it asks another node to forward its requests.
@@ -36,6 +37,8 @@ MANY_NODES = 5
 _REFRESH_SECONDS = 30.0
 #: How long the round robin skips a node after a request to it has failed.
 _AVOID_SECONDS = 10.0
+#: Once a node has responded to a new client, the client waits at most this long for the leader.
+_START_SECONDS = 0.3
 
 _log = RateLimitedLog(Log("raftq.client"))
 
@@ -71,6 +74,38 @@ class Discovery:
         self._failed_at: dict[str, float] = {}
         #: Event loop time at which the next update of the node list is due.
         self._refresh_at = 0.0
+        self._is_start_running = False
+
+    @property
+    def is_starting(self) -> bool:
+        """Whether the next request must wait for `start`."""
+        return self._is_start_running or (not self._reached and len(self.nodes()) > 1)
+
+    async def start(self) -> None:
+        """Query all nodes at once, so that `choose` returns a node that responds.
+
+        That is the leader if it responds in time. Otherwise another node forwards the requests until it does.
+        """
+        self._is_start_running = True
+        # `refresh` cancels its probes at the first useful response. These keep the leader's probe running.
+        probes = [asyncio.ensure_future(self._probe(node)) for node in self.nodes()]
+        lookup = asyncio.ensure_future(self._reach_leader())
+        try:
+            while not lookup.done():
+                await asyncio.wait([lookup], timeout=_START_SECONDS)
+                if self._reached:
+                    break
+        finally:
+            self._is_start_running = False
+            for pending in (lookup, *probes):
+                pending.cancel()
+            if self.leader is not None and not self.has_responded(self.leader):
+                self.record_failure(self.leader, connected=False)
+
+    async def _reach_leader(self) -> None:
+        await self.refresh()
+        if self.leader is not None and not self.has_responded(self.leader):
+            await self._probe(self.leader)
 
     def choose(self, *, spread: bool = False) -> str:
         """Return the URL of the node for the next request.

@@ -16,6 +16,8 @@ from raftq.client.errors import Busy, OutcomeUnknown, Refused, Unavailable
 #: Time reserved for the response to the last attempt: this many seconds, or this fraction of a shorter timeout.
 _LAST_ATTEMPT_SECONDS = 1.0
 _LAST_ATTEMPT_FRACTION = 0.25
+#: After this long without a response, a node explains a slow operation better than an earlier failure does.
+_SILENT_SECONDS = 1.0
 
 
 class BegunAttempt(Protocol):
@@ -60,8 +62,12 @@ class RetryState:
         self._untrusted_count = 0
         #: Number of attempts that were abandoned because their node seemed silent.
         self.abandoned = 0
-        #: Reason shown in the warning about a slow operation. A reason from a node is preferred to a connection error.
-        self.reason: str | None = None
+        #: The failure for the warning about a slow operation. A node's error is preferred to a connection error, and
+        #: that to a redirect.
+        self._clearest_failure: AttemptFailure | None = None
+        #: The URL of the node whose response is awaited, and the event loop time since when.
+        self._awaited: str | None = None
+        self._awaited_since = 0.0
         #: Timer that logs the warning about a slow operation.
         self.timer: asyncio.TimerHandle | None = None
         #: The next attempt, if a blocking caller has already sent it.
@@ -73,6 +79,34 @@ class RetryState:
 
     def seconds_to_last_start(self) -> float:
         return max(0.0, self.last_start - loop_time())
+
+    def seconds_for_lookup(self) -> float | None:
+        """Return how long the first attempt may wait for the choice of its node. A single attempt has no deadline."""
+        is_single_attempt = self._last_attempt_seconds == math.inf
+        return None if is_single_attempt else self.seconds_to_last_start()
+
+    @property
+    def has_failed(self) -> bool:
+        return self._last_failure is not None
+
+    def wait_for(self, url: str | None) -> None:
+        """Record the node whose response the operation now waits for."""
+        self._awaited = url
+        self._awaited_since = loop_time()
+
+    def describe_wait(self) -> str | None:
+        """Return why the operation is slow, or None before its first attempt."""
+        failure = self._clearest_failure
+        if self._awaited is None:
+            return None if failure is None else failure.reason
+
+        silence = f"{self._awaited} has not answered yet"
+        if failure is None:
+            return silence
+        is_silent = loop_time() - self._awaited_since >= _SILENT_SECONDS
+        if is_silent or failure.leader == self._awaited:
+            return f"{silence} (before that: {failure.reason})"
+        return failure.reason
 
     def fall_back(self) -> ApiRequest:
         """Switch to the request's `fallback_body` for all further attempts."""
@@ -90,8 +124,10 @@ class RetryState:
         is_redirect = failure.leader is not None
         if self._last_failure is None or not is_redirect:
             self._last_failure = failure
-        if self.reason is None or failure.from_node:
-            self.reason = failure.reason
+        clearest = self._clearest_failure
+        if clearest is None or clearest.leader is not None or failure.from_node:
+            self._clearest_failure = failure
+        self.wait_for(failure.leader)
         self.abandoned += failure.abandoned
         if failure.untrusted:
             self._untrusted_count += 1
@@ -100,6 +136,7 @@ class RetryState:
 
     def forget_failure(self) -> None:
         self._last_failure = None
+        self._clearest_failure = None
 
     def raise_if_exhausted(self, nodes: int) -> None:
         """Raise the operation's final error if no further attempt is allowed. `nodes` is the number of known nodes."""

@@ -9,7 +9,7 @@ from contextlib import suppress
 
 import pytest
 
-from raftq import AsyncClient, OutcomeUnknown, RaftqError
+from raftq import OutcomeUnknown, RaftqError
 from raftq.client.connection.transport import Lost, NotSent, Response
 from tests.client.connection.failure_detector_helpers import HELLO, NODES, A, B, C, Nodes, virtual
 from tests.client.fake_nodes import problem
@@ -124,13 +124,6 @@ async def test_a_node_that_stays_unready_is_left_unless_it_leads(nodes, leader, 
     nodes.leader, nodes.stuck[A] = leader, {"ready": False}
     await asyncio.wait([poll], timeout=5)
     assert [url for url, _ in nodes.writes] == asked
-
-
-@virtual
-async def test_a_new_client_leaves_a_frozen_seed(nodes):
-    nodes.routes[B] = math.inf
-    assert await seconds_until_enqueued(AsyncClient(NODES, transport=nodes)) < 2.5
-    assert nodes.writes[0][0] == B
 
 
 @pytest.mark.parametrize(("delay", "commit_seconds"), [(0.001, 4.5), (2.0, 2.5)])

@@ -321,6 +321,7 @@ async def test_no_attempt_starts_without_time_for_its_answer(monkeypatch: pytest
 async def test_a_busy_leader_is_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
     Clock(monkeypatch)
     client, transport = scripted(FULL, FULL, ENQUEUED)
+    client._caller.discovery.record_response(B, None, leads=False)
     await client._caller.discovery.follow_redirect(B)
     await client.enqueue("jobs", HELLO)
     assert [exchange.url.split("/v1")[0] for exchange in transport.seen] == [B, B, B]
