@@ -34,6 +34,8 @@ class Site:
         #: The attempts that calling threads have sent since `connect`.
         self.direct = []
         self.writers = []
+        #: The number of open connections that have sent no request yet.
+        self.unused_connections = 0
         self.stack = AsyncExitStack()
         self.loop = BackgroundLoop(90, self.stack.aclose)
         self.clients = []
@@ -65,10 +67,14 @@ class Site:
             return await _read_message(from_node)
 
         self.writers.append(writer)
+        self.unused_connections += 1
+        is_unused = True
         with suppress(EOFError, OSError, asyncio.CancelledError):
             from_node, to_node = await asyncio.open_connection("127.0.0.1", urlsplit(self.node.url).port)
             self.writers.append(to_node)
             while request := await _read_message(reader):
+                self.unused_connections -= is_unused
+                is_unused = False
                 is_watched = request.startswith(b"POST /v1/queues/jobs/messages")
                 if is_watched:
                     self.requests.append(request)
@@ -76,6 +82,7 @@ class Site:
                 if response is None:
                     break
                 writer.write(response)
+        self.unused_connections -= is_unused
         writer.transport.abort()
 
     def client(self, **options):

@@ -21,7 +21,7 @@ from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
-from raftq import Batching, OutcomeUnknown, RaftqError, Unavailable
+from raftq import Batching, NewMessage, OutcomeUnknown, RaftqError, Unavailable
 from raftq.client.blocking.background_loop import BackgroundLoop
 from raftq.client.connection import direct_attempt, plain_http
 from raftq.client.connection.direct_connection import DirectConnection
@@ -116,6 +116,7 @@ FOREIGN_RESPONSES = {
     "welcome page": http_response(200, b"<html>Welcome</html>"),
     "empty success": http_response(201),
     "bad request": http_response(400, b"Bad Request"),
+    "request timeout": http_response(408, b"Request Time-out"),
     "no route": http_response(404, b'{"message": "no route"}'),
     "bad gateway": http_response(502, b"Bad Gateway"),
     "login page": http_response(302, header="Location: /login"),
@@ -167,6 +168,22 @@ def test_a_connection_that_the_proxy_has_closed_is_replaced(site):
     client.queue("jobs").enqueue("ada")
     assert (site.bodies(), site.direct) == (["ada"], [])
     site.connect(client)
+
+
+def test_the_calling_thread_and_the_event_loop_share_one_connection(site):
+    client = site.connect()
+    connection = connection_of(client)
+    client.enqueue("jobs", [NewMessage(body="ada")])
+    client.queue("jobs").enqueue("bob")
+    assert (connection_of(client), len(site.direct)) == (connection, 1)
+    assert not any(b"Accept-Encoding" in request for request in site.requests), "aiohttp has sent a request"
+
+
+def test_a_client_opens_no_connection_without_a_request(site):
+    client = site.client()
+    for _ in range(3):
+        client.queue("jobs").enqueue("ada")
+        wait_until(lambda: site.unused_connections == 0, 90, "a request on each connection")
 
 
 def test_an_idle_connection_is_not_used(site, monkeypatch):

@@ -318,6 +318,22 @@ async def test_no_attempt_starts_without_time_for_its_answer(monkeypatch: pytest
     assert 28 <= clock.now <= 29
 
 
+PROXY_TIMEOUT = Response(408, {"Server": "haproxy"}, b"Request Time-out")
+
+
+async def test_a_proxys_408_is_retried() -> None:
+    client, transport = scripted(PROXY_TIMEOUT, ENQUEUED)
+    await client.enqueue("jobs", HELLO)
+    assert len(bodies(transport)) == 2
+
+
+async def test_without_a_request_id_a_proxys_408_is_an_unknown_outcome() -> None:
+    client, transport = scripted(PROXY_TIMEOUT, ENQUEUED)
+    with pytest.raises(OutcomeUnknown, match="haproxy"):
+        await client.enqueue("jobs", HELLO, request_id=None)
+    assert len(bodies(transport)) == 1
+
+
 async def test_a_busy_leader_is_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
     Clock(monkeypatch)
     client, transport = scripted(FULL, FULL, ENQUEUED)
