@@ -82,10 +82,11 @@ class DirectAttempt:
 
     async def finish(self, seconds: float, on_unusual_response: Callable[[], None]) -> Response:
         """In the event loop: return the response. Raises Lost."""
+        deadline = asyncio.get_running_loop().time() + seconds
         try:
-            async with asyncio.timeout(seconds):
+            async with asyncio.timeout_at(deadline):
                 await self._take_over()
-                response = await self._connection.finish(on_unusual_response)
+            response = await self._connection.finish(deadline, on_unusual_response)
         except OSError as error:
             raise Lost(str(error) or type(error).__name__) from error
         return Response(response.status, response.headers, response.body)

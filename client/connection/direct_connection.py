@@ -86,6 +86,11 @@ class DirectConnection(plain_http.ResponseReader):
         self._socket = connected
         self._tls: _Tls | None = None
         self._unsent = b""
+        #: The event loop time at which `finish` gives up.
+        self._deadline = math.inf
+        #: The event loop that polls the socket. Polling continues between its requests, which saves system calls.
+        self._polling_loop: asyncio.AbstractEventLoop | None = None
+        self._readable: asyncio.Future[None] | None = None
         self._descriptor = connected.fileno()
         # Ctrl-C can strike anywhere, so that the holder of the lock never closes the socket.
         when_dropped = weakref.finalize(self, connected.close)
@@ -134,8 +139,9 @@ class DirectConnection(plain_http.ResponseReader):
         except OSError as error:
             self._store_error(error)
 
-    async def finish(self, on_unusual_response: Callable[[], None]) -> plain_http.PlainResponse:
-        """Read the response, and then release or close the connection. Raises OSError."""
+    async def finish(self, deadline: float, on_unusual_response: Callable[[], None]) -> plain_http.PlainResponse:
+        """Read the response until event loop time `deadline`, and release or close the connection. Raises OSError."""
+        self._deadline = deadline
         is_reusable = False
         try:
             response = await self.read_response(on_unusual_response)
@@ -162,8 +168,9 @@ class DirectConnection(plain_http.ResponseReader):
         self.expires_at = -math.inf
 
     def close(self) -> None:
-        """For the holder of the lock, which it keeps forever."""
+        """For the event loop, if it holds the lock, which it keeps forever."""
         self.expire()
+        self._stop_polling()
         self._socket.close()
 
     def close_if_free(self) -> None:
@@ -187,9 +194,49 @@ class DirectConnection(plain_http.ResponseReader):
 
     async def _wait_for_more(self) -> None:
         loop = asyncio.get_running_loop()
-        if not self._unsent:
-            self._on_data(await loop.sock_recv(self._socket, _READ_BYTES))
+        if self._unsent:
+            async with asyncio.timeout_at(self._deadline):
+                with suppress(ConnectionError):  # a proxy may refuse a request before its end, and that response counts
+                    await loop.sock_sendall(self._socket, self._unsent)
+            self._unsent = b""
+        elif self._start_polling(loop):
+            await self._wait_until_readable(loop)
+        else:
+            async with asyncio.timeout_at(self._deadline):
+                self._on_data(await loop.sock_recv(self._socket, _READ_BYTES))
+
+    async def _wait_until_readable(self, loop: asyncio.AbstractEventLoop) -> None:
+        readable = self._readable = loop.create_future()
+        timer = loop.call_at(self._deadline, self._on_deadline, readable)
+        try:
+            await readable
+        finally:
+            timer.cancel()
+
+    def _on_deadline(self, readable: asyncio.Future[None]) -> None:
+        """The loop runs timers after `_on_readable`, so a response that has arrived while it was blocked counts."""
+        if not readable.done():
+            readable.set_exception(TimeoutError())
+
+    def _on_readable(self) -> None:
+        readable = self._readable
+        if readable is None or readable.done():
+            self._stop_polling()  # the connection is idle, or the data is for a calling thread
             return
-        with suppress(ConnectionError):  # a proxy may refuse a request before its end, and that response counts
-            await loop.sock_sendall(self._socket, self._unsent)
-        self._unsent = b""
+        self.read_available()
+        readable.set_result(None)
+
+    def _start_polling(self, loop: asyncio.AbstractEventLoop) -> bool:
+        """Return False if the event loop cannot poll a socket, as on Windows."""
+        if self._polling_loop is None:
+            try:
+                loop.add_reader(self._descriptor, self._on_readable)
+            except NotImplementedError:
+                return False
+            self._polling_loop = loop
+        return True
+
+    def _stop_polling(self) -> None:
+        if self._polling_loop is not None:
+            self._polling_loop.remove_reader(self._descriptor)
+            self._polling_loop = None
