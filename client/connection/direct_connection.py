@@ -142,17 +142,26 @@ class DirectConnection(plain_http.ResponseReader):
     async def finish(self, deadline: float, on_unusual_response: Callable[[], None]) -> plain_http.PlainResponse:
         """Read the response until event loop time `deadline`, and release or close the connection. Raises OSError."""
         self._deadline = deadline
+        # A proxy may refuse a request before its end, so the rest is sent while the response is read.
+        sending = asyncio.create_task(self._send_rest()) if self._unsent else None
         is_reusable = False
         try:
             response = await self.read_response(on_unusual_response)
-            is_reusable = response.is_reusable
+            is_reusable = response.is_reusable and not self._unsent
             return response
         finally:
+            if sending is not None and sending.cancel():
+                await asyncio.wait([sending])  # the event loop must forget the socket before it is closed
             if is_reusable:
                 self.was_kept_alive = True
                 self.release()
             else:
                 self.close()
+
+    async def _send_rest(self) -> None:
+        with suppress(OSError):  # the reader gets the error too, or a response that explains it
+            await asyncio.get_running_loop().sock_sendall(self._socket, self._unsent)
+            self._unsent = b""
 
     def release(self) -> None:
         """Offer the connection to the next request."""
@@ -194,12 +203,7 @@ class DirectConnection(plain_http.ResponseReader):
 
     async def _wait_for_more(self) -> None:
         loop = asyncio.get_running_loop()
-        if self._unsent:
-            async with asyncio.timeout_at(self._deadline):
-                with suppress(ConnectionError):  # a proxy may refuse a request before its end, and that response counts
-                    await loop.sock_sendall(self._socket, self._unsent)
-            self._unsent = b""
-        elif self._start_polling(loop):
+        if self._start_polling(loop):
             await self._wait_until_readable(loop)
         else:
             async with asyncio.timeout_at(self._deadline):

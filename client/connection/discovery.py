@@ -21,6 +21,7 @@ client tries the ports of the other two nodes.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import Counter
 from collections.abc import Awaitable, Callable, Container, Sequence
 
@@ -38,7 +39,7 @@ _REFRESH_SECONDS = 30.0
 #: How long the round robin skips a node after a request to it has failed.
 _AVOID_SECONDS = 10.0
 #: Once a node has responded to a new client, the client waits at most this long for the leader.
-_START_SECONDS = 0.3
+_START_SECONDS = 0.25
 
 _log = RateLimitedLog(Log("raftq.client"))
 
@@ -81,20 +82,22 @@ class Discovery:
         """Whether the next request must wait for `start`."""
         return self._is_start_running or (not self._reached and len(self.nodes()) > 1)
 
-    async def start(self) -> None:
-        """Query all nodes at once, so that `choose` returns a node that responds.
+    async def start(self, probe: Probe, seconds: float) -> None:
+        """Query all nodes at once, so that `choose` returns a node that responds. Raises TimeoutError after `seconds`.
 
-        That is the leader if it responds in time. Otherwise another node forwards the requests until it does.
+        That node is the leader if it responds in time. Otherwise another node forwards the requests until it does.
+        Concurrent callers of `probe` must share a request.
         """
         self._is_start_running = True
         # `refresh` cancels its probes at the first useful response. These keep the leader's probe running.
-        probes = [asyncio.ensure_future(self._probe(node)) for node in self.nodes()]
-        lookup = asyncio.ensure_future(self._reach_leader())
+        probes = [asyncio.ensure_future(probe(node)) for node in self.nodes()]
+        lookup = asyncio.ensure_future(self._reach_leader(probe))
         try:
-            while not lookup.done():
-                await asyncio.wait([lookup], timeout=_START_SECONDS)
-                if self._reached:
-                    break
+            async with asyncio.timeout(None if seconds == math.inf else seconds):
+                while not lookup.done():
+                    await asyncio.wait([lookup], timeout=min(_START_SECONDS, seconds / 4))
+                    if self._reached:
+                        break
         finally:
             self._is_start_running = False
             for pending in (lookup, *probes):
@@ -102,10 +105,13 @@ class Discovery:
             if self.leader is not None and not self.has_responded(self.leader):
                 self.record_failure(self.leader, connected=False)
 
-    async def _reach_leader(self) -> None:
-        await self.refresh()
+        if self.leader is not None:
+            self._refresh_at = asyncio.get_running_loop().time() + _REFRESH_SECONDS
+
+    async def _reach_leader(self, probe: Probe) -> None:
+        await self.refresh(probe)
         if self.leader is not None and not self.has_responded(self.leader):
-            await self._probe(self.leader)
+            await probe(self.leader)
 
     def choose(self, *, spread: bool = False) -> str:
         """Return the URL of the node for the next request.
@@ -283,12 +289,13 @@ class Discovery:
         """Have the next operation look up the leader in the background."""
         self._refresh_at = 0.0
 
-    async def refresh(self) -> None:
+    async def refresh(self, probe: Probe | None = None) -> None:
         """Query all known nodes concurrently, until one reports a leader that has not just failed."""
-        probes = [asyncio.ensure_future(self._probe(node)) for node in self.nodes()]
+        probe = probe or self._probe
+        probes = [asyncio.ensure_future(probe(node)) for node in self.nodes()]
         try:
-            for probe in asyncio.as_completed(probes):
-                cluster = await probe
+            for completed in asyncio.as_completed(probes):
+                cluster = await completed
                 if cluster is not None and self.update_leader(cluster):
                     return
         finally:

@@ -16,6 +16,8 @@ from raftq.client.errors import Busy, OutcomeUnknown, Refused, Unavailable
 #: Time reserved for the response to the last attempt: this many seconds, or this fraction of a shorter timeout.
 _LAST_ATTEMPT_SECONDS = 1.0
 _LAST_ATTEMPT_FRACTION = 0.25
+#: An event loop that was blocked must not leave an attempt without any time.
+_ATTEMPT_SECONDS_MIN = 0.05
 #: After this long without a response, a node explains a slow operation better than an earlier failure does.
 _SILENT_SECONDS = 1.0
 
@@ -80,14 +82,10 @@ class RetryState:
     def seconds_to_last_start(self) -> float:
         return max(0.0, self.last_start - loop_time())
 
-    def seconds_for_lookup(self) -> float | None:
-        """Return how long the first attempt may wait for the choice of its node. A single attempt has no deadline."""
-        is_single_attempt = self._last_attempt_seconds == math.inf
-        return None if is_single_attempt else self.seconds_to_last_start()
-
-    @property
-    def has_failed(self) -> bool:
-        return self._last_failure is not None
+    def keep_deadline(self) -> None:
+        """Shorten the first attempt if the search for its node has used a part of the time that is reserved for it."""
+        used_seconds = max(loop_time() - self.last_start, 0.0)
+        self._last_attempt_seconds = max(self._last_attempt_seconds - used_seconds, _ATTEMPT_SECONDS_MIN)
 
     def wait_for(self, url: str | None) -> None:
         """Record the node whose response the operation now waits for."""

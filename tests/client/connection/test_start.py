@@ -99,9 +99,30 @@ async def test_a_start_ends_with_the_timeout_of_its_operation(nodes):
     nodes.routes = dict.fromkeys(NODES, math.inf)
     client = AsyncClient(NODES, transport=nodes, patience=Patience(timeout_seconds=0.4, look_seconds=10))
     began = now()
-    with pytest.raises(RaftqError):
+    with pytest.raises(Unavailable, match=f"no answer yet from {A}"):
         await client.enqueue("jobs", HELLO)
-    assert now() - began < 0.41
+    assert (now() - began < 0.41, nodes.writes) == (True, [])
+
+
+@pytest.mark.parametrize(("handshake_seconds", "timeout"), [(1.1, 2), (0.8, 1), (0.4, 0.5), (1.1, 30), (1.1, 0)])
+@virtual
+async def test_the_first_write_uses_the_connection_of_a_slow_handshake(nodes, handshake_seconds, timeout):
+    send = nodes.send
+    connected = set()
+
+    async def connect_and_send(exchange):
+        url = exchange.url.partition("/v1/")[0]
+        if url not in connected:
+            await asyncio.sleep(min(handshake_seconds, exchange.timeout_seconds))
+            if exchange.timeout_seconds < handshake_seconds:
+                raise NotSent("TimeoutError")
+            connected.add(url)
+        return await send(exchange)
+
+    nodes.send = connect_and_send
+    began = now()
+    await AsyncClient(NODES, transport=nodes, patience=Patience(timeout_seconds=timeout)).enqueue("jobs", HELLO)
+    assert now() - began < handshake_seconds + 0.1
 
 
 @virtual

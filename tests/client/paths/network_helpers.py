@@ -1,7 +1,7 @@
 """Three nodes, each behind a route that can fail. They run with real sockets in the client's own event loop.
 
-That loop has a virtual clock. It stands still unless a caller waits and no socket has work, so the speed of the machine
-decides nothing, and a minute passes at once.
+That loop has a virtual clock. It stands still unless a caller waits and no socket has work, so a slow machine causes no
+timeout, and a minute passes at once.
 """
 
 import asyncio
