@@ -4,6 +4,9 @@ The prefetcher leases messages before the tasks ask for them. It has one lease r
 free space in its buffer. Retries use the same request id until a response arrives. So the messages of a lost response
 are returned again, instead of staying leased with no one working on them.
 
+Messages that the prefetcher releases keep their order. They return to their positions in the queue, so no lease request
+is sent until the release has a response. The messages of a request that was already in flight are released too.
+
 A small lease request also carries the queue's acks that are waiting to be sent, so that a job needs one request instead
 of two. Such a request never waits for messages, since the confirmation of the acks would wait too.
 """
@@ -136,14 +139,12 @@ class Consumer:
         if not delivery.lost:
             delivery._leases.release([delivery])
 
-    def serve(self, work: WorkSpec, *, is_shared: bool = False) -> None:
+    def serve(self, work: WorkSpec, *, is_shared: bool = False) -> None:  # noqa: ARG002 - a released parameter
         """Called by a worker to set the name and timeout of the handler that processes the messages.
 
-        is_shared: the worker's concurrency limit is shared with other consumers, whose messages may keep the tasks
-        busy. This consumer then releases the messages that would have to wait even with a fixed `prefetch`.
+        is_shared: has no effect.
         """
         self._prefetcher.work = work
-        self._prefetcher.is_shared = is_shared
 
     def next_prefetched(self) -> Delivery | None:
         """Called by a worker to take the next message, if that needs no waiting."""
@@ -180,19 +181,34 @@ class Consumer:
         """Whether the queue has a rate limit or `max_leased`, as of the last lease response."""
         return self._prefetcher._is_rate_limited
 
-    async def _next_if_ready(self) -> Delivery:
-        """Like `anext`, but without a long poll. Raises TimeoutError if the queue has no message for it now.
+    @property
+    def _is_polling(self) -> bool:
+        """Whether a lease request is in flight."""
+        return self._prefetcher._request is not None
 
-        No other task may be waiting for a message.
+    async def _poll(self, wait_seconds: float) -> Delivery | None:
+        """Like `anext`, but return None after an empty response. No other task may be waiting for a message.
+
+        wait_seconds: limits the long poll, unless a request is already in flight.
         """
-        awaits_earlier_response = self._prefetcher._request is not None and self._prefetcher._ready.empty()
-        if awaits_earlier_response:
-            raise TimeoutError
+        timeout = asyncio.timeout(None)
+        self._prefetcher.poll = _Poll(wait_seconds, timeout)
         try:
-            async with asyncio.timeout(IDLE_SECONDS) as self._prefetcher.short_poll:
+            async with timeout:
                 return await anext(self)
+        except TimeoutError:
+            if not timeout.expired():
+                raise
+            return None
         finally:
-            self._prefetcher.short_poll = None
+            self._prefetcher.poll = None
+
+    async def _release_unstarted(self, delivery: Delivery) -> None:
+        """Called by a worker that cannot start a message. The prefetched messages are released with it, since they
+        would otherwise start first.
+        """
+        delivery._settling = True
+        await asyncio.wait(self._prefetcher.release_all(delivery))
 
     def suspend_prefetch(self) -> None:
         """Release the prefetched messages except the next one, and lease only for waiting tasks until
@@ -252,6 +268,14 @@ class _Request(NamedTuple):
     acks: CarriedAcks | None
 
 
+class _Poll(NamedTuple):
+    """A call of `Consumer._poll`."""
+
+    wait_seconds: float
+    #: An empty response makes this timeout expire.
+    timeout: asyncio.Timeout
+
+
 class _Prefetcher:
     """Leases and buffers messages for a `Consumer`.
 
@@ -274,7 +298,6 @@ class _Prefetcher:
         self._groups = groups
         self._wait_for_queue = wait_for_queue
         self.work = WorkSpec(f"the work on {queue}")
-        self.is_shared = False
         #: Configured number of messages to prefetch. None: adapt to the consumption rate.
         self._prefetch = prefetch
         #: Number of messages to prefetch at present, and whether the queue has a rate limit or `max_leased`. Nothing is
@@ -305,10 +328,12 @@ class _Prefetcher:
         self._task: asyncio.Task[None] | None = None
         self._closing: asyncio.Task[None] | None = None
         self._checking = asyncio.Lock()
-        #: The timeout of a task in `Consumer._next_if_ready`. An empty response ends its wait.
-        self.short_poll: asyncio.Timeout | None = None
+        self.poll: _Poll | None = None
         #: The lease request in flight, if any.
         self._request: _Request | None = None
+        #: The releases that the next lease request waits for. While there are any, the request in flight may have been
+        #: handled before them.
+        self._releases: list[asyncio.Future[str]] = []
 
     async def next(self) -> Delivery | None:
         """Wait for the next delivery.
@@ -376,8 +401,8 @@ class _Prefetcher:
         self._prefetch_target = 0
         self._release_buffered(keep_count=self._waiting + 1)
 
-    def release_all(self) -> None:
-        self._release_buffered(keep_count=0)
+    def release_all(self, *taken: Delivery) -> list[asyncio.Future[str]]:
+        return self._release([*taken, *self._remove_buffered(keep_count=0)])
 
     def close_soon(self) -> asyncio.Task[None]:
         if self._closing is None:
@@ -403,8 +428,9 @@ class _Prefetcher:
                     await self._buffer(self._request, await self._lease(self._request, wait_seconds=0))
         left = [self._ready.get_nowait() for _ in range(self._ready.qsize())]
         self._ready.put_nowait(None)
-        if released := self._client.leases.release(item for item in left if isinstance(item, Delivery)):
-            await asyncio.wait(released, timeout=CLOSE_SECONDS)
+        self._release([item for item in left if isinstance(item, Delivery)])
+        if self._releases:
+            await asyncio.wait(self._releases, timeout=CLOSE_SECONDS)
         self._client.leases.close_consumers.pop(self.close, None)
 
     def _fetch_if_needed(self) -> None:
@@ -440,16 +466,20 @@ class _Prefetcher:
         try:
             while True:
                 await self._needs_messages.wait()
+                while self._releases:
+                    await asyncio.wait(self._releases)
+                    self._releases = [release for release in self._releases if not release.done()]
+
                 self._needs_messages.clear()
                 if self._prefetch is None and not (self._is_rate_limited or self.is_suspended):
                     self._adapt_prefetch()
                 if (free := self._free_capacity()) > 0:
                     acks = self._take_acks(free)
                     await self._fetch(min(max(free, self.request_size_min), MESSAGES_MAX), acks)
-                    if self.short_poll is None:
+                    if self.poll is None:
                         self._fetch_if_needed()
-                    elif self._ready.empty() and not self.short_poll.expired():
-                        self.short_poll.reschedule(0)
+                    elif self._ready.empty() and not self.poll.timeout.expired():
+                        self.poll.timeout.reschedule(0)
         except Exception as error:
             self._ready.put_nowait(error)
 
@@ -475,7 +505,9 @@ class _Prefetcher:
             arguments["wait_for_queue"] = True
         suspended_seconds = self._client.leases.check_suspension()
         request = self._request = _Request(arguments, asyncio.get_running_loop().time(), suspended_seconds, acks)
-        wait_seconds = 0.0 if self.short_poll else min(WAIT_SECONDS, self._lease_seconds * WAIT_FRACTION)
+        wait_seconds = min(WAIT_SECONDS, self._lease_seconds * WAIT_FRACTION)
+        if self.poll is not None:
+            wait_seconds = min(wait_seconds, self.poll.wait_seconds)
         pause_seconds = PAUSE_SECONDS
         with self._client.leases.guard_request(self._queue, request.sent_at, arguments):
             messages = None
@@ -550,6 +582,9 @@ class _Prefetcher:
             except RaftqError:
                 leases.release(deliveries)
                 return
+        if self._releases:
+            self._release(deliveries)
+            return
         for delivery in deliveries:
             decode_error = leases.coding.decode_error(delivery.body)
             if decode_error is None and delivery.progress is not None:
@@ -587,7 +622,7 @@ class _Prefetcher:
 
     def _release_idle(self, taken: int) -> None:
         """Timer callback that keeps only as many prefetched messages as the tasks have taken in IDLE_SECONDS, since
-        another worker may be free. A fixed `prefetch` is kept too, unless the tasks also serve other consumers.
+        another worker may be free. A fixed `prefetch` is kept too.
 
         taken: the total number of messages that tasks had taken when the timer was set.
         """
@@ -596,8 +631,7 @@ class _Prefetcher:
         left = self._ready.qsize()
         if self._closing is not None or not left:
             return
-        is_fixed = self._prefetch is not None and not self.is_shared
-        fixed_count = self._prefetch_target if is_fixed else 0
+        fixed_count = 0 if self._prefetch is None else self._prefetch_target
         keep_count = max(newly_taken + self._waiting, fixed_count)
         if keep_count < left:
             self._release_buffered(keep_count)
@@ -606,10 +640,20 @@ class _Prefetcher:
 
     def _release_buffered(self, keep_count: int) -> None:
         """Release all prefetched messages after the first `keep_count`."""
+        self._release(self._remove_buffered(keep_count))
+
+    def _remove_buffered(self, keep_count: int) -> list[Delivery]:
+        """Remove and return all prefetched messages after the first `keep_count`."""
         waiting = [self._ready.get_nowait() for _ in range(self._ready.qsize())]
         deliveries = [item for item in waiting if isinstance(item, Delivery)]
         for item in [*deliveries[:keep_count], *(item for item in waiting if not isinstance(item, Delivery))]:
             self._ready.put_nowait(item)
-        self._client.leases.release(deliveries[keep_count:])
         if self._waiting and self._request is None:
-            self._fetch_if_needed()  # a task that was about to wake up for a released message goes on waiting
+            self._fetch_if_needed()  # a task that was about to wake up for a removed message goes on waiting
+        return deliveries[keep_count:]
+
+    def _release(self, deliveries: Sequence[Delivery]) -> list[asyncio.Future[str]]:
+        """Release messages whose work has not started, before any further message is leased."""
+        releases = self._client.leases.release(deliveries)
+        self._releases += releases
+        return releases

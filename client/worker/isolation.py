@@ -360,16 +360,14 @@ async def record_lone_attempt(
 
 
 async def _may_have_been_in_a_crash(job: Work) -> bool:
-    """Return False if the cluster shows that the message's recent failures were all nacks."""
+    """Return False if the cluster shows no expired lease among the message's recent attempts."""
     delivery = job.delivery
     with suppress(RaftqError):
         if not (await job.client.stats(delivery.queue))["totals"]["expired"]:
             return False
         if not poison.may_have_crashed(delivery):
             history = await job.client.story(delivery.id)
-            outcomes = {event.did for event in history.events}
-            may_hide_expiry = history.earlier_attempts > 0 and "released" in outcomes
-            return "expired" in outcomes or may_hide_expiry
+            return any(event.did == "expired" for event in history.events)
     return True
 
 

@@ -7,7 +7,6 @@ import asyncio
 import pytest
 
 from raftq.client.client import AsyncClient
-from raftq.client.consuming import consumer
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.models import NewMessage
 from raftq.client.worker import concurrency_limit
@@ -71,24 +70,6 @@ async def test_a_message_that_finds_no_place_returns_to_its_queue(
         free.set()
         await until(lambda: len(seen) == 2)
     assert (await client.stats(QUEUE))["totals"]["acked"] == 1
-
-
-async def test_prefetched_messages_return_while_other_handlers_have_the_places(
-    client: AsyncClient, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(consumer, "IDLE_SECONDS", 0.01)
-    worker, free = Worker(client, total_concurrency=1), asyncio.Event()
-
-    @worker.handler(QUEUE, prefetch=5)
-    async def work(delivery: Delivery) -> None:
-        await free.wait()
-
-    await enqueued(client, *range(6))
-    async with at_work(worker):
-        while (await client.stats(QUEUE))["totals"]["released"] < 5:
-            await asyncio.sleep(0.001)
-        assert (await client.stats(QUEUE))["leased"] == 1
-        free.set()
 
 
 async def test_a_place_that_a_cancelled_task_got_goes_to_the_next_one() -> None:

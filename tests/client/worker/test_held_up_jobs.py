@@ -114,21 +114,32 @@ async def test_a_rate_limited_queue_that_is_empty_or_silent_costs_the_others_lit
         monkeypatch.setattr(client, "lease", lease)
         await asyncio.sleep(40)
         assert (await client.stats(QUEUE))["totals"]["acked"] >= 52
-        assert hangs or requests[-1] > 0
+        assert len(requests) <= 41  # one for each job of the other queue
+        await asyncio.sleep(100)
+        assert hangs or requests[-1] == 9  # the worker has become idle
 
 
+@pytest.mark.parametrize("last_failure", ["crash", "nack"])
 @with_memory_node
-async def test_releases_do_not_hide_a_crash(client, caplog):
-    await client.queue(QUEUE).define(dead_letter_queue="dead", max_failures=3)
+async def test_releases_neither_make_a_suspect_nor_hide_the_last_crash(client, last_failure, caplog):
+    await client.queue(QUEUE).define(dead_letter_queue="dead", max_failures=2)
     await enqueued(client, 1)
     await crash(client, 1)
+    if last_failure == "nack":
+        [other] = await client.lease(QUEUE)
+        await client.ack(QUEUE, [other.receipt])
+        await enqueued(client, 1)
+        [message] = await client.lease(QUEUE)
+        await client.nack(QUEUE, [message.receipt], delay_seconds=0, reason="ConnectionError")
+    for _ in range(12):
+        [message] = await client.lease(QUEUE)
+        await client.release(QUEUE, [message.receipt])
     worker = Worker(client)
 
     @worker.handler(QUEUE)
-    async def fail(delivery: Delivery) -> None:
-        if delivery.deliveries > 12:
-            raise ConnectionError
-        await delivery.release()
+    async def fail() -> None:
+        raise ConnectionError
 
     await drain(worker)
-    assert "may crash workers" in caplog.text
+    assert await dead_bodies(client) == [1]
+    assert ("may crash workers" in caplog.text) == (last_failure == "crash")

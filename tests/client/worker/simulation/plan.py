@@ -20,6 +20,9 @@ FAULT_SECONDS = 10.0
 #: With `slow-rate`: the interval between two leases of the second queue, and the duration of the first queue's jobs.
 RATE_SECONDS = 12.0
 BUSY_SECONDS = 10.0
+#: With `gaps`: how long a wave of the first queue's jobs takes all slots, and how long they are then idle.
+WAVE_SECONDS, GAP_SECONDS = [1.5, 4.0], [0.3, 1.0, 2.0]
+WAVES_MIN = 25
 #: From the manual: the default `max_failures`.
 FAILURES_MAX = 20
 
@@ -32,7 +35,7 @@ HANDLER_OPTIONS = {
     "backoff_seconds": (None, [BACKOFF_SECONDS]),
     "timeout_seconds": ("hangs", [TIMEOUT_SECONDS]),
     "circuit_breaker_seconds": ("breaker", [60.0]),
-    "prefetch": ("prefetch", [0, 10]),
+    "prefetch": ("prefetch", [0, 10, 50]),
     "wait_seconds": ("wait", [0.5, 2.0]),
     "result_seconds": ("results", [86_400.0]),
 }
@@ -69,6 +72,8 @@ SHAPES = {
     "erratic": "a poison message raises an ordinary error at every second attempt",
     "quick-first": "the first queue has many instant jobs, and then slow ones",
     "slow-rate": "with `two-queues` and `total`, the second queue has a low rate limit, and the first long jobs",
+    "group-rate": "with `slow-rate`, the limit is that of a group",
+    "gaps": "with `two-queues`, waves of the first queue's jobs take all slots, with idle gaps between them",
     "no-retries": "the handlers have no `retries`, so the queue's `max_failures` applies",
 }
 #: The kinds of message besides "good".
@@ -97,6 +102,13 @@ LOSES_LEASES = frozenset({"kill", "partition", "unanswered", "silent-node", "sus
 DELAYS_RESPONSES = frozenset({"lossy", "unanswered", "silent-node", "outage", "partition", "suspension", "proxy"})
 
 FEATURES = {*SHAPES, *KINDS, *FAULTS} | {name for name, _ in (HANDLER_OPTIONS | QUEUE_SETTINGS).values() if name}
+#: The shares of the features in the seeds that search among handlers with shared slots.
+SHARED_SLOTS = (
+    dict.fromkeys(("gaps", "two-queues", "total"), 1.0)
+    | dict.fromkeys(("prefetch", "group-rate", "bad"), 0.5)
+    | dict.fromkeys(("slow-rate", "no-retries", "two-workers", "flaky"), 0.3)
+    | dict.fromkeys(("rate", "max-leased", "ordered", "kill", "poison"), 0.15)
+)
 
 
 def features_of(seed):
@@ -114,7 +126,10 @@ def features_of(seed):
     }
     shares |= dict.fromkeys(("slow-start", "recycle", "child-dies", "failed-start"), 0.5)  # they need `processes`
     shares |= dict.fromkeys(("threads", "swallows", "erratic"), 0.5)
-    shares |= dict.fromkeys(("quick-first", "slow-rate", "no-retries"), 0.0)  # only on request, since they are costly
+    shares |= dict.fromkeys(("quick-first", "slow-rate", "group-rate", "no-retries", "gaps"), 0.0)  # they are costly
+    if Random(f"{seed}/shared slots").random() < 0.2:
+        share = 0.02  # most other features excuse releases, or change the order
+        shares = SHARED_SLOTS
     return {name for name in FEATURES if Random(f"{seed}/{name}").random() < shares.get(name, share)}
 
 
@@ -162,6 +177,10 @@ class QueuePlan:
     #: The number of child processes of each worker, or 0 if the handler runs in the event loop.
     processes: int = 0
 
+    @property
+    def has_slow_rate(self):
+        return "rate_seconds" in self.settings
+
 
 class Plan:
     def __init__(self, seed, features):
@@ -201,6 +220,8 @@ class Plan:
             self._add_quick_then_slow(queue, rng)
         if "slow-rate" in features:
             self._limit_rate(queue)
+        if "gaps" in features:
+            self._make_waves(queue, rng)
         return queue
 
     def _add_quick_then_slow(self, queue, rng):
@@ -212,11 +233,30 @@ class Plan:
 
     def _limit_rate(self, queue):
         if queue.name == "b":
-            queue.settings |= {"rate_limit": 1, "rate_seconds": RATE_SECONDS}
+            limit = {"rate_limit": 1}
+            if "group-rate" in self._features:
+                limit = {"group_rate_limit": 1, "max_leased_per_group": 1}
+                for message in queue.messages:
+                    message.group = "b0"
+            queue.settings |= limit | {"rate_seconds": RATE_SECONDS}
             return
         queue.options["concurrency"] = self.total_concurrency or 1
         for message in queue.messages:
             message.long_seconds = BUSY_SECONDS
+
+    def _make_waves(self, queue, rng):
+        if queue.name == "a":
+            queue.options["concurrency"] = (self.total_concurrency or 1) + rng.randrange(2)
+            seconds = rng.choice(WAVE_SECONDS)
+            while len(queue.messages) < WAVES_MIN * (self.total_concurrency or 1):
+                self.add(queue, "good")
+            for message in queue.messages:
+                message.long_seconds = seconds
+            return
+        queue.call_seconds = rng.choice([0.01, 0.01, 1.0])  # the longer jobs fill the gaps
+        if "no-retries" in self._features:  # so that retries arrive during the waves
+            queue.options["backoff_seconds"] = None
+            queue.settings["backoff"] = {"initial_seconds": BACKOFF_SECONDS, "max_seconds": BACKOFF_SECONDS}
 
     def _make_long(self, queue, rng):
         queue.options["lease_seconds"] = rng.choice(LONG_LEASE_SECONDS)

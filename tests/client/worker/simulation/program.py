@@ -37,12 +37,23 @@ async def produce(world, client, queue):
     if queue.batch:
         await persist(batch.create)
     messages = list(queue.messages)
-    step = 5 if "trickle" in world.features else len(messages)
+    step, pause_seconds = (5, 0.2) if "trickle" in world.features else (len(messages), 0.0)
+    if "gaps" in world.features:
+        step, pause_seconds = _waves(world, queue)
     for start in range(0, len(messages), step):
-        await asyncio.sleep(0.2 * bool(start))
+        await asyncio.sleep(pause_seconds * bool(start))
         await enqueue(client, queue, messages[start : start + step])
     if queue.batch:
         await persist(batch.close)
+
+
+def _waves(world, queue):
+    """Return the size of the queue's waves, and the time between two."""
+    rng = world.scheduler.rng_for(f"waves of {queue.name}")
+    if queue.name == "b":
+        return rng.choice([1, 3, 5, 40]), rng.uniform(2, 7)
+    slots = (world.plan.total_concurrency or 1) * (1 + ("two-workers" in world.features))
+    return slots, queue.messages[0].long_seconds + rng.choice(plan.GAP_SECONDS)
 
 
 async def enqueue(client, queue, messages):

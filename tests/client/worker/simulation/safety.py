@@ -18,6 +18,10 @@ from tests.client.worker.simulation import plan
 CANCELLED_SECONDS, EXPIRED_SECONDS = 1.2, 0.2
 #: From the manual: how long a lone attempt without a settlement stops other clusters and its own.
 OTHER_CLUSTERS_SECONDS, OWN_CLUSTER_SECONDS = 10, 300
+#: With these features, a worker releases messages for other reasons than a lack of slots, or loses them.
+RETURNS_MESSAGES = {*plan.FAULTS, "poison", "pauses", "pauses-group", "breaker", "bulk"}
+#: How often each worker may release a message before its job starts.
+RELEASES_MAX = 3
 
 
 class Safety:
@@ -45,6 +49,10 @@ class Safety:
         self._first_attempts, self._first_failures = set(), {}
         #: The numbers of the rejected messages that no circuit breaker could tell from bad ones.
         self._looked_bad = set()
+        #: Queue -> the highest number of the messages that have started.
+        self._last_started = Counter()
+        #: Message number -> its releases since its last start.
+        self._releases = Counter()
 
     def next_lone_attempt(self):
         self._next_lone = self._next_lone or asyncio.get_running_loop().create_future()
@@ -101,7 +109,10 @@ class Safety:
 
     def _check_start(self, queue, message, delivery):
         world, check = self._world, self._check
+        if message.started_at is None:
+            self._check_start_order(queue, message)
         message.started_at = world.now
+        del self._releases[message.number]
         check(not delivery.lost and delivery.receipt == next(reversed(message.leases)), "runs-without-lease", message)
         check(delivery.receipt not in self._proven or message.may_be_removed, "runs-proven-poison", message)
         if not self._features & {*plan.DELAYS_RESPONSES, "delete"}:
@@ -112,6 +123,25 @@ class Safety:
                 "runs-expired",
                 message,
             )
+
+    def _check_start_order(self, queue, message):
+        """With one worker and one slot, first attempts start in enqueue order."""
+        shared_slots = queue.processes or self._world.plan.total_concurrency
+        has_one_slot = 1 in (queue.options["concurrency"], shared_slots) and "two-workers" not in self._features
+        if has_one_slot and message.group is None and not self._features & RETURNS_MESSAGES:
+            self._check(message.number >= self._last_started[queue.name], "start-order", message)
+            self._last_started[queue.name] = message.number
+
+    def _check_releases(self, queue, message):
+        """A message is not leased and released in a circle, and releases use little of a rate."""
+        if self._features & RETURNS_MESSAGES or self._world.is_probing:
+            return
+        workers = 1 + ("two-workers" in self._features)
+        self._releases[message.number] += 1
+        self._check(self._releases[message.number] <= RELEASES_MAX * workers, "released-again-and-again", message)
+        if queue.has_slow_rate:
+            released = sum(each.count("release") for each in queue.messages)
+            self._check(released <= 2 * workers + queue.calls / 3, "releases-use-the-rate", (released, queue.calls))
 
     def on_verdict(self, message, delivery, has_failed):
         self.verdicts[delivery.receipt] = "failed" if has_failed else "succeeded"
@@ -164,7 +194,6 @@ class Safety:
         message = self._leased[receipt]
         earlier = [verb for each, verb in message.leases.items() if each != receipt]
         is_in_doubt = self._features & {*plan.DELAYS_RESPONSES, "delete"}
-        is_in_doubt = is_in_doubt or (len(earlier) > 10 and "release" in earlier[-10:])  # the history has ten attempts
         self._check(None in earlier or is_in_doubt, "ordinary-failure-stops-worker", message)
 
     def _on_carried_acks(self, process, queue, exchange, response, receipts):
@@ -205,7 +234,10 @@ class Safety:
             self._first_failures.setdefault(message.number, (process, queue, self._world.now))
         if verb == "reject" and message.started_at is not None and self._looks_bad(process, queue, message):
             self._looked_bad.add(message.number)
+        is_repeated = message.leases[receipt] == verb
         message.leases[receipt] = verb
+        if verb == "release" and not is_repeated:
+            self._check_releases(queue, message)
         self._check(receipt not in self.interrupted or self.interrupted[receipt].lost, "not-told", message)
         self._check(verb != "ack" or verdict in ("succeeded", "unknown"), "acked-without-success", message)
         has_failed = verdict in ("failed", "unknown") or (verdict, message.kind) == ("started", "hangs")
