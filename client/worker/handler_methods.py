@@ -5,7 +5,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import cache, partial
+from functools import cache, partial, update_wrapper
 from inspect import Parameter, Signature, signature
 from types import NoneType
 from typing import Any, Self
@@ -37,6 +37,7 @@ _METHODS: dict[str, tuple[str, type, str]] = {
     ),
 }
 NAMES = tuple(_METHODS)
+_PROBE = "_raftq_probe"
 
 
 class HandlerMethod(partial[Any]):
@@ -71,6 +72,27 @@ class HandlerMethod(partial[Any]):
 
     def __repr__(self) -> str:
         return f"<method {vars(self)['__qualname__']}>"
+
+
+class _Proxy(partial[Any]):
+    """Stands for a callable that accepts no attributes. Like `HandlerMethod`, it is async if that callable is."""
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.func, name)
+
+    def __get__(self, _instance: object, _owner: type | None = None) -> Self:
+        """Like a bound method, the proxy is not bound again as the attribute of a class."""
+        return self
+
+
+def accepting_attributes(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Return the function, or a proxy if methods cannot be added to it, as with a bound method."""
+    try:
+        setattr(function, _PROBE, None)
+    except AttributeError:
+        return update_wrapper(_Proxy(function), function, updated=())
+    delattr(function, _PROBE)
+    return function
 
 
 @cache

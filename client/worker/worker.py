@@ -38,10 +38,12 @@ from raftq.client.worker.arguments.parameters import signature_of
 from raftq.client.worker.bindings import Limits, QueueBinding
 from raftq.client.worker.bulk.function_types import BulkDecorator
 from raftq.client.worker.bulk.handler import BulkHandler, check_bulk_options, refuse_middlewares
+from raftq.client.worker.bulk.signature import MARK
 from raftq.client.worker.failures.decision import Retries
 from raftq.client.worker.handler import Handler
 from raftq.client.worker.handler_context import Middleware
 from raftq.client.worker.handler_function import HandlerFunction
+from raftq.client.worker.handler_methods import accepting_attributes
 from raftq.client.worker.lifespan import Lifespan, LifespanDecorator, Lifespans
 from raftq.client.worker.metrics import DeliveryCounts
 from raftq.client.worker.processes import worker_import
@@ -383,8 +385,12 @@ class Worker:
             read = None if result_seconds is None else handler.result_converter(names)
             sent = lambda: handler.kind if handler.has_own_kind or len(binding.handlers) > 1 else None  # noqa: E731
             middlewares = () if isinstance(handler, BulkHandler) else self._middlewares
-            self._client.add_methods(function, name, read, handler.parameters, middlewares, sent)
-            return cast("HandlerFunction[P, R]", function)
+
+            decorated = accepting_attributes(function)
+            if isinstance(handler, BulkHandler):
+                setattr(decorated, MARK, True)
+            self._client.add_methods(decorated, name, read, handler.parameters, middlewares, sent)
+            return cast("HandlerFunction[P, R]", decorated)
 
         return register
 

@@ -13,7 +13,7 @@ import os
 import sys
 import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Sequence, Sized
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from functools import partial
 from typing import Any, NoReturn
 
@@ -100,36 +100,35 @@ class WorkerClient:
         name = name_of(function)
         is_async = inspect.iscoroutinefunction(inspect.unwrap(function))
         existing = getattr(function, "enqueue", None)
-        with suppress(AttributeError):  # attributes cannot be set on bound methods or on functions written in C
-            if existing is None:
-                target = EnqueueTarget(name, queue, parameters.body, middlewares, kind, self, parameters.takes_delivery)
-                for method in self._methods(target, is_async=is_async):
-                    if getattr(function, vars(method)["__name__"], None) is None:
-                        setattr(function, vars(method)["__name__"], method)
-                if read is None:
-                    no_results = f"{name} keeps no results: give its handler result_seconds"
-                    for refused in RESULT_NAMES:
-                        setattr(function, refused, partial(_refuse, ValueError, no_results))
-                else:
-                    function.result = partial(self._result if is_async else self._result_in_a_thread, queue, read)
-                    function.results = partial(self._results if is_async else self._results_in_a_thread, queue, read)
-                    function.aresult = partial(self._result, queue, read)
-                    function.aresults = partial(self._results, queue, read)
-                for method_name, job_method in self._job_methods(name, queue, read, is_async=is_async).items():
-                    if not hasattr(function, method_name):
-                        setattr(function, method_name, job_method)
-                for foreign in FOREIGN_NAMES:
-                    if not hasattr(function, foreign):
-                        advice = f"{name} has no {foreign}(): write {name}.enqueue(body)"
-                        setattr(function, foreign, partial(_refuse, AttributeError, advice))
-            elif isinstance(existing, partial):
-                several = f"{name} handles several queues: name one, as in Client().queue(name).enqueue(body)"
-                for refused in (*NAMES, *RESULT_NAMES):
-                    setattr(function, refused, partial(_refuse, ValueError, several))
-                for refused in JOB_NAMES:
-                    if isinstance(getattr(function, refused, None), partial):
-                        advice = f"{name} handles several queues: use watch() or cancel_message() of a client"
-                        setattr(function, refused, partial(_refuse, ValueError, advice))
+        if existing is None:
+            target = EnqueueTarget(name, queue, parameters.body, middlewares, kind, self, parameters.takes_delivery)
+            for method in self._methods(target, is_async=is_async):
+                if getattr(function, vars(method)["__name__"], None) is None:
+                    setattr(function, vars(method)["__name__"], method)
+            if read is None:
+                no_results = f"{name} keeps no results: give its handler result_seconds"
+                for refused in RESULT_NAMES:
+                    setattr(function, refused, partial(_refuse, ValueError, no_results))
+            else:
+                function.result = partial(self._result if is_async else self._result_in_a_thread, queue, read)
+                function.results = partial(self._results if is_async else self._results_in_a_thread, queue, read)
+                function.aresult = partial(self._result, queue, read)
+                function.aresults = partial(self._results, queue, read)
+            for method_name, job_method in self._job_methods(name, queue, read, is_async=is_async).items():
+                if not hasattr(function, method_name):
+                    setattr(function, method_name, job_method)
+            for foreign in FOREIGN_NAMES:
+                if not hasattr(function, foreign):
+                    advice = f"{name} has no {foreign}(): write {name}.enqueue(body)"
+                    setattr(function, foreign, partial(_refuse, AttributeError, advice))
+        elif isinstance(existing, partial):
+            several = f"{name} handles several queues: name one, as in Client().queue(name).enqueue(body)"
+            for refused in (*NAMES, *RESULT_NAMES):
+                setattr(function, refused, partial(_refuse, ValueError, several))
+            for refused in JOB_NAMES:
+                if isinstance(getattr(function, refused, None), partial):
+                    advice = f"{name} handles several queues: use watch() or cancel_message() of a client"
+                    setattr(function, refused, partial(_refuse, ValueError, advice))
 
     def _job_methods(
         self, name: str, queue: str, read: Callable[[Any], Any] | None, *, is_async: bool

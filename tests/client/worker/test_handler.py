@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import gc
+import inspect
 import logging
 import sys
 import threading
@@ -331,6 +332,43 @@ def test_a_method_of_an_object_may_be_a_handler_of_several_queues() -> None:
     worker = Worker()
     for queue in ("a", "b"):
         worker.handler(queue)(Mailer().send)
+
+
+class Mailer:
+    def __init__(self) -> None:
+        self.sent: list[str] = []
+
+    def send(self, to: str) -> None:
+        self.sent.append(to)
+
+    async def send_async(self, to: str) -> None:
+        self.sent.append(to)
+
+    def send_many(self, addresses: list[str]) -> None:
+        self.sent += addresses
+
+
+@pytest.mark.parametrize("name", ["send", "send_async", "send_many"])
+async def test_a_bound_method_gets_the_methods_of_a_handler(client: AsyncClient, name: str) -> None:
+    worker, mailer = Worker(client), Mailer()
+    method = getattr(mailer, name)
+    register = worker.bulk_handler(QUEUE, size=10) if name == "send_many" else worker.handler(QUEUE)
+    send = register(method)
+    await send.aenqueue("ada")
+    await worker.run(signals=False, until_empty=True)
+    assert mailer.sent == ["ada"]
+    assert (send.__name__, send.__self__) == (name, mailer)
+    assert inspect.signature(send) == inspect.signature(method)
+    assert inspect.iscoroutinefunction(send) == (name == "send_async")
+
+
+def test_a_registered_method_can_be_called_and_registered_again() -> None:
+    worker, mailer = Worker(), Mailer()
+    send = worker.handler("a")(worker.handler("b")(mailer.send))
+    send("ada")
+    assert mailer.sent == ["ada"]
+    with pytest.raises(ValueError, match="send handles several queues"):
+        send.enqueue("bob")
 
 
 async def charge() -> None: ...
