@@ -31,6 +31,8 @@ from raftq.client.older_errors import UPGRADE_HINTS, with_new_fields
 NODE_TYPES = "https://raftq.dev/problems/"
 #: The key of `Refused.fields` that marks a response of another server.
 _FOREIGN = "foreign"
+#: The message of every exception group from asyncio or anyio.
+_TASK_GROUP_MESSAGE = "unhandled errors in a TaskGroup"
 
 #: Pairs of pattern and replacement that turn the HTTP requests in a node's error text into the equivalent Python calls.
 IN_PYTHON = (
@@ -61,12 +63,30 @@ def reword(text: str, words: Iterable[tuple[str, str]]) -> str:
 
 
 def one_line(error: BaseException) -> str:
-    """Return the type and message of an exception in one line."""
-    try:
-        text = " ".join(str(error).split("\n"))
-    except BaseException:
-        text = "(its __str__ raises)"
+    """Return the type and message of an exception in one line. The message of a group begins with its members."""
+    text = _group_text(error) if isinstance(error, BaseExceptionGroup) else text_of(error)
+    text = text.replace("\n", " ")
     return f"{type(error).__name__}: {text}" if text else type(error).__name__
+
+
+def text_of(error: BaseException) -> str:
+    """Like `str`, but never raises."""
+    try:
+        return str(error)
+    except BaseException:
+        return "(its __str__ raises)"
+
+
+def _group_text(group: BaseExceptionGroup[BaseException]) -> str:
+    """Each different member appears once, so that the text does not depend on how many tasks have failed."""
+    members = "; ".join(dict.fromkeys(map(one_line, _leaves(group))))
+    return members if group.message in ("", _TASK_GROUP_MESSAGE) else f"{members} ({group.message})"
+
+
+def _leaves(error: BaseException) -> list[BaseException]:
+    if isinstance(error, BaseExceptionGroup):
+        return [leaf for member in error.exceptions for leaf in _leaves(member)]
+    return [error]
 
 
 class RaftqError(Exception):
@@ -128,6 +148,14 @@ def is_rejection(error: BaseException) -> bool:
     if isinstance(error, BaseExceptionGroup):
         return all(map(is_rejection, error.exceptions))
     return isinstance(error, Rejected)
+
+
+def failure_text(error: BaseException) -> str:
+    """Return a job's exception as the reason of its failure. For Rejected, that is only the message."""
+    if isinstance(error, BaseExceptionGroup) and is_rejection(error):
+        return "; ".join(map(failure_text, error.exceptions))
+    text = one_line(error)
+    return text.partition(": ")[2] or text if isinstance(error, Rejected) else text
 
 
 class BatchCancelled(Refused, Rejected):

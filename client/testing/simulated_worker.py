@@ -23,7 +23,7 @@ import msgspec
 
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.encoding import tracing
-from raftq.client.errors import LeaseLost, is_rejection
+from raftq.client.errors import LeaseLost, failure_text, is_rejection
 from raftq.client.models import Transacted
 from raftq.client.pauses import pause_fields, requested_pause_seconds
 from raftq.client.settings import Backoff
@@ -41,7 +41,6 @@ from raftq.client.worker.delivery import CompletedAwaitable, HandlerDelivery, Re
 from raftq.client.worker.failures import queue_setup
 from raftq.client.worker.failures.circuit_breaker import CircuitBreaker, CircuitBreakers
 from raftq.client.worker.failures.decision import Decision, decide
-from raftq.client.worker.failures.failure_log import failure_text
 from raftq.client.worker.handler import Handler
 from raftq.client.worker.kind_routing import select_handler
 from raftq.client.worker.lifespan import LifespanRunner
@@ -267,6 +266,7 @@ class SimulatedWorker:
             enqueued_at_ms=self._jobs.wall_ms(job.stored_seconds),
             expires_at_ms=self._jobs.expires_at_ms(job),
         )
+        delivery.set_traceback_finder(handler.traceback)
         return _LeasedJob(job, lease, delivery)
 
     def _handle(self, job: Job, handlers: list[Handler]) -> Steps:

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from raftq.client.consuming.consumer import Consumer
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.consuming.leases import WorkSpec
-from raftq.client.errors import RaftqError
+from raftq.client.errors import RaftqError, failure_text
 from raftq.client.log import Log, RateLimitedLog
 from raftq.client.pauses import asks_for_group_pause, requested_pause_seconds
 from raftq.client.worker import kind_routing, per_job_context
@@ -31,7 +31,6 @@ from raftq.client.worker.concurrency_limit import ConcurrencyLimit
 from raftq.client.worker.failures import circuit_breaker
 from raftq.client.worker.failures.circuit_breaker import START_INTERVAL_SECONDS, CircuitBreaker
 from raftq.client.worker.failures.decision import DeliveryOutcome
-from raftq.client.worker.failures.failure_log import failure_text
 from raftq.client.worker.failures.poison import may_have_crashed
 from raftq.client.worker.handler import Handler
 from raftq.client.worker.handler_context import HandlerContext

@@ -27,12 +27,11 @@ from weakref import WeakKeyDictionary
 
 from raftq.client.client import AsyncClient
 from raftq.client.consuming.delivery import Delivery
-from raftq.client.errors import RaftqError, Refused, is_rejection
+from raftq.client.errors import RaftqError, Refused, failure_text, is_rejection
 from raftq.client.log import Log
 from raftq.client.pauses import requested_pause_seconds
 from raftq.client.worker.delivery import Rejected
 from raftq.client.worker.failures.decision import RELEASE_SECONDS_MAX, release_seconds
-from raftq.client.worker.failures.failure_log import failure_text
 
 #: The breaker opens when this many messages in a row fail at their first attempt.
 FAILURES_TO_OPEN = 5

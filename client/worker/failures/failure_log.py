@@ -11,13 +11,12 @@ import logging
 from dataclasses import dataclass
 from types import TracebackType
 
-from raftq.client import errors
 from raftq.client.consuming.delivery import Delivery
-from raftq.client.encoding.tracebacks import from_first_own_frame
-from raftq.client.errors import LeaseLost, RaftqError
+from raftq.client.encoding.tracebacks import RemoteCause, from_first_own_frame
+from raftq.client.errors import LeaseLost, RaftqError, failure_text
 from raftq.client.log import Log
 from raftq.client.worker.delivery import Rejected
-from raftq.client.worker.processes.messages import JobCrashed, RemoteTraceback
+from raftq.client.worker.processes.messages import JobCrashed
 
 #: Maximum number of log lines per kind of failure within PERIOD_SECONDS.
 LINES_MAX = 10
@@ -110,7 +109,7 @@ def _exc_info(error: BaseException | None) -> tuple[type[BaseException], BaseExc
     if error is None:
         return None
     # The cause of an error from a handler's process has the traceback.
-    return type(error), error, None if isinstance(error.__cause__, RemoteTraceback) else from_first_own_frame(error)
+    return type(error), error, None if isinstance(error.__cause__, RemoteCause) else from_first_own_frame(error)
 
 
 def _log_omitted(kind: _FailureKey, period: _Period) -> None:
@@ -124,16 +123,8 @@ def label(delivery: Delivery) -> str:
     return f"message {delivery.id} of {delivery.queue}, delivery {delivery.deliveries}"
 
 
-def failure_text(error: BaseException) -> str:
-    """Return the exception's type and message in one line. For Rejected, return only the message."""
-    if isinstance(error, BaseExceptionGroup) and errors.is_rejection(error):
-        return "; ".join(map(failure_text, error.exceptions))
-    text = errors.one_line(error)
-    return text.partition(": ")[2] or text if isinstance(error, Rejected) else text
-
-
 def _raise_location(error: BaseException) -> str:
-    if isinstance(error.__cause__, RemoteTraceback):
+    if isinstance(error.__cause__, RemoteCause):
         return error.__cause__.location
     trace = error.__traceback__
     while trace is not None and trace.tb_next is not None:

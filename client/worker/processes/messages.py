@@ -6,15 +6,13 @@ pickled, or cannot be unpickled on the other side, does not break the protocol.
 
 from __future__ import annotations
 
-import pickle
-import traceback
 from collections.abc import Mapping
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from raftq.client.consuming.leases import WorkSpec
-from raftq.client.encoding.tracebacks import Frame, RemoteCause, from_first_own_frame, stacks_of
-from raftq.client.errors import is_rejection
-from raftq.client.worker.delivery import Rejected
+
+if TYPE_CHECKING:
+    from raftq.client.worker.processes.remote_errors import RemoteError
 
 #: Identifies a handler: its queue, and the group keys that it consumes.
 HandlerKey = tuple[str, tuple[str, ...]]
@@ -80,66 +78,6 @@ class JobResult(NamedTuple):
     failure: RemoteError | None = None
 
 
-class UnpicklableValue:
-    """Placeholder for a value that could not be pickled or unpickled."""
-
-
-def safe_pickle(value: Any) -> bytes:
-    try:
-        return pickle.dumps(value)
-    except BaseException:
-        return pickle.dumps(UnpicklableValue())
-
-
-def safe_unpickle(data: bytes) -> Any:
-    try:
-        return pickle.loads(data)  # noqa: S301 - from our own process
-    except BaseException:
-        return UnpicklableValue()
-
-
-class RemoteError(NamedTuple):
-    """An exception, in a form that can be sent to another process."""
-
-    pickled: bytes
-    #: Fallback for an exception that cannot be pickled: its type name, whether it is a Rejected, and its message.
-    kind: str
-    is_rejected: bool
-    text: str
-    #: The formatted traceback, and the file and line at which the exception was raised.
-    trace: str
-    location: str
-    stacks: list[list[Frame]]
-
-    @classmethod
-    def of(cls, error: BaseException) -> RemoteError:
-        frames = traceback.extract_tb(error.__traceback__)
-        try:
-            text = str(error)
-        except BaseException:
-            text = "(its __str__ raises)"
-        return cls(
-            safe_pickle(error),
-            type(error).__name__,
-            is_rejection(error),
-            text,
-            "".join(traceback.format_exception(type(error), error, from_first_own_frame(error))),
-            f"{frames[-1].filename}:{frames[-1].lineno}" if frames else "",
-            stacks_of(error),
-        )
-
-    def error(self) -> BaseException:
-        """Return the original exception, or a substitute with the same type name and message.
-
-        Its `__cause__` carries the remote traceback.
-        """
-        found = safe_unpickle(self.pickled)
-        base = Rejected if self.is_rejected else Exception
-        error = found if isinstance(found, BaseException) else type(self.kind, (base,), {})(self.text)
-        error.__cause__ = RemoteTraceback(self.trace, self.location, self.stacks)
-        return error
-
-
 class JobCrashed(Exception):
     """The process of a handler exited before the handler returned."""
 
@@ -153,15 +91,3 @@ class JobNotStarted(BaseException):
 
 class NotStarted(RuntimeError):
     """A child process exited before it was ready to run handlers."""
-
-
-class RemoteTraceback(RemoteCause):
-    """Carries the traceback of an exception from another process, as the `__cause__` of the local exception."""
-
-    def __init__(self, trace: str, location: str, stacks: list[list[Frame]]) -> None:
-        super().__init__(trace, location, stacks)
-        self.location = location
-        self.stacks = stacks
-
-    def __str__(self) -> str:
-        return f'\n"""\n{self.args[0]}"""'

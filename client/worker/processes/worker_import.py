@@ -28,6 +28,8 @@ class ChildHandler(KindHandler, Protocol):
 
     def call(self, delivery: HandlerDelivery) -> Any: ...
 
+    def traceback(self, delivery: HandlerDelivery, error: BaseException) -> str | None: ...
+
 
 class ChildBulkHandler(ChildHandler, Protocol):
     """The handler of a job that has a list of deliveries."""

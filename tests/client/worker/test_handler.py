@@ -129,7 +129,10 @@ def raises_in_the_loop(error: BaseException) -> Callable[[Delivery], Awaitable[N
         (Abort("stop"), "Abort: stop"),
         (GeneratorExit(), "GeneratorExit"),
         (RecursionError("too deep"), "RecursionError: too deep"),
-        (ExceptionGroup("two", [Unprintable(), SystemError()]), "ExceptionGroup: two (2 sub-exceptions)"),
+        (
+            ExceptionGroup("two", [Unprintable(), SystemError()]),
+            "ExceptionGroup: Unprintable: (its __str__ raises); SystemError (two)",
+        ),
         (msgspec.ValidationError("of another service"), "ValidationError: of another service"),
     ],
     ids=lambda value: type(value).__name__ if isinstance(value, BaseException) else "",

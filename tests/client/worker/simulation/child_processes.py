@@ -11,9 +11,9 @@ from raftq.client.worker.processes.messages import (
     JobNotStarted,
     JobResult,
     NotStarted,
-    RemoteError,
-    safe_pickle,
 )
+from raftq.client.worker.processes.pickling import safe_pickle
+from raftq.client.worker.processes.remote_errors import RemoteError
 
 #: The child in which the current job runs.
 current_child = ContextVar("current_child", default=None)

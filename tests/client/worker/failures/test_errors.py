@@ -1,0 +1,165 @@
+"""An error keeps its class, text and traceback, in each kind of handler."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import threading
+from urllib.error import HTTPError
+
+import pytest
+
+from raftq import AsyncClient, Delivery, Worker
+from raftq.client.worker.processes.remote_errors import RemoteError
+from tests.client.memory_node import URL, MemoryNode
+from tests.client.worker import virtual_time
+from tests.client.worker.failures import error_program
+from tests.client.worker.failures.error_program import ERRORS, QUEUE
+from tests.client.worker.helpers import enqueued
+from tests.client.worker.memory_worker import drain, with_memory_node
+
+
+@pytest.mark.parametrize(
+    "handler",
+    [
+        "coroutine",
+        "thread",
+        "bulk",
+        pytest.param("process", marks=pytest.mark.long),
+        pytest.param("bulk process", marks=pytest.mark.long),
+    ],
+)
+async def test_an_error_keeps_its_class_text_and_traceback(client, handler, monkeypatch):
+    monkeypatch.setenv(error_program.VARIABLE, handler)
+    worker = error_program.build(handler, client)
+    caught = {}
+
+    async def catch(delivery, proceed):
+        try:
+            await proceed()
+        except ERRORS[delivery.body[0]][1] as error:
+            caught[delivery.body[0]] = error
+            raise
+
+    if "bulk" not in handler:
+        worker.middleware(catch)
+    bodies = [[name, action] for name in ERRORS for action in ("raise", "nack", "reject")]
+    await enqueued(client, *bodies)
+    await drain(worker)
+
+    letters = {tuple(each.body): each.dead_letter for each in (await client.peek("dead", limit=100)).messages}
+    assert {body: letter.reason for body, letter in letters.items()} == {
+        (name, action): f"rejected: {ERRORS[name][2]}" for name, action in bodies
+    }
+    assert [body for body, letter in letters.items() if not (letter.traceback or "").endswith("in fail")] == []
+    if "bulk" not in handler:
+        assert caught.keys() == ERRORS.keys()
+        assert {caught[name].status for name in ("keywords", "formatted", "urllib", "lock", "slots", "local")} == {404}
+        assert type(caught["urllib"]) is type(caught["grouped and unpicklable"].exceptions[0]) is HTTPError
+
+
+async def reason_and_traceback(client, job):
+    worker = Worker(client, retries=0, dead_letter_queue="dead")
+    worker.handler(QUEUE)(job)
+    await client.queue(QUEUE).enqueue(1)
+    await drain(worker)
+    [message] = (await client.peek("dead")).messages
+    return message.dead_letter.reason, message.dead_letter.traceback
+
+
+@with_memory_node
+async def test_the_reason_names_the_error_of_a_task_group(client):
+    async def fetch():
+        raise KeyError("price")
+
+    async def job() -> None:
+        async with asyncio.TaskGroup() as outer, asyncio.TaskGroup() as inner:
+            outer.create_task(asyncio.sleep(5))
+            inner.create_task(fetch())
+
+    reason, traceback = await reason_and_traceback(client, job)
+    assert reason == "rejected: ExceptionGroup: KeyError: 'price'"
+    assert traceback.endswith("in fetch")
+
+
+@with_memory_node
+async def test_a_nack_with_a_reason_records_nothing_else(client):
+    async def job(delivery: Delivery) -> None:
+        try:
+            raise ValueError("a secret")
+        except ValueError:
+            await delivery.nack(reason="later")
+
+    assert await reason_and_traceback(client, job) == ("rejected: later", None)
+
+
+def test_a_nack_ignores_an_error_in_whose_except_block_the_worker_runs():
+    async def job(delivery: Delivery) -> None:
+        await delivery.nack()
+
+    async def run():
+        async with AsyncClient(URL, transport=MemoryNode()) as client:
+            assert await reason_and_traceback(client, job) == ("rejected: nacked by job", None)
+
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        virtual_time.run(run())
+    else:
+        pytest.fail("an event loop is running")
+
+
+class Reverse:
+    def encode(self, data):
+        return data[::-1]
+
+    decode = encode
+
+
+def test_the_error_of_a_nack_is_encrypted():
+    async def job(delivery: Delivery) -> None:
+        try:
+            raise ValueError("a secret")
+        except ValueError:
+            await delivery.nack()
+
+    async def run():
+        node = MemoryNode()
+        async with (
+            AsyncClient(URL, transport=node, codec=Reverse()) as client,
+            AsyncClient(URL, transport=node) as other,
+        ):
+            reason, traceback = await reason_and_traceback(client, job)
+            [stored] = (await other.peek("dead")).messages
+        assert reason == "rejected: ValueError: a secret"
+        assert traceback.endswith("in job")
+        assert "secret" not in stored.dead_letter.reason
+        assert "in job" not in stored.dead_letter.traceback
+
+    virtual_time.run(run())
+
+
+@dataclasses.dataclass(frozen=True, kw_only=True)
+class FrozenError(Exception):
+    status: int
+
+
+class FileError(OSError):
+    def __init__(self, *, path):
+        super().__init__(2, "missing", path)
+
+
+@pytest.mark.parametrize(
+    ("error", "names"),
+    [
+        (FrozenError(status=404), ["status"]),
+        (FileError(path="a.txt"), ["errno", "filename"]),
+        (ValueError("locked", threading.Lock()), []),
+        (UnicodeDecodeError("utf-8", b"\xff", 0, 1, "invalid"), ["start", "reason"]),
+    ],
+)
+def test_the_copy_of_an_unusual_exception_has_its_class_text_and_attributes(error, names):
+    copy = RemoteError.of(error).error()
+    assert isinstance(copy, type(error))
+    assert str(copy) == str(error)
+    assert [getattr(copy, name) for name in names] == [getattr(error, name) for name in names]
