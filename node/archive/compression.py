@@ -1,7 +1,7 @@
 """Compresses the payloads of chunks.
 
-A plain payload is a msgpack array, and no array begins with the first byte of a zlib stream. So one file can have both
-kinds, and files without compression need no migration. A chunk's size and checksum refer to the stored bytes.
+A plain payload is a msgpack array, and no zlib stream begins like one. So one file can have both kinds, and files
+without compression need no migration. A chunk's size and checksum refer to the stored bytes.
 """
 
 from __future__ import annotations
@@ -9,11 +9,13 @@ from __future__ import annotations
 import zlib
 from typing import Final
 
-_ZLIB_START: Final = b"\x78"
+#: The first bytes of msgpack arrays. That of a zlib stream depends on the library's window size, but is below 0x80.
+_ARRAY_STARTS: Final = frozenset([*range(0x90, 0xA0), 0xDC, 0xDD])
 _LEVEL: Final = 1
 _PAYLOAD_BYTES_MIN: Final = 1024
 #: Encrypted bodies take the most time and gain little, so a sample must first shrink to this share of its size.
-_SAMPLE_BYTES = 4096
+#: The sample must span several bodies: each is compressed already, so only what they share can shrink.
+_SAMPLE_BYTES = 32 << 10
 _SAMPLE_SHARE_MAX = 0.7
 
 
@@ -29,4 +31,4 @@ def compress(payload: bytes) -> bytes:
 
 
 def decompress(stored: bytes) -> bytes:
-    return zlib.decompress(stored) if stored.startswith(_ZLIB_START) else stored
+    return stored if stored[0] in _ARRAY_STARTS else zlib.decompress(stored)

@@ -5,7 +5,9 @@ from __future__ import annotations
 import gc
 import random
 import tracemalloc
+import zlib
 
+import msgspec
 import pytest
 
 from raftq.node.archive import archive, compression, scan, segment, store, summaries
@@ -146,3 +148,23 @@ async def test_a_writer_that_falls_behind_stops_compressing(cluster):
 def test_random_bytes_are_stored_as_they_are():
     payload = b"\x91" + random.Random(1).randbytes(50_000)
     assert compression.compress(payload) == compression.decompress(payload) == payload
+
+
+def test_compressed_bodies_that_resemble_each_other_are_compressed_together():
+    rng = random.Random(1)
+    shared = rng.randbytes(4000)
+    payload = b"\x91" + b"".join(shared + rng.randbytes(500) for _ in range(30))
+    stored = compression.compress(payload)
+    assert (len(stored) < len(payload) / 4, compression.decompress(stored)) == (True, payload)
+
+
+@pytest.mark.parametrize("window_bits", [9, 13, 15])
+def test_a_zlib_stream_is_recognized_whatever_its_window(window_bits):
+    payload = b"\x91" + b"body" * 1000
+    assert compression.decompress(zlib.compress(payload, 1, window_bits)) == payload
+
+
+@pytest.mark.parametrize("count", [1, 15, 16, 70_000])
+def test_a_plain_payload_is_recognized_whatever_its_length(count):
+    payload = msgspec.msgpack.encode([0] * count)
+    assert compression.decompress(payload) == payload
