@@ -1,6 +1,8 @@
 """Creates backups of a running node, for `GET /v1/cluster/snapshot`.
 
-A backup is streamed from the tables, or written to a temporary file first if the client needs to know its size.
+A backup is streamed from the tables, or written to a temporary file first if the client needs to know its size. A node
+that has lost its data folder reads the tables twice instead, because the system's temporary folder may be in memory.
+
 Invariant: there is at most one such file, and none is left on the disk. The file is unlinked before it is sent, and the
 next start deletes any leftover of a crash.
 """
@@ -11,7 +13,6 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, closing, contextmanager
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import BinaryIO
 
 from raftq.api.interfaces import Backup, BackupRefused
@@ -69,13 +70,16 @@ class Backups:
             raise BackupRefused("this node is already making a backup: wait, or ask another node")
         self._busy = True
         try:
-            if streamed:
+            if streamed or not has_folder:
                 with _errors_as_refusal():
                     stream = await self._stream()
                 with closing(stream):
+                    if not streamed:
+                        with _errors_as_refusal():
+                            await stream.measure()
                     yield stream
             else:
-                head, file = await (self._create_snapshot() if has_folder else self._create_temporary_snapshot())
+                head, file = await self._create_snapshot()
                 with file:
                     yield FileBackup(file, head)
         finally:
@@ -93,12 +97,6 @@ class Backups:
             file = self._path.open("rb")
             self._path.unlink()
         return head, file
-
-    async def _create_temporary_snapshot(self) -> tuple[SnapshotHead, BinaryIO]:
-        with _errors_as_refusal(), TemporaryDirectory(prefix="raftq-") as folder:
-            path = Path(folder) / self._path.name
-            head = await self._write(path)
-            return head, path.open("rb")
 
 
 @contextmanager

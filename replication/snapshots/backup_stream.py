@@ -7,7 +7,7 @@ without the help of the backup's reader.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from raftq.common.shielding import shield
@@ -25,8 +25,6 @@ _PAUSE_SECONDS_MAX: Final = 5.0
 
 class BackupStream:
     """Implements `api.interfaces.Backup`. Call `tick` regularly, and `close` at the end."""
-
-    size_bytes = None
 
     def __init__(
         self,
@@ -48,6 +46,9 @@ class BackupStream:
             raise
         self.index = content.head.index
         self.cluster_id = cluster_id
+        #: None unless `measure` was called.
+        self.size_bytes: int | None = None
+        self._environment = environment
         self._parts = content.parts()
         self._is_reading = False
         self._close_reason: str | None = None
@@ -58,6 +59,18 @@ class BackupStream:
     @property
     def is_closed(self) -> bool:
         return self._close_reason is not None
+
+    async def measure(self) -> None:
+        """Set `size_bytes`, by generating the whole backup once. Call it before `read`. Raises SnapshotError."""
+        size_bytes = 0
+        while part := await self.read():
+            size_bytes += len(part)
+        self.size_bytes = size_bytes
+        self._parts = self._parts_again()
+
+    def _parts_again(self) -> Iterator[tuple[bytes | None, bytes]]:
+        """As a generator, this uses the transaction only within `read`, which keeps it open."""
+        yield from SnapshotContent(self._environment, self._txn, self.cluster_id).parts()
 
     async def read(self) -> bytes:
         """Return the next part of the snapshot file, or empty bytes at its end. Raises SnapshotError."""

@@ -33,6 +33,9 @@ class Stream:
     async def begin(cls) -> Stream:
         return cls()
 
+    async def measure(self) -> None:
+        self.size_bytes = len(BODY)
+
     def close(self) -> None:
         self.is_closed = True
 
@@ -76,6 +79,15 @@ async def test_a_streamed_backup_needs_no_space_and_is_closed_at_the_end(tmp_pat
             await backups.backup(streamed=True).__aenter__()
         assert not stream.is_closed
     assert stream.is_closed
+
+
+async def test_a_node_without_its_folder_writes_no_file_for_a_backup_of_known_size(tmp_path: Path) -> None:
+    async def refuse(path: Path) -> SnapshotHead:
+        pytest.fail(f"{path} may be in memory")
+
+    async with Backups(tmp_path, refuse, Stream.begin, lambda: -1).backup(has_folder=False) as backup:
+        assert backup.size_bytes == len(BODY)
+    assert backup.is_closed
 
 
 @pytest.mark.parametrize("error", [OSError(28, "No space left on device"), SnapshotError("the node stops")])

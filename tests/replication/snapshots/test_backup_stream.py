@@ -59,6 +59,16 @@ async def read_all(stream: BackupStream) -> bytes:
     return b"".join(parts)
 
 
+async def test_a_measured_stream_has_that_size_although_the_tables_change(node: Node, tmp_path: Path) -> None:
+    snapshot.write(node.environment, tmp_path / "file", "c1")
+    expected = (tmp_path / "file").read_bytes()
+    stream = node.sender.stream_backup()
+    await stream.measure()
+    node.purge()
+    assert (stream.size_bytes, await read_all(stream)) == (len(expected), expected)
+    stream.close()
+
+
 async def test_a_stream_equals_the_file_although_the_tables_change(node: Node, tmp_path: Path) -> None:
     snapshot.write(node.environment, tmp_path / "file", "c1")
     files = set(node.environment.folder.rglob("*"))
