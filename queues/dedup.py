@@ -91,6 +91,19 @@ def forget(state: State, queue: QueueRecord) -> None:
     state.txn.put(keys.queue_prefix(keys.DEDUP_FLOOR, queue.ids_number), records.encode(queue.next_number))
 
 
+def expire_by(state: State, queue: QueueRecord, dedup_id: str, expires_ms: int) -> None:
+    """Let a plain dedup id, which a message has claimed, expire at this wall time at the latest."""
+    key = keys.dedup(queue.ids_number, dedup_id)
+    record = decode_dedup(state.txn.get(key) or b"")
+    if record.expires_ms <= expires_ms:
+        return
+
+    state.wall_timers.remove(record.expires_ms, key)
+    record.expires_ms = expires_ms
+    state.txn.put(key, records.encode(record))
+    state.wall_timers.add(expires_ms, key)
+
+
 def claim(
     state: State, meta: Meta, queue: QueueRecord, dedup_id: str, priority: int, number: int
 ) -> DedupRecord | None:

@@ -1,11 +1,11 @@
 """Records which originals a queue has got a copy of, and the origin of each copy. `copies` has the rule.
 
-The records contain numbers, times and identities, but no body, key or id of a client. They last for `KEEP_MS`, and are
-never evicted. A copy keeps its identity as long as it keeps its position: a move, an edit or a redrive gives it a new
-one.
+The records contain numbers, times, identities and names of queues, but no body, key or id of a client. They last for
+`KEEP_MS`, and are never evicted. A copy keeps its identity as long as it keeps its position: a move, an edit or a
+redrive gives it a new one.
 
-Owns the tables COPIED, COPY_PAGE and COPY_COUNT. Invariant: each record in COPIED is listed in one page, which has the
-timer, and whose removal removes the record.
+Owns the tables COPIED, COPY_PAGE, COPY_COUNT and COPY_SOURCE. Invariant: each record in COPIED or COPY_SOURCE belongs
+to one page, which has the timer, and whose removal removes the record.
 """
 
 from __future__ import annotations
@@ -28,6 +28,8 @@ COPIED: Final = keys.table(b"\xf0")
 COPY_PAGE: Final = keys.table(b"\xf1", cleanup_order=241)
 #: Table with a single record: the number of copies in all pages. It exists only while there are pages.
 COPY_COUNT: Final = keys.table(b"\xf2")
+#: Table: the key of a page -> the key of the queue that its copies came from. Only for pages with a replace key.
+COPY_SOURCE: Final = keys.table(b"\xf3")
 
 KEEP_MS: Final = 7 * 86_400_000
 #: Maximum number of recorded copies in a cluster.
@@ -94,7 +96,13 @@ def _change_count(state: State, change: int) -> None:
         state.txn.delete(COPY_COUNT)
 
 
-def add(state: State, queue: QueueRecord, copies: Sequence[tuple[bytes, int, int]], stored: int) -> None:
+def source_key(page_key: bytes) -> bytes:
+    return COPY_SOURCE + page_key[1:]
+
+
+def add(
+    state: State, queue: QueueRecord, copies: Sequence[tuple[bytes, int, int]], stored: int, source: str | None
+) -> None:
     """Record (identity, first enqueue time, outcome) of copies. The first `stored` are the queue's next messages."""
     entries = b"".join([_ENTRY.pack(identity, first_ms) for identity, first_ms, _ in copies])
     page = PageRecord(keys.after(state.cluster.wall_ms, KEEP_MS), owner_of(state, queue), stored, entries)
@@ -105,6 +113,8 @@ def add(state: State, queue: QueueRecord, copies: Sequence[tuple[bytes, int, int
     counter = 0 if last_key is None else _PAGE_KEY.unpack(last_key)[3] + 1
     page_key = _PAGE_KEY.pack(COPY_PAGE, queue.number, queue.next_number, counter)
     state.txn.put(page_key, records.encode(page))
+    if source is not None:
+        state.txn.put(source_key(page_key), source.encode())
     state.cleanup_timers.add(page.expires_ms, page_key)
     _change_count(state, len(copies))
 
@@ -134,6 +144,11 @@ class OriginLookup:
             return None
         return _ENTRY.unpack_from(self._entries, (number - self._numbers.start) * _ENTRY.size)
 
+    def source_of(self, number: int) -> str | None:
+        """Return the key of the queue that this message was copied from, or None if that is not recorded."""
+        value = None if self.find(number) is None else self._state.txn.get(source_key(self._key))
+        return None if value is None else value.decode()
+
     def _load(self, number: int) -> None:
         key = _page_key_at(self._state, self._queue, number)
         if key is None or key == self._key:
@@ -162,6 +177,8 @@ def _after_page_delete(step: ExpiryStep, page_key: bytes, page_value: bytes) -> 
             record = decode_copied(value)
             if record.queue_number == keys.queue_of(page_key) and record.expires_ms == page.expires_ms:
                 txn.delete(key)
+    if txn.get(source_key(page_key)) is not None:
+        txn.delete(source_key(page_key))
     step.budget -= len(record_keys)
     _change_count(step.state, -len(record_keys))
 

@@ -68,9 +68,18 @@ class MessageCopy(NamedTuple):
     first: FirstEnqueue | None = None
     #: The identity of its original, if the message is a recorded copy.
     identity: bytes | None = None
+    #: The wall time at which a plain `dedup_id` expires.
+    dedup_expires_ms: int | None = None
 
     def first_enqueue(self, own_clock: int) -> FirstEnqueue:
         return self.first or FirstEnqueue(own_clock, self.message.enqueued_at_ms)
+
+
+class _HeldId(NamedTuple):
+    #: As commands carry it.
+    dedup_id: str
+    #: None for a unique job.
+    expires_ms: int | None
 
 
 class SubscriptionCopy(NamedTuple):
@@ -141,7 +150,7 @@ class CopyReads(Reads):
         )
 
     def _copies(
-        self, queue: QueueRecord, partition: int | None, dedup_ids: Mapping[int, str], now_ms: int
+        self, queue: QueueRecord, partition: int | None, dedup_ids: Mapping[int, _HeldId], now_ms: int
     ) -> Iterator[MessageCopy]:
         origins = OriginLookup(self._state, queue)
         for message in self._all_messages(queue):
@@ -228,25 +237,26 @@ class CopyReads(Reads):
             yield from found
             found, cursor = self.peek(queue.key, "any", _PAGE, cursor)
 
-    def _dedup_ids(self, queue: QueueRecord, now_ms: int) -> tuple[dict[int, str], int]:
+    def _dedup_ids(self, queue: QueueRecord, now_ms: int) -> tuple[dict[int, _HeldId], int]:
         """Return the dedup ids of live messages by sequence number, and how many ids of finished messages are still in
         effect.
         """
-        live: dict[int, str] = {}
+        live: dict[int, _HeldId] = {}
         finished = 0
         now = Meta(0, 0, 0, 0, now_ms)
         for key, _ in self._records(keys.DEDUP, queue.ids_number) if queue.settings.dedup_window_ms else ():
             dedup_id = key[keys.QUEUE_PREFIX_BYTES :].decode()
             record = dedup.find_original(self._state, now, queue, dedup_id)
             if record is not None and self.is_live((queue.number, record.priority, record.number)):
-                live[record.number] = dedup_id
+                live[record.number] = _HeldId(dedup_id, record.expires_ms)
             elif record is not None:
                 finished += 1
         for key, value in self._records(unique_jobs.HELD_ID, queue.number):
             # Only the latest holder is copied with its id. Otherwise a restore would drop the others as duplicates.
             held_id = key[keys.QUEUE_PREFIX_BYTES :]
             if unique_jobs.EARLIER not in held_id and unique_jobs.until_of(held_id.decode()):
-                live[unique_jobs.latest_copy(self._state, queue, dedup.decode_dedup(value)).number] = held_id.decode()
+                holder = unique_jobs.latest_copy(self._state, queue, dedup.decode_dedup(value))
+                live[holder.number] = _HeldId(held_id.decode(), None)
         return live, finished
 
     def _copy_of(
@@ -254,12 +264,12 @@ class CopyReads(Reads):
         queue: QueueRecord,
         partition: int | None,
         message: PeekedMessage,
-        dedup_ids: Mapping[int, str],
+        dedup_ids: Mapping[int, _HeldId],
         now_ms: int,
     ) -> MessageCopy:
         txn = self._state.txn
         position = (queue.number, message.priority, message.number)
-        dedup_id = dedup_ids.get(message.number)
+        dedup_id, dedup_expires_ms = dedup_ids.get(message.number, (None, None))
         until = unique_jobs.until_of(dedup_id)
         stored_key = txn.get(keys.position_key(REPLACE_KEY, *position)) if queue.with_replace_key else None
         replace_key, first = decode_key(stored_key) if stored_key else (None, None)
@@ -284,6 +294,7 @@ class CopyReads(Reads):
             blocks_group=is_retry and has_limit,
             obsolete=_why_obsolete(is_cancelled=job.cancelled, is_replaced=stored_key == b"", is_expired=is_expired),
             first=first,
+            dedup_expires_ms=dedup_expires_ms,
         )
 
     def _with_pending_signal(self, queue: QueueRecord, message: PeekedMessage) -> PeekedMessage:

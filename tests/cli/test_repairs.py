@@ -144,7 +144,7 @@ KINDS = {
 #: The tables that follow from other tables, hold the progress of the cluster's own work, or belong to no queue.
 INTERNAL_TABLES = (
     b"anzgrKIxdws\xb8\xb9\xba\xbb\xd5\xbd\xc8mejE123457\xca\xcb\xccCAUyY8TtM\x84\x88\x93\xde\xda\xd8\xd9\xdb"
-    b"\xe3\xe5\xe6\xe7\xf0\xf1\xf2"
+    b"\xe3\xe5\xe6\xe7\xf0\xf1\xf2\xf3"
 )
 
 

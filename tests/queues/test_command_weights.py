@@ -22,6 +22,7 @@ from raftq.queues.commands import (
     Enqueue,
     EnqueueCopies,
     EnqueuePart,
+    EnqueueRepair,
     EnqueueSingles,
     Extend,
     ExtendAndReport,
@@ -29,6 +30,7 @@ from raftq.queues.commands import (
     LeaseSingles,
     Nack,
     Origin,
+    Original,
     Publish,
     QueueSettings,
     Reject,
@@ -85,6 +87,13 @@ def copies(**options: Any) -> EnqueueCopies:
     return EnqueueCopies(QUEUE, [part(MANY, **options)], origins=origins)
 
 
+def restored_copies() -> EnqueueRepair:
+    command = copies(ids=True, keys=True)
+    origins = [Origin(origin.identity, FirstEnqueue("old", 10**13)) for origin in command.origins]
+    originals = [Original(10**13, (1, 0, at)) for at in range(MANY)]
+    return EnqueueRepair(QUEUE, command.parts, origins=origins, source=QUEUE, is_restore=True, originals=originals)
+
+
 def cases() -> Iterator[Any]:
     def case(name: str, define: Command, make: Callable[[Driver], Command]) -> Any:
         return pytest.param(define, make, id=name)
@@ -97,6 +106,7 @@ def cases() -> Iterator[Any]:
         yield case(f"{kind} enqueue with all", define, lambda _: enqueue(MANY, ids=True, keys=True, delay_ms=9))
         yield case(f"{kind} copies", define, lambda _: copies())
         yield case(f"{kind} copies with ids and keys", define, lambda _: copies(ids=True, keys=True))
+        yield case(f"{kind} restored copies", define, lambda _: restored_copies())
         many = [part(1, delay_ms=at) for at in range(1, MANY)]
         yield case(f"{kind} enqueue with a delay each", define, lambda _, many=many: Enqueue(QUEUE, many))
         yield case(f"{kind} transaction", define, lambda _: Transact("default", [enqueue(MANY), enqueue(MANY)]))

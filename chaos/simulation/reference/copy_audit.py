@@ -3,7 +3,16 @@
 from __future__ import annotations
 
 from raftq.queues import keys, records
-from raftq.queues.features.copy_records import COPIED, COPY_COUNT, COPY_PAGE, PageRecord, decode_copied, decode_page
+from raftq.queues.features.copy_records import (
+    COPIED,
+    COPY_COUNT,
+    COPY_PAGE,
+    COPY_SOURCE,
+    PageRecord,
+    decode_copied,
+    decode_page,
+    source_key,
+)
 from raftq.queues.invariants import raise_invariant_broken
 from raftq.replication.state_machine import Tables
 
@@ -26,3 +35,7 @@ def check(txn: Tables) -> None:
         record = decode_copied(value)
         if (key, record.queue_number, record.expires_ms) not in removable:
             raise_invariant_broken(f"no page lists the copy {key.hex()}")
+    source_keys = {source_key(key) for key, _ in _pages(txn)}
+    for key, _ in txn.scan(COPY_SOURCE, COPY_SOURCE + b"\xff" * 5):
+        if key not in source_keys:
+            raise_invariant_broken(f"no page has the source {key.hex()}")

@@ -30,13 +30,18 @@ from raftq.queues.replies import LeasedRange, RedriveProgress, Reply
 MessageId = tuple[int, int, int]
 
 
-class ReceivedCopy(NamedTuple):
+@dataclass
+class ReceivedCopy:
     identity: bytes
     first_ms: int
     at_ms: int
     outcome: int
     #: Its sequence number, or None if it was left out.
     number: int | None
+    #: The key of the queue that it came from, if its command has named one.
+    source: str | None
+    #: True once a later copy of the same original is recorded.
+    is_overwritten: bool = False
 
 
 class CachedReply(NamedTuple):

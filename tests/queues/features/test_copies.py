@@ -7,8 +7,16 @@ import pytest
 from raftq.queues import commands as c
 from raftq.queues import message_format, versions
 from raftq.queues.features import copy_records
-from raftq.queues.features.copies import DUPLICATE, REPEATED, REPLACED, TOO_MANY_COPIES, WITHOUT_ID, WITHOUT_KEY
-from raftq.queues.features.copy_records import COPIED, COPY_COUNT, COPY_PAGE, KEEP_MS
+from raftq.queues.features.copies import (
+    DUPLICATE,
+    PRESENT,
+    REPEATED,
+    REPLACED,
+    TOO_MANY_COPIES,
+    WITHOUT_ID,
+    WITHOUT_KEY,
+)
+from raftq.queues.features.copy_records import COPIED, COPY_COUNT, COPY_PAGE, COPY_SOURCE, KEEP_MS
 from raftq.queues.features.replace_keys import REPLACE_KEY, FirstEnqueue
 from raftq.queues.features.unique_jobs import PREFIXES
 from raftq.replication.commands import Incarnate
@@ -42,7 +50,7 @@ def exported(driver):
 
 
 def record_keys(driver):
-    return [key for table in (COPIED, COPY_PAGE, COPY_COUNT) for key in driver.keys(table)]
+    return [key for table in (COPIED, COPY_PAGE, COPY_COUNT, COPY_SOURCE) for key in driver.keys(table)]
 
 
 @pytest.mark.parametrize("partitions", [None, 3])
@@ -160,3 +168,64 @@ def test_a_copy_that_holds_a_dedup_id_counts_from_its_first_enqueue(driver):
     at_ms = send(driver)
     copy(driver, 1, at_ms - WINDOW_MS, dedup_id="a")
     assert copy(driver, 2, at_ms, dedup_id="a") == WITHOUT_ID
+
+
+def repair(driver, number, at_ms, *, source=QUEUE, is_restore=True, original=None, **keys):
+    plain = command(number, at_ms, **keys)
+    marked = c.EnqueueRepair(QUEUE, plain.parts, origins=plain.origins, originals=[original or c.Original()])
+    marked.source = source
+    marked.is_restore = is_restore
+    return driver.do(marked).outcomes[0]
+
+
+def test_the_skips_of_a_restore_are_not_recorded(driver):
+    at_ms = send(driver, dedup_id="a")
+    original = c.Original(position=(driver.info().number, 0, 1), stored_ms=at_ms)
+    assert [repair(driver, 1, at_ms, original=original), repair(driver, 2, at_ms, dedup_id="a")] == [PRESENT, DUPLICATE]
+    assert record_keys(driver) == []
+    driver.lease(settle=True)
+    assert [repair(driver, 1, at_ms, original=original), repair(driver, 2, at_ms, dedup_id="a")] == [0, WITHOUT_ID]
+
+
+@pytest.mark.parametrize(("other_queue", "other_ms"), [(1, 0), (0, 1)])
+def test_a_message_of_another_queue_or_time_is_not_the_original(driver, other_queue, other_ms):
+    at_ms = send(driver)
+    original = c.Original(position=(driver.info().number + other_queue, 0, 1), stored_ms=at_ms + other_ms)
+    assert repair(driver, 1, at_ms, original=original) == 0
+
+
+@pytest.mark.parametrize("is_restore", [False, True])
+def test_a_repair_replaces_only_a_copy_that_is_known_to_be_from_its_source(driver, is_restore):
+    at_ms = send(driver, key="sent")
+    copy(driver, 1, at_ms, key="unmarked")
+    repair(driver, 2, at_ms, key="other source", source="default/other")
+    repair(driver, 3, at_ms, key="same source")
+    keys = "sent", "unmarked", "other source", "same source"
+    outcomes = [repair(driver, 4 + at, at_ms + 1, key=key, is_restore=is_restore) for at, key in enumerate(keys)]
+    assert (outcomes, len(exported(driver))) == ([WITHOUT_KEY, WITHOUT_KEY, WITHOUT_KEY, 0], 7)
+
+
+@pytest.mark.parametrize("is_purged", [False, True])
+def test_the_source_of_a_copy_is_removed_with_its_record(driver, is_purged):
+    repair(driver, 1, send(driver), key="k")
+    assert driver.keys(COPY_SOURCE)
+    if is_purged:
+        driver.do(c.PurgeQueue(QUEUE))
+    else:
+        driver.wall_ms += KEEP_MS
+    driver.do(c.Expire())
+    assert record_keys(driver) == []
+
+
+def test_a_copy_whose_window_has_ended_takes_no_id(driver):
+    at_ms = send(driver)
+    assert repair(driver, 1, at_ms - WINDOW_MS, dedup_id="a") == WITHOUT_ID
+    assert repair(driver, 2, at_ms, original=c.Original(at_ms + 1), dedup_id="a") == WITHOUT_ID
+
+
+@pytest.mark.machine_version(versions.NARROW_REPAIRS - 1)
+def test_a_repair_is_refused_before_the_upgrade(driver):
+    send(driver)
+    plain = command(1)
+    marked = c.EnqueueRepair(QUEUE, plain.parts, origins=plain.origins, originals=[c.Original()])
+    assert driver.do(marked).reason == "conflict"

@@ -31,7 +31,7 @@ class CopyRules(RuleBasedStateMachine):
     @rule(queue=QUEUES, other=QUEUES, request=REQUESTS, seed=st.integers(0, 10_000))
     def copies_meet_other_messages(self: Any, queue: str, other: str, request: Any, seed: int) -> None:
         random = Random(seed)
-        self.do(SetVersion(c.EnqueueCopies.since))
+        self.do(SetVersion(c.EnqueueRepair.since))
         for _ in range(4):
             self.do(c.Enqueue(random.choice([queue, queue, other]), [_part(random, 0)]))
             self.time_passes(0, random.choice([0, 2, 2, 2_000]), 1_000)
@@ -40,9 +40,23 @@ class CopyRules(RuleBasedStateMachine):
                 self.do(event)
             indexes = random.sample(range(3), 3)
             origins = [self._origin(random) for _ in indexes]
-            kind = random.choice([c.EnqueueCopies, c.EnqueuePlainCopies])
-            self.do(kind(queue, [_part(random, index) for index in indexes], request, origins=origins))
+            kind = random.choice([c.EnqueueCopies, c.EnqueuePlainCopies, *[c.EnqueueRepair] * 4])
+            command = kind(queue, [_part(random, index) for index in indexes], request, origins=origins)
+            if kind is c.EnqueueRepair:
+                command.source = random.choice([queue, queue, queue, "default/source"])
+                command.is_restore = random.random() < 0.6
+                command.originals = [self._original(random) for _ in indexes]
+            self.do(command)
             request = None
+
+    def _original(self: Any, random: Random) -> c.Original:
+        original = c.Original(self.clocks.wall_ms + random.choice([0, 500, 10**9, 10**9]))
+        stored = [(queue, message) for queue in self.model.queues.values() for message in queue.messages]
+        if stored and random.random() < 0.3:
+            queue, message = random.choice(stored)
+            original.position = queue.number, message.priority, message.number
+            original.stored_ms = message.enqueued_at_ms + random.choice([0, 0, 1])
+        return original
 
     def _origin(self: Any, random: Random) -> c.Origin:
         clock = random.choice([*[self.model.incarnation] * 4, "other", ""])

@@ -36,6 +36,27 @@ def enqueue_copies(load: Workload, kind: Any) -> Any:
     return kind(load.queue(), parts, load.request(), options=options, origins=origins)
 
 
+@generates(c.EnqueueRepair, weight=4)
+def enqueue_repair(load: Workload, kind: Any) -> Any:
+    parts, options = messages.parts_with_options(load)
+    origins = [_origin(load) for part in parts for _ in range(message_format.count(part.blob))]
+    command = kind(load.queue(), parts, load.request(), options=options, origins=origins)
+    command.source = load.pick(command.queue, load.queue())
+    command.is_restore = load.pick(False, True)
+    command.originals = [_original(load, command.queue) for _ in origins]
+    return command
+
+
+def _original(load: Workload, queue: str) -> c.Original:
+    original = c.Original(load.replicas.wall_ms + load.pick(0, 100, 400_000))
+    info = load.view.queue(queue)
+    if info is not None and info.partitions is None and load.random.random() < 0.2:
+        for message in load.view.peek(queue, "any", 1)[0]:
+            original.position = info.number, message.priority, message.number
+            original.stored_ms = message.enqueued_at_ms
+    return original
+
+
 def _origin(load: Workload) -> c.Origin:
     identity = load.random.randrange(load.pick(4, 1_000)).to_bytes(IDENTITY_BYTES, "big")
     clock = load.pick(load.view.own_clock, load.view.own_clock, "other", "")

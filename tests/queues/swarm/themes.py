@@ -51,7 +51,9 @@ _CANCELLED_BATCHES = Theme(
     {"no batch": 0.2},
 )
 _REPAIRS = Theme(
-    dict.fromkeys([c.EnqueueCopies, c.EnqueuePlainCopies, c.MoveMessages, c.EditMessage, c.PurgeQueue], 2),
+    dict.fromkeys(
+        [c.EnqueueCopies, c.EnqueuePlainCopies, c.EnqueueRepair, c.MoveMessages, c.EditMessage, c.PurgeQueue], 2
+    ),
     {"replace keys": 0.7, "dedup ids": 0.5, "held ids": 0.2},
 )
 THEMES = (_NONE, _NONE, _BUSY_FAIR_QUEUES, _FAILING_BATCHES, _FAILING_CHAINS, _CANCELLED_BATCHES, _REPAIRS)

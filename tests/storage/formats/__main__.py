@@ -255,6 +255,7 @@ class Story:
         await self._matched_publish()
         await self._retried_deletions()
         await self._copies()
+        await self._repairs()
         await self._compressed_bodies()
         await self._do(CreateBatch("default/monthly", [], MONTH_MS, MONTH_MS))
         await self._do(commands.CloseBatch("default/monthly"))
@@ -279,6 +280,17 @@ class Story:
             options = [AppliedOption(_raw(commands.CopiedProgress(b"1")))]
             await self._do(kind(name, [part], request, False, options, origins))
         await self._do(commands.MoveMessages(name, "default/repaired-moved"))
+
+    async def _repairs(self) -> None:
+        """A copy that replaces an older copy from its source, and a copy from another source that stays beside it."""
+        name = "default/restored"
+        part = msgspec.structs.replace(_part("copy"), replace_keys=["price"], dedup_ids=["order"])
+        await self._do(DefineQueue(name, QueueSettings()))
+        for index, source in enumerate([name, name, "default/other"], 1):
+            origin = commands.Origin(bytes([index]) * 24, FirstEnqueue("old", 10**13 + index * 60 * MINUTE_MS))
+            original = commands.Original(10**13, (1, 0, 1), 5)
+            request = RequestKey(f"repair-{index}", 60 * MINUTE_MS)
+            await self._do(commands.EnqueueRepair(name, [part], request, False, [], [origin], source, True, [original]))
 
     async def _retried_deletions(self) -> None:
         """Cached replies that have outlived their queue, topic, subscription and schedule."""

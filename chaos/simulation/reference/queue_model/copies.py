@@ -9,9 +9,9 @@ from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.refusals import UNKNOWN_QUEUE
 from raftq.chaos.simulation.reference.queue_state import Queue, ReceivedCopy, split_into_singles
 from raftq.queues import message_format
-from raftq.queues.commands import EnqueueCopies, EnqueuePart, Origin
+from raftq.queues.commands import EnqueueCopies, EnqueuePart, EnqueueRepair, Origin, Original
 from raftq.queues.features import copy_records
-from raftq.queues.features.copies import DUPLICATE, REPEATED, REPLACED, WITHOUT_ID, WITHOUT_KEY
+from raftq.queues.features.copies import DUPLICATE, PRESENT, REPEATED, REPLACED, WITHOUT_ID, WITHOUT_KEY
 from raftq.queues.features.unique_jobs import HELD_PREFIX
 from raftq.queues.replies import CopiesEnqueued, Reply
 from raftq.replication.state_machine import Meta
@@ -29,10 +29,24 @@ class _Copy:
     position: tuple[int, int]
     outcome: int = 0
     is_known: bool = False
+    #: These three are set only for an `EnqueueRepair`.
+    original: Original | None = None
+    source: str | None = None
+    is_restore: bool = False
 
     @property
     def is_needed(self) -> bool:
-        return self.outcome not in (REPEATED, REPLACED, DUPLICATE)
+        return self.outcome not in (REPEATED, REPLACED, DUPLICATE, PRESENT)
+
+    @property
+    def is_recorded(self) -> bool:
+        return not self.is_known and not (self.is_restore and self.outcome in (DUPLICATE, PRESENT))
+
+    def id_expires_ms(self, dedup_id: str) -> int | None:
+        """Return when the id must expire, or None if the usual rules apply."""
+        if self.original is None or dedup_id.startswith(HELD_PREFIX):
+            return None
+        return min(self.original.dedup_expires_ms, self.first[1] + self.queue.settings.dedup_window_ms)
 
 
 def enqueue_copies(model: ModelState, meta: Meta, command: EnqueueCopies) -> Reply:
@@ -51,6 +65,10 @@ def enqueue_copies(model: ModelState, meta: Meta, command: EnqueueCopies) -> Rep
             is_impossible = origin.first.clock == model.incarnation and origin.first.at_ms > meta.wall_ms
             first = "" if is_impossible else origin.first.clock, origin.first.at_ms
             copy = _Copy(index, queue, part, origin, first, (part.priority, 0))
+            if isinstance(command, EnqueueRepair):
+                copy.original = command.originals[index]
+                copy.source = command.source
+                copy.is_restore = command.is_restore
             copy.outcome = _decide(model, copy, copies)
             copies.append(copy)
         needed = [copy.part for copy in copies if copy.queue is queue and copy.is_needed]
@@ -76,20 +94,29 @@ def _decide(model: ModelState, copy: _Copy, earlier: list[_Copy]) -> int:
     """Return the outcome, and take away the key and the id that the copy cannot keep."""
     queue = copy.queue
     part = copy.part
-    known = [(item.identity, item.outcome) for each in queue.partitions or [queue] for item in _received(each)]
-    known += [(other.origin.identity, other.outcome) for other in earlier]
-    for identity, outcome in known:
-        if identity == copy.origin.identity and any(identity):
-            copy.is_known = True
-            return outcome if outcome in (REPLACED, DUPLICATE) else REPEATED
+    received = [item for each in queue.partitions or [queue] for item in _received(each)]
+    known = {item.identity: item.outcome for item in received if not item.is_overwritten}
+    known |= {other.origin.identity: other.outcome for other in earlier if other.is_recorded}
+    recorded = known.get(copy.origin.identity) if any(copy.origin.identity) else None
+    if recorded is not None and not (copy.is_restore and recorded == DUPLICATE):
+        copy.is_known = True
+        return recorded if recorded in (REPLACED, DUPLICATE) else REPEATED
+    if copy.is_restore and _has_original(copy):
+        return PRESENT
 
     before = [other for other in earlier if other.queue is queue and other.is_needed]
     [replace_key] = part.replace_keys or [None]
     rivals = []
+    rival_sources: list[str | None] = []
     if replace_key is not None:
         holders = [one for one in queue.messages if one.replace_key == replace_key and not one.superseded]
         rivals = [holder.first_enqueue(model.incarnation) for holder in holders]
-        rivals += [other.first for other in before if other.part.replace_keys == [replace_key]]
+        sources = {item.number: item.source for item in _received(queue)}
+        rival_sources = [sources.get(holder.number) for holder in holders]
+        for other in before:
+            if other.part.replace_keys == [replace_key]:
+                rivals.append(other.first)
+                rival_sources.append(other.source)
     clock, first_ms = copy.first
     lead_ms = first_ms - rivals[-1][1] if rivals and clock != "" and clock == rivals[-1][0] else 0
     if lead_ms < 0 or copy.origin.has_successor:
@@ -100,17 +127,29 @@ def _decide(model: ModelState, copy: _Copy, earlier: list[_Copy]) -> int:
     if dedup_id is not None and enqueue.dedup_applies(queue, dedup_id):
         holder = enqueue.find_duplicate(model, queue, dedup_id)
         [data] = message_format.unpack(part.blob)
-        always_stays = dedup_id.startswith(HELD_PREFIX) or message_format.has_signal(data)
+        is_holder_lost = (
+            holder is not None and copy.is_restore and all(one.number != holder[1] for one in queue.messages)
+        )
+        always_stays = dedup_id.startswith(HELD_PREFIX) or message_format.has_signal(data) or is_holder_lost
         if holder is not None and not always_stays and _is_repetition(queue, dedup_id, first_ms):
             copy.position = holder[:2]
             return DUPLICATE
-        if holder is not None or any(other.part.dedup_ids == [dedup_id] for other in before):
+        expires_ms = copy.id_expires_ms(dedup_id)
+        has_expired = expires_ms is not None and expires_ms <= queue.now_ms
+        if holder is not None or has_expired or any(other.part.dedup_ids == [dedup_id] for other in before):
             part.dedup_ids = None
             outcome += WITHOUT_ID
-    if rivals and lead_ms == 0:
+    if rivals and (lead_ms == 0 or copy.source not in (None, rival_sources[-1])):
         part.replace_keys = None
         outcome += WITHOUT_KEY
     return outcome
+
+
+def _has_original(copy: _Copy) -> bool:
+    assert copy.original is not None
+    queue = copy.queue
+    stored = [((queue.number, one.priority, one.number), one.enqueued_at_ms) for one in queue.messages]
+    return (copy.original.position, copy.original.stored_ms) in stored
 
 
 def _is_repetition(queue: Queue, dedup_id: str, first_ms: int) -> bool:
@@ -123,12 +162,27 @@ def _is_repetition(queue: Queue, dedup_id: str, first_ms: int) -> bool:
 
 def _apply(model: ModelState, meta: Meta, copy: _Copy) -> None:
     queue = copy.queue
-    if copy.is_known:
+    if not copy.is_recorded:
         return
+    for partition in queue.partitions or [queue]:
+        for item in partition.copies:
+            item.is_overwritten |= item.identity == copy.origin.identity
     number = queue.next_number if copy.is_needed else None
-    queue.copies.append(ReceivedCopy(copy.origin.identity, copy.first[1], meta.wall_ms, copy.outcome, number))
+    received = ReceivedCopy(copy.origin.identity, copy.first[1], meta.wall_ms, copy.outcome, number, copy.source)
+    queue.copies.append(received)
     queue.counts["duplicates"] += copy.outcome == DUPLICATE
     if number is not None:
         enqueue.store_messages(model, meta, [copy.part], queue)
         queue.messages[-1].first = copy.first
         copy.position = copy.part.priority, number
+        _shorten_window(copy)
+
+
+def _shorten_window(copy: _Copy) -> None:
+    queue = copy.queue
+    [dedup_id] = copy.part.dedup_ids or [None]
+    if dedup_id is None or not enqueue.dedup_applies(queue, dedup_id):
+        return
+    if (expires_ms := copy.id_expires_ms(dedup_id)) is not None:
+        held = queue.dedup[dedup_id]
+        queue.dedup[dedup_id] = min(held[0], expires_ms), *held[1:]
