@@ -299,9 +299,13 @@ def _settings_response(ctx: RequestContext, mode: ArchiveMode) -> Response:
     archive = ctx.shared.archive
     if archive is None or not archive.enabled:
         return ctx.respond(schemas.ArchiveSettings(mode, enabled=False, keep_seconds=0, purge_bytes_max=0))
-    return ctx.respond(
-        schemas.ArchiveSettings(mode, True, archive.keep_seconds, archive.purge_room(), archive.spare_purge_room())
+    settings = schemas.ArchiveSettings(
+        mode, True, archive.keep_seconds, archive.purge_room(), archive.spare_purge_room()
     )
+    view = ctx.node.replica.stale()
+    if view.queue_quarantine(ctx.queue) is None:  # the messages of a quarantined queue may be unreadable
+        settings.may_withhold_dead_letters = view.may_withhold_dead_letters(ctx.queue)
+    return ctx.respond(settings)
 
 
 async def forget(ctx: RequestContext) -> Response:

@@ -40,6 +40,8 @@ class ArchiveSettings(ResponseStruct):
     purge_bytes_max: Count
     #: The purge or deletion of a queue with more bytes than this may evict earlier purges, which ends their undo.
     spare_purge_bytes: Count = 0
+    #: true if the queue may have dead letters from a queue that archives no bodies. An undo cannot bring those back.
+    may_withhold_dead_letters: bool = False
 
 
 class ArchiveGap(ResponseStruct):

@@ -17,6 +17,8 @@ class UndoRun(Run, kw_only=True):
     is_prepared: bool = False
     #: The name of the queue that gets the messages, if it is another one.
     to: str | None = None
+    #: Whether the queue that gets the messages was missing at the start.
+    is_target_new: bool = False
     #: The cluster's id at the start, so that a recovery changes no identity, and the wall time of the start.
     cluster_id: str = ""
     started_ms: int = 0

@@ -5,7 +5,7 @@ The cluster remembers how far a replay or an undo is, so these commands keep no 
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from datetime import UTC, datetime, time, timedelta
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -16,7 +16,7 @@ from raftq.cli.archive.selection import selection_options
 from raftq.cli.common.confirmation import confirm, yes_option
 from raftq.cli.common.connection import ErrorHints, call_cluster, print_result, queue_options
 from raftq.cli.common.interruption import reporting_interruption
-from raftq.cli.common.left_out import copied_signals_lines, left_out_lines
+from raftq.cli.common.left_out import copied_signals_lines, left_out_lines, missing_lines
 from raftq.cli.common.name_arguments import queue_argument, queue_option
 from raftq.cli.common.option_types import REST_OF_SECOND, Number, PastTime, Rate, resolve_period_end
 from raftq.cli.common.output import echo
@@ -28,7 +28,7 @@ from raftq.node.exit_codes import Exit, Fatal
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
-    from raftq.client.operations.replays import RunProgress
+    from raftq.client.operations.replays import RunProgress, UndoProgress
 
 P = TypeVar("P", bound="RunProgress")
 
@@ -100,14 +100,15 @@ def replay(
         period += f" ({format_seconds((plan.until_ms - plan.since_ms) / 1000)})"
     outcomes = " or ".join(options["outcomes"] or ["acked"])
     found = f"{format_count(plan.left, f'{outcomes} message')} that left {queue} {period}"
+    advice = dict.fromkeys(("body", "wait"), _backup_advice(queue))
     _warn(plan)
     if plan.done:
-        _report(
-            plan,
-            f"this replay has finished before, with {format_count(plan.enqueued)} {period}: to repeat it, add --again",
+        line = (
+            f"this replay has finished before, with {format_count(plan.enqueued)} {period}: to repeat it, add --again"
         )
+        _report(plan, [line], advice)
     elif dry_run or not plan.left + plan.enqueued:
-        _report(plan, f"the replay would enqueue {found}")
+        _report(plan, [f"the replay would enqueue {found}"], advice)
     else:
         earlier = f"An earlier run has enqueued {plan.enqueued:,}. " if plan.enqueued else ""
         skipped = f" {format_count(plan.skipped, 'other')} cannot be replayed." if plan.skipped else ""
@@ -119,7 +120,8 @@ def replay(
             plan,
             lambda client, show: client.replay_archived(queue, counted=plan, on_progress=show, **options),
         )
-        _report(result, f"replayed {format_count(result.enqueued)} of {queue}{_earlier_part(plan)}\nrange: {period}")
+        lines = [f"replayed {format_count(result.enqueued)} of {queue}{_earlier_part(plan)}", f"range: {period}"]
+        _report(result, lines, advice)
 
 
 def _end_of_earlier_run(queue: str, start: datetime | None, options: dict[str, Any]) -> datetime | None:
@@ -165,16 +167,14 @@ def undelete(queue: str, yes: bool, dry_run: bool, **options: Any) -> None:
     event = f"the {'purge' if purge.kind == 'purged' else 'deletion'} of {queue} at {format_utc(purge.at_ms)}"
     place = f" in {plan.to}" if plan.to else ""
     _warn(plan)
-    if plan.done or not purge.messages:  # the operator probably looks for other messages
-        _name_previous_purge(queue, purge.id)
+    advice = _advice_for_undo(queue, plan)
     if plan.done:
-        _report(
-            plan, f"{event} was undone before, with {format_count(plan.enqueued)}{place}: to repeat it, add --again"
-        )
+        line = f"{event} was undone before, with {format_count(plan.enqueued)}{place}: to repeat it, add --again"
+        _report(plan, [line], advice)
         return
     earlier = f" An earlier run has enqueued {plan.enqueued:,}." if plan.enqueued else ""
     if dry_run:
-        _report(plan, f"{event} removed {format_count(purge.messages)}, and can be undone.{earlier}")
+        _report(plan, [f"{event} removed {format_count(purge.messages)}, and can be undone.{earlier}"], advice)
         return
     confirm(f"Undo {event}, which removed {format_count(purge.messages)}?{earlier}", yes)
     options |= {"purge_id": purge.id}
@@ -191,7 +191,7 @@ def undelete(queue: str, yes: bool, dry_run: bool, **options: Any) -> None:
     result.next_steps[:] = map(complete_commands, result.next_steps)
     if result.next_steps:
         lines += ["Next steps:", *[f"  {step}" for step in result.next_steps]]
-    _report(result, "\n".join(lines))
+    _report(result, lines, advice)
 
 
 def _warn(plan: RunProgress) -> None:
@@ -199,12 +199,28 @@ def _warn(plan: RunProgress) -> None:
         echo(complete_commands(warning), err=True)
 
 
-def _name_previous_purge(queue: str, purge_id: int) -> None:
-    purges = call_cluster(lambda client: client.archived_purges(queue)).purges
-    previous = next((purge for purge in purges if purge.id < purge_id and purge.messages), None)
-    if previous is not None:
-        removed = f"{format_count(previous.messages)} of {queue} at {format_utc(previous.at_ms)}"
-        echo(f"an earlier purge or deletion removed {removed}: to undo it, add --purge {previous.id}", err=True)
+def _advice_for_undo(queue: str, plan: UndoProgress) -> dict[str, str]:
+    """Return how to get the messages that an undo has left out, by kind."""
+    outcome = plan.purge.kind
+    same_undo = {"purge": plan.purge.id} | ({"to": plan.to} if plan.to else {})
+    find = suggest("archive list", queue, outcome=outcome)
+    replay_one = suggest("archive replay", queue, outcome=outcome, id="ID")
+    # A replay cannot fill another queue, and the old one may not exist.
+    look_up = f"The archive still has them: {find}"
+    run_one = f"To run one anyway, find its id with `{find}`, and run `{replay_one}`."
+    advice = dict.fromkeys(
+        ("refused", "duplicate", "replaced", "expired", "cancelled"), look_up if plan.to else run_one
+    )
+    advice["part"] = f"To get them as plain messages: {suggest('queues undelete', queue, **same_undo, with_parts=True)}"
+    advice["gap"] = f"If nodes are down, start them, and run: {suggest('queues undelete', queue, **same_undo)}"
+    advice["body"] = _backup_advice(queue)
+    return advice
+
+
+def _backup_advice(queue: str) -> str:
+    """The backup goes into a new queue, because it also has jobs that must not run again."""
+    command = suggest("restore", "FILE", queue=queue, **{"as": f"restored-{queue}"})
+    return f"A backup may have them: {command}"
 
 
 def _run(name: str, plan: P, call: Callable[[AsyncClient, Callable[[RunProgress], None]], Awaitable[P]]) -> P:
@@ -223,9 +239,11 @@ def _earlier_part(plan: RunProgress) -> str:
     return f", including {plan.enqueued:,} by an earlier run" if plan.enqueued else ""
 
 
-def _report(progress: RunProgress, text: str) -> None:
+def _report(progress: RunProgress, lines: list[str], advice: Mapping[str, str]) -> None:
+    """Print the result. The missing messages follow the first of the `lines`."""
     left_out = {kind: dict(entry) for kind, entry in progress.left_out.items()}
-    print_result(progress, "\n".join([text, *left_out_lines(left_out)]))
+    text = [lines[0], *missing_lines(left_out, advice), *lines[1:], *left_out_lines(left_out)]
+    print_result(progress, "\n".join(text))
     if "refused" in left_out:
         raise Fatal(Exit.REFUSED, f"the cluster refused {left_out['refused']['count']:,} of the messages")
 
@@ -250,5 +268,9 @@ async def _undo_sentence(client: AsyncClient, queue: str) -> str:
         return "This cannot be undone, because the queue is too large for the archive or for the free disk space."
     promise = f"For {format_seconds(settings.keep_seconds)}, {suggest('queues undelete', queue)} can undo this"
     if settings.spare_purge_bytes is not None and size > settings.spare_purge_bytes:
-        return f"{promise}, but it may push earlier purges out of the archive, which then cannot be undone."
-    return f"{promise}, unless later purges fill the archive."
+        promise += ", but it may push earlier purges out of the archive, which then cannot be undone."
+    else:
+        promise += ", unless later purges fill the archive."
+    if settings.may_withhold_dead_letters:
+        promise += " The undo cannot bring back dead letters from a queue whose archive is set to no-bodies or off."
+    return promise

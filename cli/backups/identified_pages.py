@@ -7,12 +7,13 @@ import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 import msgspec
 
 from raftq.api import copy_identities
 from raftq.api.archive.restores import RestoreTarget
+from raftq.api.http import identifiers
 from raftq.api.page_sender import Outgoing, PageSender
 from raftq.api.queue_copy import CopyReport, identified_fields
 from raftq.api.routes.messages.copies import WITH_IDENTITIES, CopyResult
@@ -60,16 +61,32 @@ class IdentifiedPages:
     _report: CopyReport
     _restore_id: str
     _provenance: Provenance
+    _kind: Literal["restore", "stranded"]
+
+    @property
+    def is_marked(self) -> bool:
+        """Whether the requests name the kind of repair, without which the nodes apply the rule of 0.11.0."""
+        return self._state.takes_repair is True
 
     def fields(self, copy: MessageCopy) -> dict[str, Any]:
         source = self._provenance
         salt = self._state.salt or ""
         first = copy.first_enqueue(source.clock)
         scope = self._state.scope or source.cluster_id
-        if isinstance(first.clock, int) and scope != self._state.cluster_id:
+        is_own_backup = scope == self._state.cluster_id
+        if isinstance(first.clock, int) and not is_own_backup:
             first = FirstEnqueue(source.clock_name(first.clock), first.at_ms)
         identity = copy_identities.of_copy(copy, scope, source.queue, salt)
-        return identified_fields(copy, time.time() * 1000, identity, first, is_again=bool(salt))
+        fields = identified_fields(copy, time.time() * 1000, identity, first, is_again=bool(salt))
+        if not self.is_marked:
+            return fields
+
+        fields["dedup_expires_at_ms"] = copy.dedup_expires_ms
+        if is_own_backup and not salt:
+            message = copy.message
+            fields["original_id"] = identifiers.message_id(copy.queue_number, message.priority, message.number)
+            fields["original_enqueued_at_ms"] = message.enqueued_at_ms
+        return fields
 
     async def send(
         self, _page: Sequence[MessageCopy], outgoing: Sequence[Outgoing | None], _page_id: str, _partition: int | None
@@ -84,7 +101,11 @@ class IdentifiedPages:
 
     async def _enqueue(self, queue: str, copies: list[dict[str, Any]], request_id: str) -> list[CopyResult]:
         send = partial(
-            self._client.enqueue_copies, source=self._source_name, request_id=request_id, request_seconds=KEEP_MS / 1000
+            self._client.enqueue_copies,
+            source=self._source_name,
+            repair=self._kind if self.is_marked else None,
+            request_id=request_id,
+            request_seconds=KEEP_MS / 1000,
         )
         try:
             results = await send(queue, copies)

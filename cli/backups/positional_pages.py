@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass
 from functools import partial
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 import msgspec
 
@@ -49,11 +49,11 @@ class PositionalPages:
     is_stranded: bool
     #: The statistics of the target before the restore, or None if the restore has created it.
     stats: Mapping[str, Any] | None
+    #: See `IdentifiedPages.is_marked`.
+    is_marked: ClassVar[bool] = False
 
     def __post_init__(self) -> None:
         stats = self.stats
-        # Dedup ids are remembered even after a purge. A stranded message needs its id to meet a producer's repetition.
-        self._keeps_dedup_ids = stats is None or self.is_stranded or not stats["totals"]["enqueued"]
         self._was_empty = stats is None or not stats["ready"] + stats["delayed"] + stats["leased"]
         #: False if the nodes are too old for the route of copies, or if the token may only enqueue.
         self._sends_copies = True
@@ -61,7 +61,7 @@ class PositionalPages:
         self._first_new_sequence = {item.number: item.next_sequence for item in self._state.partitions if item.number}
 
     def fields(self, copy: MessageCopy) -> dict[str, Any]:
-        fields = message_fields(copy, time.time() * 1000, keeps_dedup_id=self._keeps_dedup_ids)
+        fields = message_fields(copy, time.time() * 1000, keeps_dedup_id=True)
         if self.again and self.is_stranded and not self._was_empty:
             fields["replace_key"] = None  # an older message would win if another backup has added it since
         return fields

@@ -127,6 +127,8 @@ class ArchiveSettings(Model, kw_only=True):
     purge_bytes_max: int
     #: A larger purge may evict earlier purges, which ends their undo. None from nodes up to 0.10.0.
     spare_purge_bytes: int | None = None
+    #: True if the queue may have dead letters from a queue that archives no bodies. An undo cannot bring those back.
+    may_withhold_dead_letters: bool = False
 
 
 class ArchiveForgotten(Model, kw_only=True):

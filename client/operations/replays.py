@@ -193,12 +193,14 @@ class ReplayOperations(ArchiveOperations):
         request = ApiRequest("POST", f"/v1/queues/{queue_name(queue)}/restores", idempotent=True)
         body = {"id": restore_id, "again": again}
         if stage is not None:
-            newer_fields = {"stage": stage, "source_cluster": source_cluster, "source_folders": list(source_folders)}
-            try:
-                return await self._exchange(request, dict[str, Any], body | newer_fields)
-            except Refused as error:
-                if unknown_field(error) not in newer_fields:  # a node of 0.10.0 does not know them
-                    raise
+            identity_fields = {"stage": stage, "source_cluster": source_cluster, "source_folders": list(source_folders)}
+            # A node of 0.11.0 does not know `sends_repair`, and a node of 0.10.0 knows none of these fields.
+            for newer_fields in (identity_fields | {"sends_repair": True}, identity_fields):
+                try:
+                    return await self._exchange(request, dict[str, Any], body | newer_fields)
+                except Refused as error:
+                    if unknown_field(error) not in newer_fields:
+                        raise
         return await self._exchange(request, dict[str, Any], body)
 
     async def enqueue_copies(
@@ -207,6 +209,7 @@ class ReplayOperations(ArchiveOperations):
         messages: Sequence[Mapping[str, Any]],
         *,
         source: str | None = None,
+        repair: Literal["restore", "stranded"] | None = None,
         **request: Unpack[RequestOptions],
     ) -> list[dict[str, Any]]:
         """Enqueue messages from a backup, as `raftq restore --queue` does. It needs the scopes `admin` and `produce`.
@@ -216,10 +219,13 @@ class ReplayOperations(ArchiveOperations):
         Args:
             messages: The stored messages, with the fields of `POST /v1/queues/{queue}/copies`.
             source: The queue that stored them. If a message waits, a later copy of that queue's signals may wake it.
+            repair: The kind of restore. It needs `source`, and `takes_repair` in the response of `begin_restore`.
         """
         path = f"/v1/queues/{queue_name(queue)}/copies"
         body = {"messages": list(messages), **request_fields(**request)}
-        if source is not None and any(message.get("wait_for") for message in messages):
+        if repair is not None:
+            body |= {"source": source, "repair": repair}
+        elif source is not None and any(message.get("wait_for") for message in messages):
             try:
                 return list((await self._post(path, body | {"source": source}, dict[str, Any]))["messages"])
             except Refused as error:

@@ -14,7 +14,7 @@ from typing import Final
 
 import msgspec
 
-from raftq.queues import records, versions
+from raftq.queues import message_format, records, versions
 from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, handles, unknown_queue
 from raftq.queues.features.metadata import exists
 from raftq.queues.features.partitions import Partitions
@@ -39,6 +39,8 @@ DELETED_MODE = table(b"\xd5")
 FORGOTTEN_MAX: Final = 10_000
 #: Maximum number of records in DELETED_MODE. Above it, the oldest is removed.
 DELETED_MODES_MAX: Final = 1_000
+#: Number of a queue's oldest messages in which `may_withhold_dead_letters` looks for a dead letter.
+_SAMPLED_MESSAGES: Final = 100
 
 
 class ModeRecord(msgspec.Struct, array_like=True, gc=False, frozen=True):
@@ -187,6 +189,26 @@ class ArchiveReads(Reads):
 
     def archive_mode(self, key: str) -> ModeRecord:
         return self._state.component(ArchiveOptions).modes.get(key, ModeRecord())
+
+    def may_withhold_dead_letters(self, key: str) -> bool:
+        """Return whether the queue may have dead letters whose original queue archives no bodies.
+
+        A sample finds those whose queue has been deleted since, or has chosen another dead-letter queue.
+        """
+        options = self._state.component(ArchiveOptions)
+        withholding = [name for name, record in options.modes.items() if record.mode != "on"]
+        if not withholding and not options.deleted_modes:
+            return False
+
+        targets = {settings.dead_letter_queue for settings in map(self.settings, withholding) if settings is not None}
+        if not targets.isdisjoint(self.names(key)):
+            return True
+
+        queues = self._queue_records(key)
+        limit = _SAMPLED_MESSAGES // max(len(queues), 1) + 1
+        sample = (message for queue in queues for message in self.peek(queue.key, "any", limit)[0])
+        origins = (message_format.extension_of(message.data).dead for message in sample)
+        return any(options.mode_of_origin(origin) != "on" for origin in origins if origin is not None)
 
     def is_erasing(self) -> bool:
         """Return whether `Expire` steps are erasing removed messages, in a sweep or after a purge or deletion."""

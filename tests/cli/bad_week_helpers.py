@@ -1,4 +1,4 @@
-"""An operator's bad week: purges, backups, different repairs, a failover and a failback, while producers keep sending.
+"""An operator's bad week: lost messages, backups, repairs, a failover and a failback, while producers keep sending.
 
 The seed decides everything. The oracle knows each confirmed message by its body, which counts the messages in their
 true order. It sees only the bodies in the queue and the output of the commands, and no identity or time of raftq.
@@ -69,7 +69,10 @@ class BadWeek:
         self.seen = set()
         self.unpurged = set()
         self.copied = set()
-        self.acked = set()
+        #: The messages that were acked, rightly or not, or that were rejected, deleted or discarded.
+        self.finished = set()
+        #: The messages that the queue has held since the current repair began.
+        self.held = set()
         #: The messages that may have a second identity, from a move, `--again` or another cluster.
         self.renamed = set()
         #: The messages of which a copy has given up its key, because the original was there too.
@@ -84,6 +87,9 @@ class BadWeek:
         self._define()
         try:
             await self._do(self.produce, self.back_up)
+            if self.random.random() < 0.5:  # what the first restore has skipped may be lost before the second
+                for _ in range(2):
+                    await self._do(self.random.choice(self._losses()), self.restore)
             await self._do(*self.random.choices([self.produce, self.back_up, self.ack, self.move], k=3))
             await self._do(self.random.choice([self.purge, self.delete]))
             if self.random.random() < 0.5:  # the operator restores, and then sees that the archive has more
@@ -98,8 +104,12 @@ class BadWeek:
             raise
 
     async def _days(self, count):
-        events = [self.produce, self.back_up, self.ack, self.wait, self.move, self.delete]
-        await self._do(*self.random.choices([*events, *[self.purge, self.undo, self.restore] * 2], k=count))
+        events = [self.produce, self.back_up, self.wait, self.move, self.delete, *self._losses()]
+        await self._do(*self.random.choices([*events, *[self.purge, self.undo, self.restore] * 3], k=count))
+
+    def _losses(self):
+        """The ways to lose messages without a purge. The queue cannot tell a wrong ack from a right one."""
+        return [self.ack, self.reject, self.discard, self.delete_messages]
 
     async def _do(self, *events):
         for event in events:
@@ -123,6 +133,9 @@ class BadWeek:
         )
         if not done.reply.messages()[0][3]:
             self.sent.append(Sent(self.cluster, done.wall_ms, replace_key, plain_id))
+        elif plain_id is not None:
+            windows = [other.at_ms + _WINDOW_MS for other in self.sent if other.plain_id == plain_id]
+            assert done.wall_ms < max(windows), f"a job is dropped after the window of {plain_id} has ended"
         self._present()
 
     async def produce(self):
@@ -132,7 +145,29 @@ class BadWeek:
     async def ack(self):
         for message in await self.site.client.lease("jobs", max=self.random.choice([2, 20])):
             await self.site.client.ack("jobs", [message.receipt])
-            self.acked.add(message.body)
+            self.finished.add(message.body)
+
+    async def reject(self):
+        for message in await self.site.client.lease("jobs", max=self.random.choice([2, 20])):
+            await self.site.client.reject("jobs", [message.receipt])
+            self.finished.add(message.body)
+
+    async def discard(self):
+        """A mistyped retention expires all messages."""
+        self.finished |= set(self._present())
+        settings = commands.QueueSettings(retention_ms=1000)
+        self.site.cluster.apply(commands.DefineQueue(JOBS, settings, partitions=self.partitions))
+        self.site.replica.later(2)
+        self.site.cluster.expire()
+        self._define()
+        assert not self._present()
+
+    async def delete_messages(self):
+        for copy in list(self.site.copy("jobs").messages):
+            if self.random.random() < 0.5:
+                message_id = f"{copy.queue_number}-{copy.message.priority}-{copy.message.number}"
+                await self.site.client.delete_message("jobs", message_id)
+                self.finished.add(_body(copy))
 
     async def wait(self):
         self.site.replica.later(self.random.choice([100, 400]))
@@ -216,17 +251,18 @@ class BadWeek:
 
     def _state(self):
         tables = self.site.cluster.members[0].copy_of_tables()
-        return tables, set(self.seen), set(self.unpurged), set(self.copied), set(self.acked)
+        return tables, set(self.seen), set(self.unpurged), set(self.copied), set(self.finished)
 
     async def _switch(self, cluster, state, clock_ms):
         member = self.site.cluster.members[0]
-        tables, self.seen, self.unpurged, self.copied, self.acked = state
+        tables, self.seen, self.unpurged, self.copied, self.finished = state
         self.cluster = cluster
         self.site.replica.clock_ms = clock_ms
         member.folder = member.folder.with_name(f"{member.folder.name}-{cluster}")
         await member.restart(tables)
 
     async def _repair(self, source, *command):
+        self.held = set()
         before = self._present()
         first_new = len(self.sent)
         propose = self.site.replica.propose
@@ -248,9 +284,21 @@ class BadWeek:
                 self.renamed |= set(source)
                 ended = await self.site.raftq(*command, "--json", "--again")
         assert ended.code == 0, ended
+        if "--add" in command:
+            self._judge_restore(source, ended)
         self._judge(source, before, before + Counter(range(first_new, len(self.sent))), ended)
 
     # The oracle
+
+    def _judge_restore(self, source, ended):
+        """Each message of the backup is in the queue, has got a copy earlier, or is reported as missing."""
+        self._present()
+        missing = set(source) - self.held - self.copied
+        reported = sum(ended.json["left_out"].get(kind, {"count": 0})["count"] for kind in ("replaced", "duplicate"))
+        assert len(missing) <= reported, f"{missing} are not back, and not reported: {ended}"
+        for body in missing:
+            has_stand_in = self._is_superseded(body, self.seen) or self._is_repeated(body, self.held)
+            assert has_stand_in, f"{body} is not back, and no message in the queue has its id: {ended}"
 
     def _judge(self, source, before, live, ended):
         """`live` has the messages from `before`, and those that were sent during the repair."""
@@ -258,37 +306,41 @@ class BadWeek:
         counts = Counter({kind: entry["count"] for kind, entry in ended.json["left_out"].items()})
         for body in live - present:
             assert self._is_superseded(body, present), f"{body} was removed, and no newer message has its key: {ended}"
-        missing = [body for body in source if body not in present and body not in self.acked]
+            is_replaced_by_producer = self._is_superseded(body, live - before)
+            assert is_replaced_by_producer or body in self.copied, f"a copy has removed the original {body}: {ended}"
+        missing = [body for body in source if body not in present and body not in self.finished]
         repetitions = [body for body in missing if not self._is_superseded(body, self.seen)]
         for body in repetitions:
-            assert self._is_repeated(body), f"{body} is lost, {self.sent[body]}: {ended}"
+            assert self._is_repeated(body, self.unpurged), f"{body} is lost, {self.sent[body]}: {ended}"
         assert len(repetitions) <= counts["duplicate"], f"{repetitions} are not reported: {ended}"
         for body, count in (present - live).items():
             if body in source and body not in self.renamed:
-                assert count + (body in self.copied) == 1, f"{body} is doubled: {ended}"
+                assert count + (body in self.copied or body in before) == 1, f"{body} is doubled: {ended}"
         if "fail_over" not in self.story:  # all times are from one clock
             holders = [_body(copy) for copy in self.site.copy("jobs").messages if copy.replace_key is not None]
             outdated = [body for body in present - live if self._is_superseded(body, set(holders) & set(before))]
             assert set(outdated) <= self.keyless, f"{outdated} run after their successors: {ended}"
         if "queues" not in ended.json:  # --stranded prints no total of earlier runs
-            reported = sum(ended.json.get(name, 0) for name in ("messages", "enqueued", "restored_before"))
+            totals = "messages", "enqueued", "restored_before", "still_present"
+            reported = sum(ended.json.get(name, 0) for name in totals)
             assert reported + counts["repeated"] + counts["replaced"] + counts["duplicate"] == source.total(), ended
-        self.copied |= set(present - live)
+        self.copied |= set(present - live) | (self.held - set(live))
         self.keyless |= {_body(copy) for copy in self.site.copy("jobs").messages if copy.replace_key is None}
 
     def _is_superseded(self, body, others):
         key = self.sent[body].replace_key
         return key is not None and any(other > body and self.sent[other].replace_key == key for other in others)
 
-    def _is_repeated(self, body):
+    def _is_repeated(self, body, holders):
         own = self.sent[body]
-        others = [self.sent[other] for other in self.unpurged if other != body]
+        others = [self.sent[other] for other in holders if other != body]
         is_near = [other.plain_id == own.plain_id and abs(other.at_ms - own.at_ms) < _WINDOW_MS for other in others]
         return own.plain_id is not None and any(is_near)
 
     def _present(self):
         present = Counter(map(_body, self.site.copy("jobs").messages))
         self.seen |= set(present)
+        self.held |= set(present)
         self.unpurged |= set(present)
         return present
 

@@ -126,7 +126,7 @@ async def test_the_undo_of_an_empty_deletion_names_the_purge_before_it(raftq: Ra
     await raftq("queues", "purge", "mails", "--yes")
     await raftq("queues", "delete", "mails", "--yes")
     undo = await raftq("queues", "undelete", "mails", "--dry-run")
-    assert "an earlier purge or deletion removed 2 messages of mails" in undo.error
+    assert "An earlier purge removed 2 messages of mails" in undo.error
 
 
 @pytest.mark.usefixtures("archived")

@@ -432,17 +432,6 @@ async def test_a_restore_by_an_older_release_before_the_purge_lets_a_newer_messa
 
 
 @pytest.mark.usefixtures("before_upgrade")
-async def test_a_restore_warns_that_copies_by_an_older_release_can_pass_for_newer_messages(site, monkeypatch):
-    await site.send(replace_key="price")
-    await site.cause_need_for("restore")
-    await site.repair("restore")
-    site.cluster.apply(SetVersion(versions.COPY_ORIGINS))
-    as_backup_of(monkeypatch, site.replica.status().cluster_id, "a")
-    ended = await site.repair("restore")
-    assert "can pass for newer" in ended.error
-
-
-@pytest.mark.usefixtures("before_upgrade")
 async def test_an_older_releases_copy_in_another_queue_does_not_replace_a_message_that_was_purged_later(site):
     await site.send(replace_key="price")
     site.back_up()
@@ -458,7 +447,7 @@ async def test_an_older_releases_copy_in_another_queue_does_not_replace_a_messag
 
 @pytest.mark.usefixtures("before_upgrade")
 @pytest.mark.parametrize("tool", ["undo of a purge", "restore"])
-async def test_a_repair_that_leaves_out_a_replaced_message_warns_that_an_older_copy_can_pass_for_newer(site, tool):
+async def test_a_message_that_gives_way_to_an_older_releases_copy_is_reported_as_missing(site, tool):
     await site.client.enqueue("other", [NewMessage(body=2, replace_key="price")])
     site.replica.clock_ms += 1000
     await site.send(replace_key="price")
@@ -468,14 +457,4 @@ async def test_a_repair_that_leaves_out_a_replaced_message_warns_that_an_older_c
     site.cluster.apply(SetVersion(versions.COPY_ORIGINS))
     ended = await site.repair(tool)
     assert bodies(site) == [2]
-    assert "can pass for newer" in ended.out
-
-
-@pytest.mark.parametrize("tool", ["undo of a purge", "restore"])
-@pytest.mark.parametrize("replace_key", ["price", None])
-async def test_a_repair_warns_if_a_copy_could_replace_a_message_of_its_target(site, tool, replace_key):
-    await site.send(replace_key="price")
-    await site.cause_need_for(tool)
-    await site.send(replace_key=replace_key)
-    has_warned = "raftq archive list jobs --outcome replaced" in (await site.repair(tool)).error
-    assert has_warned == (replace_key is not None)
+    assert "Missing: 1 message (superseded" in ended.out

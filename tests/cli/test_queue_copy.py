@@ -351,7 +351,7 @@ async def test_a_continued_restore_counts_only_the_messages_that_it_adds(
     result = (await scene.run("--add", "--json")).json
     assert (result["messages"], result["restored_before"]) == (3, 2)
     ended = await scene.run("--add")
-    assert ("with 0 messages" in ended.out, "5 messages were restored by an earlier run" in ended.out) == (True, True)
+    assert ("with 0 messages" in ended.out, "skipped 5 messages that an earlier" in ended.out) == (True, True)
     assert len(scene.bodies()) == 5
 
 
@@ -463,13 +463,13 @@ async def test_stranded_messages_complete_the_queue_of_an_interrupted_run(scene:
     assert (scene.copy().subscriptions, scene.copy().info.settings.max_messages) == (source.subscriptions, 1)
 
 
-async def test_a_restored_message_replaces_an_older_one(scene: Scene, raftq: Raftq) -> None:
+async def test_a_restored_message_runs_after_a_producers_older_one(scene: Scene, raftq: Raftq) -> None:
     await scene.client.enqueue("other", [NewMessage(body=1, replace_key="key")])
     raftq.node.replica.later(1)
     await scene.enqueue(NewMessage(body=2, replace_key="key"))
     await scene.lose()
-    await scene.restore("--as", "other", "--add")
-    assert [one.body for one in await scene.client.lease("other", max=9)] == [2]
+    assert await scene.restore("--as", "other", "--add") == {"replace_key": 1}
+    assert [one.body for one in await scene.client.lease("other", max=9)] == [1, 2]
 
 
 @pytest.mark.parametrize(

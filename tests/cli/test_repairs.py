@@ -136,9 +136,9 @@ KINDS = {
     "results": Kind(b"F9", finish, lambda queue, _: queue.results, ("results of finished messages",)),
     "redrives": Kind(b"fZ", redrive, lambda queue, _: queue.is_redriving, ("redrives",)),
     "counters": Kind(b"D", finish, lambda queue, _: queue.info.acked, ("counters",)),
-    "batches": Kind(b"VH\x98", add_part, lambda _, first: first.batch, ("parts of batches", "memberships in batches")),
+    "batches": Kind(b"VH\x98", add_part, lambda _, first: first.batch, ("part of a batch", "memberships in batches")),
     "cancellations": Kind(
-        b"\xc1\xce", cancel, lambda _, first: first.obsolete, ("were cancelled", "has leased messages")
+        b"\xc1\xce", cancel, lambda _, first: first.obsolete, ("(cancelled)", "were cancelled", "has leased messages")
     ),
 }
 #: The tables that follow from other tables, hold the progress of the cluster's own work, or belong to no queue.

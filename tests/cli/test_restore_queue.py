@@ -101,7 +101,9 @@ def test_sigterm_reports_an_incomplete_restore(
     before = signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job ignores it
     try:
         with pytest.raises(SystemExit) as ended:
-            restore_queue.restore_queue(BACKUP, "jobs", "jobs", adds=False, is_partial=False, again=False)
+            restore_queue.restore_queue(
+                BACKUP, "jobs", "jobs", file_name="-", adds=False, is_partial=False, again=False
+            )
     finally:
         signal.signal(signal.SIGINT, before)
     assert ended.value.code == 128 + signal.SIGTERM

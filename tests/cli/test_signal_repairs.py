@@ -10,13 +10,14 @@ import pytest
 from raftq import AsyncClient
 from raftq.api.http.request_schemas import Schema
 from raftq.api.routes.messages import copies
+from raftq.cli.common.left_out import left_out_lines
 from raftq.node.exit_codes import Exit
 from raftq.queues import message_format, versions
 from raftq.queues.features import queue_moves, signal_copies, signals
 from raftq.replication.commands import SetVersion, Void
 from tests.api.archive.conftest import cluster  # noqa: F401 - a fixture
 from tests.api.conftest import serve  # noqa: F401 - a fixture
-from tests.cli.queue_copy_helpers import scene  # noqa: F401 - a fixture
+from tests.cli.queue_copy_helpers import as_command_of_0_10, scene  # noqa: F401 - a fixture
 from tests.cli.repairs_helpers import TOOLS, Site, site  # noqa: F401 - fixtures
 
 # ruff: noqa: F811
@@ -234,10 +235,11 @@ class CopyRequestWithoutSource(msgspec.Struct, forbid_unknown_fields=True):
     messages: list[copies.CopiedMessage]
     request_id: str | None = None
     request_seconds: float | None = None
-    source = None  # not a field
+    source = repair = None  # not fields
 
 
 async def test_a_node_that_knows_no_source_of_copies_restores_waiting_jobs(site, monkeypatch) -> None:
+    as_command_of_0_10(monkeypatch)
     monkeypatch.setattr(copies, "COPY", Schema(CopyRequestWithoutSource))
     await wait_for(site, "a")
     await site.cause_need_for("restore")
@@ -276,10 +278,12 @@ async def test_a_job_with_its_signal_is_recognized_also_as_the_copy_of_a_copy(si
 
 
 @pytest.mark.parametrize("tool", [tool for tool in TOOLS if tool != "move"])
-async def test_a_repair_warns_that_a_job_can_return_from_before_and_after_its_signal(site, tool) -> None:
+async def test_only_json_counts_the_jobs_that_can_return_from_before_and_after_their_signal(site, tool) -> None:
     await site.send()
     for name in "ab":
         await wait_for(site, name)
     await send_signals(site, "a")
     await site.cause_need_for(tool)
-    assert "a job runs twice if repairs copy it from before and after): 2" in (await site.repair(tool)).out
+    left_out = (await site.repair(tool, "--json")).json["left_out"]
+    assert left_out["signal_repeat"]["count"] == 2
+    assert "signal" not in "".join(left_out_lines(left_out))

@@ -185,7 +185,6 @@ async def test_a_dead_letter_of_a_job_that_both_sites_had_is_a_possible_duplicat
     output = (await raftq("restore", str(BACKUP), "--stranded")).out
     assert "dead: 2 added" in output
     assert "1 of them may also have reached this cluster" in output
-    assert "moved, redriven, or brought back by an undo" in output
 
 
 @pytest.fixture
@@ -284,7 +283,7 @@ async def test_the_copy_from_an_earlier_backup_does_not_replace_a_newer_message(
     await scene.lose()
     raftq.node.replica.later(60)
     await scene.client.define_queue("jobs", {})
-    await scene.client.enqueue_copies("jobs", [older])
+    await scene.client.enqueue_copies("jobs", [older], source="jobs", repair="stranded")
     await raftq("restore", str(BACKUP), "--stranded", "--again")
     assert scene.bodies() == [b"2"]
 

@@ -1,0 +1,194 @@
+"""A repair brings lost jobs back, doubles no job that is still there, and costs the producers no message."""
+
+# ruff: noqa: F811 - imported fixtures
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from raftq import NewMessage
+from raftq.api.archive import restores
+from raftq.api.http.request_schemas import Schema
+from raftq.queues import message_format, versions
+from raftq.replication.commands import SetVersion
+from tests.api.archive.conftest import cluster  # noqa: F401 - a fixture
+from tests.api.conftest import serve  # noqa: F401 - a fixture
+from tests.cli.queue_copy_helpers import as_command_of_0_10
+from tests.cli.repairs_helpers import site  # noqa: F401 - a fixture
+from tests.cli.restore_queue_helpers import BACKUP
+
+
+class RestoreRequestWithoutRepair(msgspec.Struct, forbid_unknown_fields=True):
+    id: str
+    again: bool = False
+    stage: str | None = None
+    source_cluster: str = ""
+    source_folders: list[str] = []
+    sends_repair = False  # not a field
+
+
+@pytest.fixture(params=["upgraded", "partly upgraded", "0.11.0", "0.10.0"])
+def nodes(request, monkeypatch):
+    if request.param != "upgraded":
+        monkeypatch.setattr("tests.api.archive.conftest.VERSION_MAX", versions.NARROW_REPAIRS - 1)
+    if request.param == "0.11.0":
+        monkeypatch.setattr(restores, "RESTORE", Schema(RestoreRequestWithoutRepair))
+    if request.param == "0.10.0":
+        as_command_of_0_10(monkeypatch)
+
+
+def bodies(site, queue="jobs"):
+    return [int(message_format.unpack_message(copy.message.data).body) for copy in site.copy(queue).messages]
+
+
+async def send(site, body, queue="jobs", **fields):
+    """Return whether the queue has taken the message."""
+    return not (await site.client.enqueue(queue, [NewMessage(body=body, **fields)])).messages[0].duplicate
+
+
+async def reject(site):
+    await site.client.reject("jobs", [message.receipt for message in await site.client.lease("jobs", max=100)])
+
+
+async def restore(site, *options):
+    ended = await site.repair("restore", "--json", *options)
+    assert ended.code == 0, ended
+    return ended.json
+
+
+async def repair_into_other(site, tool):
+    await site.cause_need_for(tool)
+    ended = await site.repair(tool, "--as" if tool == "restore" else "--to", "other")
+    assert ended.code == 0, ended
+
+
+@pytest.mark.usefixtures("nodes")
+async def test_a_restore_does_not_drop_a_lost_job_as_a_duplicate_of_itself(site):
+    await send(site, 1, dedup_id="a")
+    site.back_up()
+    await reject(site)
+    assert ((await restore(site))["messages"], bodies(site)) == (1, [1])
+    assert not await send(site, 1, dedup_id="a")
+
+
+@pytest.mark.parametrize("partitions", [None, 2])
+async def test_a_restore_skips_an_original_only_while_the_queue_has_it(site, partitions):
+    await site.client.define_queue("jobs", {"partitions": partitions})
+    ids = [(await site.client.enqueue("jobs", [NewMessage(body=body)])).messages[0].id for body in range(5)]
+    site.back_up()
+    for restored_before in 0, 1:
+        await site.client.delete_message("jobs", ids[restored_before])
+        result = await restore(site)
+        counts = result["messages"], result["restored_before"], result["still_present"]
+        assert (counts, sorted(bodies(site))) == ((1, restored_before, 4 - restored_before), [0, 1, 2, 3, 4])
+
+
+async def test_again_also_enqueues_the_messages_that_the_queue_still_has(site):
+    await send(site, 1, dedup_id="a")
+    site.back_up()
+    await restore(site, "--again")
+    assert bodies(site) == [1, 1]
+
+
+async def test_another_clusters_message_at_the_same_position_is_not_taken_for_the_original(site, monkeypatch):
+    await send(site, 1)
+    site.back_up()
+    status = site.replica.status
+    monkeypatch.setattr(site.replica, "status", lambda: msgspec.structs.replace(status(), cluster_id="other"))
+    assert ((await restore(site))["still_present"], bodies(site)) == (0, [1, 1])
+
+
+async def test_a_restore_skips_a_repetition_only_while_the_queue_has_it(site):
+    await send(site, 1, dedup_id="a")
+    await site.cause_need_for("restore")
+    await send(site, 2, dedup_id="a")
+    assert ((await restore(site))["left_out"]["duplicate"]["count"], bodies(site)) == (1, [2])
+    await reject(site)
+    await restore(site)
+    assert bodies(site) == [1]
+
+
+@pytest.mark.parametrize("tool", ["undo of a deletion", "restore --stranded"])
+async def test_other_repairs_skip_a_repetition_that_has_finished(site, tool):
+    await send(site, 1, dedup_id="a")
+    await site.cause_need_for(tool)
+    await site.client.ack("jobs", await site.lease(dedup_id="a"))
+    assert ((await site.repair(tool, "--json")).json["left_out"]["duplicate"]["count"], bodies(site)) == (1, [])
+
+
+@pytest.mark.usefixtures("nodes")
+@pytest.mark.parametrize("nodes", ["partly upgraded"], indirect=True)
+async def test_a_restore_brings_back_what_an_unmarked_one_has_dropped_and_doubles_nothing(site, monkeypatch):
+    await send(site, 1, dedup_id="a")
+    await send(site, 2)
+    site.back_up()
+    await reject(site)
+    with monkeypatch.context() as patch:
+        patch.setattr("raftq.cli.backups.queue_copy.QueueCopier._fields", lambda _self, pages, item: pages.fields(item))
+        await restore(site)
+    assert bodies(site) == [2]
+    site.cluster.apply(SetVersion(versions.NARROW_REPAIRS))
+    await restore(site)
+    assert bodies(site) == [2, 1]
+
+
+@pytest.mark.usefixtures("nodes")
+async def test_a_restore_into_another_queue_removes_no_message_of_a_producer(site):
+    await send(site, 1, "other", replace_key="price")
+    site.replica.later(1)
+    await send(site, 2, replace_key="price")
+    await repair_into_other(site, "restore")
+    assert bodies(site, "other") == [1, 2]
+
+
+async def test_an_undo_into_another_queue_removes_no_message_of_a_producer(site):
+    await send(site, 1, "other", replace_key="price")
+    site.replica.later(1)
+    await send(site, 2, replace_key="price")
+    await repair_into_other(site, "undo of a purge")
+    assert bodies(site, "other") == [1, 2]
+
+
+@pytest.mark.parametrize(("first_source", "expected"), [("jobs", [2]), ("us", [1, 2])])
+async def test_a_copy_replaces_only_an_older_copy_from_its_own_source(site, first_source, expected):
+    for body, source in (1, first_source), (2, "jobs"):
+        await send(site, body, source, replace_key="price")
+        site.replica.later(1)
+        site.back_up()
+        await site.raftq("restore", str(BACKUP), "--queue", source, "--as", "other", "--add")
+    assert bodies(site, "other") == expected
+
+
+@pytest.mark.parametrize("tool", ["undo of a deletion", "restore", "restore --stranded"])
+@pytest.mark.parametrize("later_window_seconds", [300, 86_400])
+async def test_a_copy_holds_its_id_until_the_window_of_its_original_ends(site, tool, later_window_seconds):
+    await send(site, 1, dedup_id="daily")
+    await site.client.change_queue("jobs", {"dedup_window_seconds": later_window_seconds})
+    await site.cause_need_for(tool)
+    site.replica.later(200)
+    await site.repair(tool)
+    assert not await send(site, 2, dedup_id="daily")
+    site.replica.later(101)
+    assert await send(site, 3, dedup_id="daily")
+
+
+@pytest.mark.parametrize("tool", ["undo of a deletion", "restore"])
+@pytest.mark.parametrize("exists", [False, True])
+async def test_a_copy_takes_no_plain_id_in_an_existing_queue_of_another_name(site, tool, exists):
+    if exists:
+        await site.client.define_queue("other", {})
+    await send(site, 1, dedup_id="order-1")
+    await send(site, 2, dedup_id="report", dedup_until="done")
+    await repair_into_other(site, tool)
+    assert await send(site, 3, "other", dedup_id="order-1") == exists
+    assert not await send(site, 4, "other", dedup_id="report", dedup_until="done")
+
+
+@pytest.mark.usefixtures("nodes")
+@pytest.mark.parametrize(("nodes", "status"), [("upgraded", 200), ("partly upgraded", 409)], indirect=["nodes"])
+async def test_a_marked_request_needs_its_source_and_the_upgrade_of_all_nodes(site, status):
+    await send(site, 1)
+    request = {"messages": [{"body": 1}], "repair": "restore"}
+    assert (await site.cluster.client("POST", "/v1/queues/jobs/copies", request)).status == 422
+    assert (await site.cluster.client("POST", "/v1/queues/jobs/copies", request | {"source": "jobs"})).status == status
