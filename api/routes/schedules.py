@@ -29,6 +29,7 @@ from raftq.api.request.reads import (
 )
 from raftq.api.routes.messages import message_content, message_options, message_responses
 from raftq.api.routes.messages.enqueue_blobs import split_into_parts
+from raftq.common import cron_syntax
 from raftq.queues import commands, message_format, replies
 from raftq.queues.commands import TICK_ATTRIBUTES, EnqueuePart, EnqueueWithOptions, Schedule, ScheduleKey
 from raftq.queues.features.schedules import cron
@@ -174,9 +175,9 @@ def _checked_schedule(ctx: RequestContext, payload: ScheduleRequest, previous: S
     time_zone = payload.time_zone or "UTC"
     times_unchanged = previous is not None and (payload.cron, time_zone) == (previous.cron, previous.time_zone)
     with _as_invalid_field("cron"):
-        fields = payload.cron if payload.cron is None or times_unchanged else cron.normalize(payload.cron)
+        fields = payload.cron if payload.cron is None or times_unchanged else cron_syntax.normalize(payload.cron)
     with _as_invalid_field("time_zone"):
-        cron.load_zone(time_zone) if times_unchanged else cron.check_zone(time_zone)
+        cron_syntax.load_zone(time_zone) if times_unchanged else cron_syntax.check_zone(time_zone)
     return Schedule(
         fields,
         time_zone,

@@ -26,6 +26,7 @@ from raftq.cli.apply.reads import (
 from raftq.cli.apply.sources import KeyPath, Table
 from raftq.cli.common.suggested_commands import complete_commands, suggest
 from raftq.client.errors import Refused
+from raftq.common import cron_syntax
 from raftq.queues.features.queue_options import GROUP_RATE_NEEDS_GROUPS, OPTIONS
 from raftq.queues.features.schedules import cron
 from raftq.queues.features.topics.topics import SUBSCRIPTIONS_MAX
@@ -309,16 +310,16 @@ class _Planner:
         key = "cron"
         try:
             if find_spec("cronsim") is None:  # only the client is installed
-                return cron.standard_form(expression), []
-            expression = cron.normalize(expression)
+                return cron_syntax.standard_form(expression), []
+            expression = cron_syntax.normalize(expression)
             key = "time_zone"
-            cron.check_zone(zone)
+            cron_syntax.check_zone(zone)
         except ValueError as error:
             raise self._error((*path, key), str(error)) from None
         next_ms = cron.next_match(expression, zone, int(time.time() * 1000))
         if next_ms is None:
             raise self._error((*path, "cron"), f"{expression!r} never occurs: give a day that exists")
-        next_run = datetime.fromtimestamp(next_ms / 1000, cron.load_zone(zone))
+        next_run = datetime.fromtimestamp(next_ms / 1000, cron_syntax.load_zone(zone))
         return expression, [f"next run {next_run:%Y-%m-%d %H:%M} {zone}"]
 
     async def _list(self, method: Callable[..., Awaitable[T]]) -> T:

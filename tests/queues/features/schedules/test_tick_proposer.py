@@ -10,6 +10,7 @@ from zoneinfo import ZoneInfo
 import msgspec
 import pytest
 
+from raftq.common import cron_syntax
 from raftq.queues.commands import EnqueuePart, Schedule, Tick
 from raftq.queues.features.schedules import cron, tick_proposer
 from raftq.queues.features.schedules.schedules import ScheduleRecord
@@ -65,7 +66,7 @@ def test_next_ticks_of_cron_expressions() -> None:
     ],
 )
 def test_a_named_schedule_is_stored_as_five_fields(name: str, first: str) -> None:
-    assert after(cron.normalize(name), "UTC", "2026-05-01 12:30", 1) == [f"{first} +0"]
+    assert after(cron_syntax.normalize(name), "UTC", "2026-05-01 12:30", 1) == [f"{first} +0"]
 
 
 @pytest.mark.parametrize(
@@ -74,7 +75,7 @@ def test_a_named_schedule_is_stored_as_five_fields(name: str, first: str) -> Non
 )
 def test_an_unsupported_name_is_refused_with_advice(name: str, words: str) -> None:
     with pytest.raises(ValueError, match=words):
-        cron.normalize(name)
+        cron_syntax.normalize(name)
 
 
 def test_a_skipped_time_ticks_right_after_the_gap() -> None:
@@ -128,7 +129,7 @@ def test_each_tick_is_later_than_the_last(zone: str, expression: str) -> None:
 )
 def test_bad_cron_says_what_is_wrong(bad: str) -> None:
     with pytest.raises(ValueError, match="minute, hour, day of month, month and day of week"):
-        cron.normalize(bad)
+        cron_syntax.normalize(bad)
 
 
 @pytest.mark.parametrize(
@@ -142,19 +143,19 @@ def test_bad_cron_says_what_is_wrong(bad: str) -> None:
 def test_a_step_beyond_its_field_is_refused(expression: str, why: str) -> None:
     """cronsim would read */90 as every hour."""
     with pytest.raises(ValueError, match="for a longer time, give an interval instead of cron") as caught:
-        cron.normalize(expression)
+        cron_syntax.normalize(expression)
     assert f"{expression!r} has {why}" in str(caught.value)
 
 
 def test_the_zone_of_one_machine_is_refused() -> None:
     with pytest.raises(ValueError, match="may differ from node to node"):
-        cron.check_zone("localtime")
+        cron_syntax.check_zone("localtime")
 
 
 @pytest.mark.parametrize("bad", ["", "Mars/Base", "../etc/passwd", "/etc/passwd", "Europe", "x" * 300, "a\0b"])
 def test_an_unknown_time_zone_is_refused(bad: str) -> None:
     with pytest.raises(ValueError, match="there is no time zone"):
-        cron.load_zone(bad)
+        cron_syntax.load_zone(bad)
 
 
 def record(given: Schedule, next_ms: int, key: str = "default/s") -> ScheduleRecord:
@@ -237,4 +238,4 @@ def test_an_unknown_time_zone_does_not_stop_other_schedules() -> None:
 )
 def test_a_range_of_days_may_end_on_sunday(days, dates):
     expected = [f"05-{date:02} 00:00 +0" for date in dates]
-    assert after(cron.normalize(f"0 0 * * {days}"), "UTC", "2026-05-01 12:30", 3) == expected
+    assert after(cron_syntax.normalize(f"0 0 * * {days}"), "UTC", "2026-05-01 12:30", 3) == expected
