@@ -44,10 +44,23 @@ const splitSentence = (text) => {
 /** Return a cause's text without markup. */
 export const plainSentence = (text) => splitSentence(text).map((part) => escapeControls(part).text).join("");
 
-/** Escape direction controls, since a backtick in a name moves the rest of the name into the prose. A command must stay exact. */
-const escapeControls = ({ text, kind }) => ({ text: kind === "term" && text.startsWith("raftq ") ? text : showBidiControls(text), kind });
+const isCommand = ({ text, kind }) => kind === "term" && text.startsWith("raftq ");
 
-const formatSentence = (text) => splitSentence(text).map(escapeControls).map((part) => (part.kind ? h("bdi", { class: part.kind }, part.text) : part.text));
+/** Escape direction controls, since a backtick in a name moves the rest of the name into the prose. A command must stay exact. */
+const escapeControls = ({ text, kind }) => ({ text: isCommand({ text, kind }) ? text : showBidiControls(text), kind });
+
+const formatSentence = (text) => splitSentence(text).map(escapeControls).map((part) => (part.kind ? h("bdi", { class: isCommand(part) ? "term command" : part.kind }, part.text) : part.text));
+
+/** Return the advice of a cause. If a button offers a remedy, the sentences from the first command on are collapsed. */
+const advice = (cause, hasButton) => {
+  const help = completeCommands(cause.help);
+  const commandAt = help.indexOf("`raftq ");
+  if (!hasButton || commandAt < 0 || alwaysShowsAdvice(cause)) return h("small", {}, formatSentence(help));
+
+  const sentenceAt = help.slice(0, commandAt).search(/(?<=^|\. )(?!.*\. )/s);
+  const commands = h("details", { class: "commands" }, h("summary", {}, "On the command line"), h("small", {}, formatSentence(help.slice(sentenceAt))));
+  return [sentenceAt > 0 && h("small", {}, formatSentence(help.slice(0, sentenceAt))), commands];
+};
 
 /** Return whether the cause was about failed attempts, and its queue's counters still show some. */
 const stillFails = (cause) => /^(failing-|crash-)/.test(cause.type) && recentAttempts(live.queues.get(cause.queue)).failed > 0;
@@ -108,7 +121,7 @@ export const causeList = ({ onQueuePage = false } = {}) => {
         { class: "why" },
         causeTitle(cause),
         h("small", {}, ended ? endedText(cause, isMuted) : formatSentence(cause.text)),
-        (onQueuePage || alwaysShowsAdvice(cause)) && !ended && h("small", {}, formatSentence(completeCommands(cause.help))),
+        (onQueuePage || alwaysShowsAdvice(cause)) && !ended && advice(cause, Boolean(remedyButton(cause, onQueuePage))),
       ),
       !onQueuePage && !ended && quotesError(cause) && errorLine(cause),
       h("div", { class: "number" }, h("span", { class: cause.waiting ? null : "zero" }, cause.waiting !== undefined && count(cause.waiting)), h("small", {}, cause.since_ms && age(cause.since_ms))),

@@ -3,7 +3,6 @@
 import { h, simpleTable } from "./dom.js";
 import { count, time } from "./format.js";
 import { get, path } from "./http.js";
-import { live } from "./live_state.js";
 import { runBulkAction } from "./message_actions.js";
 import { may } from "./permissions.js";
 import { polled, scrollRegion } from "./polling.js";
@@ -13,16 +12,21 @@ import { disableIfGone, stableRows } from "./freeze_rows_on_hover.js";
 const POLL_MS = 10000;
 /** Maximum number of queues of origin that a row names. */
 const ORIGINS_MAX = 4;
+/** Number of reasons above the messages of a dead-letter queue. */
+const TOP_REASONS = 5;
 /** Action -> the state of the messages that it searches. */
 const STATES = { redrive: "ready", retry: "delayed", delete: "any" };
 
-/** Return the tab. With an `origin` in the URL's filter, it counts and changes only the dead letters of that queue. */
-export const reasons = (queue, { origin = "" }) => {
+/**
+ * Return an async function that reads the reasons of the queue, and returns their table, or null if there are none. With an `origin`, the table counts
+ * and changes only the dead letters of that queue. `view` returns the `{element, load}` that shows the table.
+ */
+const reasonTable = (queue, view, { origin = "", rowsMax = Infinity }) => {
   const tabUrl = urlOf("queues", queue, "reasons");
-  const stable = stableRows(() => tab.element, (item) => item.reason);
+  const stable = stableRows(() => view().element, (item) => item.reason);
   const act = (action, reason) => async () => {
     const targets = { messages: [], cursor: "", by: { state: STATES[action], text: "", reason, origin }, autoSubmit: action !== "delete", onlyFailed: action === "delete" };
-    if (await runBulkAction(queue, action, targets)) tab.load();
+    if (await runBulkAction(queue, action, targets)) view().load();
   };
   const button = (action, text, reason) => h("button", { class: action === "delete" ? "danger" : null, click: act(action, reason) }, text);
   const originLinks = (origins = {}) => {
@@ -46,18 +50,49 @@ export const reasons = (queue, { origin = "" }) => {
       h("td", { class: "when" }, time(last)),
       may("admin", queue) && h("td", { class: "actions" }, buttons(reason, origins, retries, isSample)),
     );
-  const tab = polled(async () => {
+  return async () => {
     const response = await get(withFilter(path`v1/queues/${queue}/reasons`, { origin }));
-    const rows = stable.stabilize(response.reasons);
-    const scope = origin && h("p", {}, `Only the dead letters of ${origin}. `, h("a", { href: tabUrl }, "Show all"));
-    const more = response.more && h("p", { class: "quiet" }, `Only the ${response.newest ? "newest" : "first"} ${count(response.messages)} messages are counted. The buttons apply to the whole queue.`);
-    const dlq = live.queues.get(queue)?.dead_letter_queue;
-    const dead = dlq && may("read", dlq) && h("p", {}, h("a", { href: withFilter(urlOf("queues", dlq, "reasons"), { origin: queue }) }, "Why its dead letters failed"));
-    if (!rows.length) return [scope, h("p", { class: "quiet" }, "No message here has failed with a reason."), more, dead];
+    const rows = stable.stabilize(response.reasons.slice(0, rowsMax));
+    const more = response.more && h("p", { class: "quiet" }, `Only the ${response.newest ? "newest" : "first"} ${count(response.messages)} messages of ${queue} are counted. The buttons apply to the whole queue.`);
+    if (!rows.length) return more || null;
+
     const columns = { Messages: "number", Reason: "", From: "", "First failure": "", "Last failure": "", ...(may("admin", queue) && { Actions: "" }) };
     const table = scrollRegion("Reasons", simpleTable(columns, rows.map((item) => disableIfGone(row(item, response.more), stable.isGone(item)))));
-    const rest = response.unlisted > 0 && h("p", { class: "quiet" }, `Messages with other reasons: ${count(response.unlisted)}.`);
-    return [scope, h("div", { class: "reasons" }, table), rest, more, dead];
+    const hidden = response.reasons.slice(rowsMax).reduce((sum, item) => sum + item.count, 0);
+    const unlisted = (response.unlisted ?? 0) + hidden;
+    const rest = unlisted > 0 && h("p", { class: "quiet" }, `Messages with other reasons: ${count(unlisted)}. `, hidden > 0 && h("a", { href: tabUrl }, "Show all reasons"));
+    return [h("div", { class: "reasons" }, table), rest, more];
+  };
+};
+
+/** Return the tab, which includes the queue's own dead letters. With an `origin` in the URL's filter, it has only the dead letters from there. */
+export const reasons = (queue, { origin = "" }) => {
+  const readOwn = reasonTable(queue, () => tab, { origin });
+  /** Name of a dead-letter queue -> its `reasonTable`. */
+  const deadTables = new Map();
+  const readDead = async () => {
+    const { dead_letter_queue: dlq } = await get(path`v1/queues/${queue}`);
+    if (!dlq) return null;
+    if (!may("read", dlq)) return h("p", { class: "quiet" }, `The token may not read its dead letters, which are in ${dlq}.`);
+
+    if (!deadTables.has(dlq)) deadTables.set(dlq, reasonTable(dlq, () => tab, { origin: queue }));
+    const table = await deadTables.get(dlq)().catch((error) => h("p", { class: "problem" }, error.message));
+    return table && h("section", { "data-key": "dead" }, h("h2", {}, "Its dead letters, in ", h("a", { href: withFilter(urlOf("queues", dlq), { origin: queue }) }, dlq)), table);
+  };
+  const tab = polled(async () => {
+    const [own, dead] = await Promise.all([readOwn(), !origin && readDead()]);
+    const scope = origin && h("p", {}, `Only the dead letters of ${origin}. `, h("a", { href: urlOf("queues", queue, "reasons") }, "Show all"));
+    const none = !own && !dead && h("p", { class: "quiet" }, "No message here has failed with a reason.");
+    return [scope, h("div", {}, own), dead, none];
   }, POLL_MS);
   return tab;
+};
+
+/** Return the most frequent reasons of a dead-letter queue, for its first tab. `onChange` is called after an action. */
+export const topReasons = (queue, onChange) => {
+  const list = polled(
+    reasonTable(queue, () => ({ element: list.element, load: onChange }), { rowsMax: TOP_REASONS }),
+    POLL_MS,
+  );
+  return list;
 };

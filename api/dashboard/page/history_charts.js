@@ -1,7 +1,7 @@
 // Rate and backlog charts for one queue or for all. They join the node's history of up to a day with one point per second from the live events.
 
 import { chart } from "./chart.js";
-import { h } from "./dom.js";
+import { h, render } from "./dom.js";
 import { get, namespace, path } from "./http.js";
 import { live } from "./live_state.js";
 import { mayReadTotals } from "./permissions.js";
@@ -20,6 +20,8 @@ const POINTS_MAX = 200;
 const STEPS = [1, 2, 5, 10, 20, 30, 60, 120, 300, 600].map((count) => count * SECOND);
 
 const RATES = ["enqueued", "acked", "failed"];
+/** The overview reads the history of at most this many dead-letter queues. */
+const DEAD_LETTER_QUEUES_MAX = 20;
 const STATES = ["ready", "leased", "delayed"];
 
 const RATE_COUNTERS = { enqueued: ["enqueued"], acked: ["acked"], failed: ["nacked", "expired", "rejected"] };
@@ -29,10 +31,11 @@ class LiveSamples {
   points = [];
   #totals = [];
 
-  /** Add a point with the sums of these queues. */
-  add(queues) {
+  /** Add a point with the sums of these queues. The messages of the `deadLetterQueues` do not count as ready. */
+  add(queues, deadLetterQueues = []) {
     const now = { at: Date.now() };
     for (const name of STATES) now[name] = queues.reduce((sum, queue) => sum + queue[name], 0);
+    for (const queue of deadLetterQueues) now.ready -= queue.ready;
     const totals = { at: now.at };
     for (const name of RATES)
       totals[name] = queues.reduce((sum, queue) => RATE_COUNTERS[name].reduce((more, item) => more + (queue.totals[item] ?? 0), sum), 0);
@@ -81,6 +84,26 @@ const downsample = (points) => {
   });
 };
 
+const readHistory = (url, range) => get(`${url}?range=${range}`);
+
+/** Return the statistics of the queues that are the dead-letter queue of another, and have had messages. The fullest comes first. */
+const deadLetterQueues = () => {
+  const names = new Set([...live.queues.values()].map((queue) => queue.dead_letter_queue));
+  const isUsed = (queue) => queue?.ready > 0 || queue?.totals.enqueued > 0;
+  return [...names].map((name) => live.queues.get(name)).filter(isUsed).sort((a, b) => b.ready - a.ready);
+};
+
+/** Read the history of all queues, and subtract the dead letters from the ready messages. */
+const readWithoutDeadLetters = async (url, range) => {
+  const readPart = (queue) => readHistory(path`v1/queues/${queue.name}/history`, range).catch(() => null);
+  const [total, ...parts] = await Promise.all([readHistory(url, range), ...deadLetterQueues().slice(0, DEAD_LETTER_QUEUES_MAX).map(readPart)]);
+  for (const part of parts.filter(Boolean)) {
+    const shift = part.ready.length - total.ready.length + Math.round((total.until_ms - part.until_ms) / (total.step_seconds * SECOND));
+    total.ready = total.ready.map((ready, index) => ready && Math.max(ready - (part.ready[Math.min(index + shift, part.ready.length - 1)] ?? 0), 0));
+  }
+  return total;
+};
+
 const MARK_LABELS = {
   leader: (mark) => `leader ${mark.before} → ${mark.node}`,
   restart: (mark) => `${mark.node} restarted`,
@@ -94,12 +117,13 @@ const MARK_LABELS = {
  *
  * recent: returns the points sampled in the browser.
  * url: returns the URL of the node's history, or null.
+ * read: requests a range of that history.
  * coversSameQueues: returns whether the node's history counts the same queues as the page.
  * onLoad: gets the result of `coversSameQueues` each time that the history is loaded.
  * isPaused: returns whether the queue that the charts show is paused. The history is reloaded when this or the
  *   cluster's leader changes, so that the charts mark the pause, resume or new leader at once.
  */
-const charts = (recent, url, { coversSameQueues = () => true, isPaused = () => false, onLoad = () => {} }) => {
+const charts = (recent, url, { read = readHistory, coversSameQueues = () => true, isPaused = () => false, onLoad = () => {} }) => {
   let range = sessionStorage.getItem(RANGE_STORAGE_KEY) ?? "1 h";
   let rows = [];
   let marks = [];
@@ -136,7 +160,7 @@ const charts = (recent, url, { coversSameQueues = () => true, isPaused = () => f
     const historyUrl = url();
     if (!historyUrl) return;
     try {
-      const [hour, day] = await Promise.all([get(`${historyUrl}?range=1h`), RANGES[range] > HOUR && get(`${historyUrl}?range=24h`)]);
+      const [hour, day] = await Promise.all([read(historyUrl, "1h"), RANGES[range] > HOUR && read(historyUrl, "24h")]);
       sameQueues = await coversSameQueues();
       onLoad(sameQueues);
       const last = toPoints(hour);
@@ -177,18 +201,25 @@ const charts = (recent, url, { coversSameQueues = () => true, isPaused = () => f
 let all = { namespace: namespace(), recent: new LiveSamples() };
 setInterval(() => {
   if (all.namespace !== namespace()) all = { namespace: namespace(), recent: new LiveSamples() };
-  if (live.connected && live.complete) all.recent.add([...live.queues.values()]);
+  if (live.connected && live.complete) all.recent.add([...live.queues.values()], deadLetterQueues());
 }, SECOND);
 
 /** Return the charts of all queues together. The node's history covers all namespaces, unlike the live state. */
 export const overviewCharts = () => {
-  const note = h("p", { class: "quiet", hidden: true }, "These charts show the whole cluster, with the queues of all namespaces.");
+  const note = h("p", { class: "quiet", hidden: true });
+  const showNote = (sameQueues) => {
+    const hasMore = deadLetterQueues().length > DEAD_LETTER_QUEUES_MAX;
+    const scope = !sameQueues && "These charts show the whole cluster, with the queues of all namespaces. Dead letters of other namespaces count as ready. ";
+    render(note, scope, hasMore && `The history leaves out only the dead letters of the ${DEAD_LETTER_QUEUES_MAX} fullest dead-letter queues.`);
+    note.hidden = sameQueues && !hasMore;
+  };
   const result = charts(
     () => all.recent.points,
     () => (mayReadTotals() ? "v1/history" : null),
     {
       coversSameQueues: async () => (await get("v1/stats?consistency=stale")).queues === live.queues.size,
-      onLoad: (sameQueues) => (note.hidden = sameQueues),
+      read: readWithoutDeadLetters,
+      onLoad: showNote,
     },
   );
   return { ...result, element: h("div", {}, note, result.element) };

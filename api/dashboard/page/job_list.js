@@ -1,8 +1,9 @@
-// The Jobs view: the jobs of all queues in one state, with filters for the queue and the handler.
+// The Jobs view: the jobs of all queues in one state, with filters for the queue and the handler, and actions on the jobs.
 
 import { debounce, h, render } from "./dom.js";
-import { pluralize } from "./format.js";
+import { count, pluralize } from "./format.js";
 import { get } from "./http.js";
+import { actionsFor, runJobAction } from "./job_actions.js";
 import { countText, listedCounts, liveCounts } from "./job_counts.js";
 import { columnsOf, JOB_STATES } from "./job_states.js";
 import { live } from "./live_state.js";
@@ -16,6 +17,8 @@ const PAUSE_FACTOR = 10;
 /** A load stops after this many jobs or requests, until the user continues it. */
 const JOBS_MAX = 300;
 const REQUESTS_MAX = 8;
+/** An action on all matches takes about this many jobs at most, so that its search ends while producers are busy. */
+const ACTION_JOBS_MAX = 50000;
 const SUGGESTIONS_MAX = 20;
 
 const keyOf = (job) => `${job.queue} ${job.id}`;
@@ -41,6 +44,17 @@ class Listing {
   }
 }
 
+/** Return `{jobs, notes}` with all matches of the query. */
+const findAll = async (query, progress) => {
+  const listing = new Listing({ ...query, limit: 500 });
+  while (listing.cursors.length && listing.jobs.size < ACTION_JOBS_MAX && !progress.stopped) {
+    await listing.readPage();
+    progress.onProgress(`${pluralize(listing.jobs.size, "job")} found so far`);
+  }
+  const more = listing.cursors.length ? ["More jobs may match. Repeat the action for them."] : [];
+  return { jobs: [...listing.jobs.values()], notes: [...listing.notes, ...more] };
+};
+
 export const jobList = ({ filter: initial }) => {
   const state = Object.hasOwn(JOB_STATES, initial.state) ? initial.state : Object.keys(JOB_STATES)[0];
   /** The listing on the screen. */
@@ -50,10 +64,21 @@ export const jobList = ({ filter: initial }) => {
   let timer;
   /** State -> the text of its number of jobs. */
   let counts = {};
-  const table = new Table("Jobs", columnsOf(state), { key: keyOf, sort: JOB_STATES[state].sort, descending: JOB_STATES[state].descending });
+  /** The keys of the selected jobs. Rows are virtual, and polls replace the jobs. */
+  const selected = new Set();
+  const toggle = (job) => (event) => {
+    if (event.target.checked) selected.add(keyOf(job));
+    else selected.delete(keyOf(job));
+    showActions();
+  };
+  const checkbox = (job) =>
+    actionsFor(state, [job]).length > 0 && h("input", { type: "checkbox", "aria-label": `Select ${job.id}`, checked: selected.has(keyOf(job)), change: toggle(job) });
+  const table = new Table("Jobs", columnsOf(state, checkbox), { key: keyOf, sort: JOB_STATES[state].sort, descending: JOB_STATES[state].descending });
   const tabs = h("nav", { class: "tabs", "aria-label": "States" });
   const status = h("span", { class: "quiet", role: "status" }, "Loading …");
   const notes = h("div");
+  const actions = h("div", { class: "buttons" });
+  const outcome = h("p", { class: "notice-box", role: "status", hidden: true });
   const suggestions = h("datalist", { id: "job-queues" });
   const more = h("button", { hidden: true, click: () => load(shown) }, "Find more");
   const refresh = h("button", { hidden: true, click: () => load() }, "Refresh");
@@ -61,7 +86,9 @@ export const jobList = ({ filter: initial }) => {
   const onInput = () => {
     storeFilter({ state, ...query() });
     counts = {};
+    selected.clear();
     showFilter();
+    showActions();
     reload();
   };
   const queue = h("input", { type: "search", placeholder: "Queue", "aria-label": "Queue", list: "job-queues", value: initial.queue, input: onInput });
@@ -85,6 +112,35 @@ export const jobList = ({ filter: initial }) => {
   };
   queue.addEventListener("focus", showFilter);
 
+  const selectedJobs = () => [...selected].map((key) => shown.jobs.get(key)).filter(Boolean);
+  const act = (action) => async () => {
+    const jobs = selectedJobs();
+    const listed = shown.query;
+    const find = selected.size ? async () => ({ jobs, notes: [] }) : (progress) => findAll(listed, progress);
+    const sentence = await runJobAction(action, find, selected.size ? "" : listed.handler);
+    if (sentence === null || !queue.isConnected) return;
+
+    selected.clear();
+    outcome.hidden = false;
+    render(outcome, sentence);
+    load(undefined, true);
+  };
+  const clearSelection = () => {
+    selected.clear();
+    showActions();
+    table.show([...shown.jobs.values()]);
+  };
+  /** A selection stays until the user ends it, even if its jobs are gone. Otherwise its button would come to mean all matches. */
+  const showActions = () => {
+    const isCurrent = Object.entries(query()).every(([name, value]) => shown?.query[name] === value);
+    const what = selected.size ? `${count(selectedJobs().length)} selected` : "all matching";
+    const isDisabled = !isCurrent || (selected.size > 0 && !selectedJobs().length);
+    const button = (action) =>
+      h("button", { "data-key": action.title, class: action.word ? "danger" : null, disabled: isDisabled, click: act(action) }, `${action.title}: ${what}`);
+    const offered = actionsFor(state, [...(shown?.jobs.values() ?? [])]);
+    render(actions, selected.size > 0 && h("button", { "data-key": "clear", click: clearSelection }, "Clear the selection"), offered.map(button));
+  };
+
   const show = (listing, isLoading, resort) => {
     shown = listing;
     const { size } = listing.jobs;
@@ -94,6 +150,7 @@ export const jobList = ({ filter: initial }) => {
     render(notes, [...listing.notes].map((note) => h("p", { class: "quiet" }, note)));
     more.hidden = isLoading || !listing.cursors.length;
     table.show([...listing.jobs.values()], resort);
+    showActions();
   };
 
   /** Continue `previous`, or else start again. A poll replaces the list only when it is done, so that the list does not flicker. */
@@ -135,7 +192,7 @@ export const jobList = ({ filter: initial }) => {
   load(undefined, true);
   return {
     title: "Jobs",
-    element: h("div", { class: "full jobs" }, tabs, h("div", { class: "bar filters" }, queue, handler, timedOutField, suggestions, status, more, refresh), notes, table.element),
+    element: h("div", { class: "full jobs" }, tabs, h("div", { class: "bar filters" }, queue, handler, timedOutField, suggestions, status, more, refresh, actions), outcome, notes, table.element),
     update() {
       showTabs();
       if (shown) table.show([...shown.jobs.values()]);

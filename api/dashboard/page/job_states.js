@@ -33,7 +33,7 @@ const jobCell = (job) => [h("a", { href: jobUrl(job) }, job.id), h("span", { cla
 
 /** Columns of `Table`, by name. */
 const COLUMNS = {
-  job: { label: "Job", kind: "job-id", cell: jobCell },
+  job: { label: "Job", kind: "job-id selectable" },
   queue: { label: "Queue", kind: "short lead", value: (job) => job.origin ?? job.queue, cell: (job) => queueLink(job.state === "dead" ? job.origin : job.queue) },
   handler: { label: "Handler", kind: "short minor", value: (job) => job.handler ?? "", cell: (job) => text(job.handler) },
   body: { label: "Body", kind: "body", cell: (job) => text(job.preview) },
@@ -62,4 +62,8 @@ export const JOB_STATES = {
   finished: { label: "Finished", columns: ["outcome", "got", "worker", "ran", "ended"], sort: "ended", none: "No finished job was found" },
 };
 
-export const columnsOf = (state) => ["job", "queue", "handler", "body", ...JOB_STATES[state].columns].map((name) => ({ name, ...COLUMNS[name] }));
+/** `checkbox` returns the control that selects a job. It is in the first cell, which phones show too. */
+export const columnsOf = (state, checkbox) => {
+  const job = { name: "job", ...COLUMNS.job, cell: (each) => [checkbox(each), jobCell(each)] };
+  return [job, ...["queue", "handler", "body", ...JOB_STATES[state].columns].map((name) => ({ name, ...COLUMNS[name] }))];
+};

@@ -26,13 +26,20 @@ export const ACTIONS = {
 
 const toChunks = (ids) => Array.from({ length: Math.ceil(ids.length / IDS_PER_REQUEST) }, (_, index) => ids.slice(index * IDS_PER_REQUEST, (index + 1) * IDS_PER_REQUEST));
 
+/** Return the requests that apply the action of this `route` to the ids. */
+export const requestsFor = (queue, route, ids, more = {}) =>
+  toChunks(ids).map((chunk) => ({ method: "POST", path: path`v1/queues/${queue}/messages/${route}`, body: { ids: chunk, ...more } }));
+
+/** Sort ids of one queue by their age. A redrive must keep the order of a group, whatever the order of the list. */
+export const oldestFirst = (ids) => ids.toSorted((a, b) => a.split("-")[2] - b.split("-")[2]);
+
 /** Return the text without its numbers, except those that may be HTTP error codes. */
 const shapeOf = (text) => text.replace(/\w*\d\w*/g, (word) => (/^[45]\d\d$/.test(word) ? word : "#"));
 
-/** List the different errors of the messages with their counts. One text of each shape comes first, so that similar texts hide no other. */
-const errorList = (messages) => {
+/** List the different errors with their counts. One text of each shape comes first, so that similar texts hide no other. */
+export const errorList = (errors) => {
   const counts = new Map();
-  for (const error of messages.map(lastError)) counts.set(error, (counts.get(error) ?? 0) + 1);
+  for (const error of errors) counts.set(error, (counts.get(error) ?? 0) + 1);
   if (![...counts.keys()].some(Boolean)) return null;
   const seen = new Map();
   const withRank = ([error, number]) => [error, number, seen.set(shapeOf(error), (seen.get(shapeOf(error)) ?? 0) + 1).get(shapeOf(error))];
@@ -90,11 +97,10 @@ export const runBulkAction = async (queue, action, { messages: listed, cursor, b
   const isTarget = onlyFailed ? isFailed : only;
   const idsOf = (messages) => {
     const ids = messages.filter(isTarget).map((item) => item.id);
-    // A redrive must keep the order of a group, whatever the order of the list.
-    return search.newest ? ids.sort((a, b) => a.split("-")[2] - b.split("-")[2]) : ids;
+    return search.newest ? oldestFirst(ids) : ids;
   };
   let targets = idsOf(listed);
-  const preview = (messages) => danger && [onlyFailed ? deletionSummary(messages) : liveJobsWarning(messages), errorList(messages.filter(isTarget))];
+  const preview = (messages) => danger && [onlyFailed ? deletionSummary(messages) : liveJobsWarning(messages), errorList(messages.filter(isTarget).map(lastError))];
   const errors = h("div", {}, cursor === null && preview(listed));
   const headline = () => `${title} ${pluralize(targets.length, "message")}?`;
   const findRest = async (progress) => {
@@ -133,12 +139,7 @@ export const runBulkAction = async (queue, action, { messages: listed, cursor, b
     button: title,
     fields: [errors, fields?.()],
     name: danger ? queue : null,
-    buildRequest: (values) =>
-      toChunks(targets).map((chunk) => ({
-        method: "POST",
-        path: path`v1/queues/${queue}/messages/${route}`,
-        body: { ids: chunk, ...(values.to && { to: values.to }) },
-      })),
+    buildRequest: (values) => requestsFor(queue, route, targets, values.to ? { to: values.to } : {}),
     prepare: cursor === null ? null : findRest,
     autoSubmit,
     send: async (requests, progress) => {

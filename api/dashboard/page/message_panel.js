@@ -43,10 +43,6 @@ export const messagePanel = (queue, message, { move, close, changed }) => {
         h("button", { click: close, "aria-keyshortcuts": "Escape", title: "Escape" }, "Close"),
       ),
     ),
-    error && h("section", {}, h("h2", {}, "Last error"), h("p", { class: "problem error" }, error)),
-    messageContent(message),
-    h("h2", {}, h("a", { href: urlOf("messages", message.id) }, "What happened to it")),
-    messageHistory(message.id, message),
     h(
       "div",
       { class: "buttons" },
@@ -60,5 +56,9 @@ export const messagePanel = (queue, message, { move, close, changed }) => {
       mayEdit(queue, message) && h("button", { type: "button", click: async () => (await editMessage(queue, message.id)) && changed() }, "Edit and send again"),
       isEditable && actionButton("delete", "Delete"),
     ),
+    error && h("section", {}, h("h2", {}, "Last error"), h("p", { class: "problem error" }, error)),
+    messageContent(message),
+    h("h2", {}, h("a", { href: urlOf("messages", message.id) }, "What happened to it")),
+    messageHistory(message.id, message),
   );
 };

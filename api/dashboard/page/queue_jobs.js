@@ -1,11 +1,14 @@
-// The first tab of a queue: its messages, followed by its latest finished jobs as they come.
+// The first tab of a queue: its messages, followed by its latest finished jobs as they come. A dead-letter queue begins with its reasons.
 
+import { deadLetterSources } from "./dead_letter_counts.js";
 import { h } from "./dom.js";
+import { topReasons } from "./failure_reasons.js";
 import { archiveNotes, finishedTable, isRecording, mayReadArchive, NO_RIGHTS, readFinished } from "./finished_job_list.js";
 import { inUse } from "./freeze_rows_on_hover.js";
+import { may } from "./permissions.js";
 import { polled } from "./polling.js";
 import { messages } from "./queue_messages.js";
-import { urlOf, withFilter } from "./routing.js";
+import { currentRoute, urlOf, withFilter } from "./routing.js";
 
 const POLL_MS = 2000;
 const ROWS = 5;
@@ -30,14 +33,33 @@ export const jobs = (queue, filter) => {
   const element = h("div", { class: Object.keys(filter).length ? null : "glance" });
   for (const event of ["click", "input", "keyup"]) waiting.element.addEventListener(event, () => element.classList.remove("glance"));
   element.append(waiting.element, h("section", { class: "latest" }, h("h2", {}, "Latest finished jobs"), finished.element));
+
+  let reasons = null;
+  const load = () => {
+    reasons?.load();
+    waiting.load?.();
+    finished.load?.();
+  };
+  // The reasons cover the whole queue, so they must not stand above a filtered list.
+  const showReasons = (current) => {
+    const isFiltered = Object.keys(current).some((name) => name !== "message");
+    if (!reasons && !isFiltered && may("read", queue) && deadLetterSources(queue).length) {
+      reasons = topReasons(queue, load);
+      element.prepend(reasons.element);
+    }
+    if (reasons) reasons.element.hidden = isFiltered;
+  };
+  showReasons(filter);
   return {
     ...waiting,
     element,
-    load() {
-      waiting.load?.();
-      finished.load?.();
+    load,
+    update() {
+      waiting.update?.();
+      showReasons(currentRoute().filter);
     },
     close() {
+      reasons?.close();
       waiting.close?.();
       finished.close?.();
     },

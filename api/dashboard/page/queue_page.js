@@ -37,17 +37,29 @@ const backlogTrend = (stats) => {
   return speed < 0 ? "growing" : "not shrinking";
 };
 
-const statFacts = (stats, holdsDeadLetters) => [
-  fact(holdsDeadLetters ? "dead" : "ready", count(stats.ready)),
-  fact("leased", count(stats.leased)),
-  fact("delayed", count(stats.delayed)),
-  fact(holdsDeadLetters ? "oldest" : "oldest ready", age(stats.oldest_ready_ms)),
-  fact("size", bytes(stats.bytes)),
-  fact("enqueued", rate(rateOf(stats, "enqueued"))),
-  fact("acked", rate(rateOf(stats, "acked"))),
-  fact("failed", rate(rateOf(stats, "nacked") + rateOf(stats, "expired") + rateOf(stats, "rejected"))),
-  fact("backlog", backlogTrend(stats)),
-];
+/** A dead-letter queue usually has no traffic, so it shows only the figures that are not zero. */
+const statFacts = (stats, holdsDeadLetters) => {
+  const [enqueued, acked] = [rateOf(stats, "enqueued"), rateOf(stats, "acked")];
+  const failed = rateOf(stats, "nacked") + rateOf(stats, "expired") + rateOf(stats, "rejected");
+  const unlessZero = (number, label, text) => (number > 0 || !holdsDeadLetters) && fact(label, text);
+  return [
+    fact(holdsDeadLetters ? "dead" : "ready", count(stats.ready)),
+    unlessZero(stats.leased, "leased", count(stats.leased)),
+    unlessZero(stats.delayed, "delayed", count(stats.delayed)),
+    unlessZero(stats.ready, holdsDeadLetters ? "oldest" : "oldest ready", age(stats.oldest_ready_ms)),
+    unlessZero(stats.bytes, "size", bytes(stats.bytes)),
+    unlessZero(enqueued, "enqueued", rate(enqueued)),
+    unlessZero(acked, "acked", rate(acked)),
+    unlessZero(failed, "failed", rate(failed)),
+    unlessZero(acked, "backlog", backlogTrend(stats)),
+  ];
+};
+
+/** Return the number of the queue's own dead letters, as a link to their reasons, if it has some. */
+const deadLetterFact = (name, counts) => {
+  const number = counts?.origins[name];
+  return number > 0 && fact("dead letters", h("a", { href: urlOf("queues", name, "reasons") }, formatEstimate(number, counts.estimated)));
+};
 
 /** Return the totals of messages that never entered the queue, which may otherwise look idle. */
 const droppedFacts = (duplicates, schedules) => {
@@ -64,11 +76,12 @@ const timingFacts = (kind, percentiles) =>
 /** Cause types that mean that the queue's jobs fail. */
 const FAILING = ["failing-queue", "failing-worker"];
 
-/** Return a link to the dead letters of each source queue, with their number if `counts` has it. */
+/** Return a link to the dead letters of each source queue that may have some, with their number if `counts` has it. */
 const originLinks = (name, sources, counts) => {
   const numbers = new Map(Object.entries(counts?.origins ?? {}));
   const link = (origin) => h("a", { class: "name", href: withFilter(urlOf("queues", name), { origin }), title: `Show only the dead letters of ${origin}` }, origin);
-  const names = [...new Set([...numbers.keys(), ...sources])];
+  const isExact = numbers.size > 0 && !counts.estimated;
+  const names = isExact ? [...numbers.keys()] : [...new Set([...numbers.keys(), ...sources])];
   const item = (origin, index) => [index > 0 && ", ", link(origin), counts && `\u00a0${formatEstimate(numbers.get(origin) ?? 0, counts.estimated)}`];
   return [names.slice(0, ORIGINS_MAX).map(item), names.length > ORIGINS_MAX && ` and ${count(names.length - ORIGINS_MAX)} more`];
 };
@@ -142,9 +155,11 @@ export const queue = (name, { parts, filter }) => {
     const stats = live.queues.get(name);
     if (!stats) return;
     const sources = deadLetterSources(name);
-    if (sources.length > 1) shares.refresh([name]);
+    const dlq = stats.dead_letter_queue;
+    shares.refresh([sources.length > 1 && name, dlq].filter(Boolean));
+    timings.hidden = sources.length > 0 && timings.classList.contains("empty");
     const origins = sources.length > 0 && fact("dead letters of", sources.length > 1 ? originLinks(name, sources, shares.of(name)) : queueLink(sources[0]));
-    render(numbers, origins, stats.paused && fact("state", pauseText(settings?.pause)), statFacts(stats, sources.length > 0), droppedFacts(duplicates, schedules));
+    render(numbers, origins, stats.paused && fact("state", pauseText(settings?.pause)), statFacts(stats, sources.length > 0), dlq && deadLetterFact(name, shares.of(dlq)), droppedFacts(duplicates, schedules));
     showButtons(sources.length > 0, stats);
   };
   const menuItems = [

@@ -1,0 +1,156 @@
+// Bulk actions of the Jobs view, on jobs of several queues.
+//
+// Invariant: an action changes only jobs that its confirmation has counted. So it fixes their ids first, and never uses a route for a whole queue,
+// which would also take other queues' dead letters.
+
+import { requestDialog } from "./dialog.js";
+import { h, render, showBidiControls } from "./dom.js";
+import { count, pluralize } from "./format.js";
+import { idempotentSender, path, request } from "./http.js";
+import { errorList, oldestFirst, requestsFor } from "./message_actions.js";
+import { may } from "./permissions.js";
+
+const isAdmin = (queue) => may("admin", queue);
+const CALLBACKS = "Each job's error callback is sent, if it has one.";
+
+/** Action -> its button, its past participle, its route, who may use it, and its effect. A destructive action has a `word` that the user must type. */
+const ACTIONS = {
+  run: { title: "Run now", button: "Run now", done: "made ready", route: "ready", mayAct: isAdmin, text: "The delays of these jobs end." },
+  redrive: { title: "Redrive", button: "Redrive", done: "redriven", route: "redrive", mayAct: isAdmin, text: "These dead letters return to their queues." },
+  delete: { title: "Delete", button: "Delete", done: "deleted", route: "delete", mayAct: isAdmin, word: "delete", text: `These jobs are removed, unless they are running by then. ${CALLBACKS}` },
+  cancel: {
+    title: "Cancel",
+    button: "Cancel the jobs",
+    done: "cancelled",
+    mayAct: (queue) => may("consume", queue) || may("cancel", queue),
+    word: "cancel",
+    text: `Their workers are told to stop, but may still finish the work. ${CALLBACKS}`,
+  },
+};
+
+/** State of the Jobs view -> its actions. Running a job that waits for a signal would time out its wait. */
+const ACTIONS_OF_STATE = { running: ["cancel"], ready: ["delete"], retrying: ["run", "delete"], waiting: ["delete"], scheduled: ["run", "delete"], dead: ["redrive", "delete"] };
+
+/** Status of a job that was not changed -> why. */
+const UNCHANGED = {
+  gone: "had left the queue",
+  leased: "had started to run",
+  stays: "had no queue to return to",
+  waiting: "waited for a signal",
+  ended: "had stopped running",
+};
+
+/** Return the actions that fit the state, and that the token may apply to at least one of the jobs. */
+export const actionsFor = (state, jobs) => (ACTIONS_OF_STATE[state] ?? []).map((name) => ACTIONS[name]).filter((action) => jobs.some((job) => action.mayAct(job.queue)));
+
+/** A dead letter is stored in the dead-letter queue, but the user knows it by its origin. */
+const shownQueue = (job) => job.origin ?? job.queue;
+
+/** Return `{queue, handler, jobs, isChosen}` for each queue and handler. The filter matches parts of names, so a whole name excludes the other handlers. */
+const toGroups = (jobs, handlerFilter) => {
+  const isNamed = (job) => job.handler?.toLowerCase() === handlerFilter.toLowerCase();
+  const hasWholeName = jobs.some(isNamed);
+  const byKey = Map.groupBy(jobs, (job) => `${shownQueue(job)} ${job.handler ?? ""}`);
+  const toGroup = (members) => ({ queue: shownQueue(members[0]), handler: members[0].handler, jobs: members, isChosen: !hasWholeName || isNamed(members[0]) });
+  return [...byKey.values()].map(toGroup).sort((a, b) => b.jobs.length - a.jobs.length);
+};
+
+const cancelRequest = ({ queue, id }) => ({ method: "POST", path: path`v1/queues/${queue}/messages/${id}/cancel`, body: {} });
+
+const requestsOf = (action, jobs) => {
+  if (!action.route) return jobs.map(cancelRequest);
+  const byQueue = Map.groupBy(jobs, (job) => job.queue);
+  return [...byQueue].flatMap(([queue, members]) => requestsFor(queue, action.route, oldestFirst(members.map((job) => job.id))));
+};
+
+/** Return the status of the job. A cancellation would follow a job that has failed meanwhile, even to its dead letter, so its state is checked first. */
+const cancelIfRunning = async (item) => {
+  try {
+    const { state } = await request("GET", item.path.replace(/\/cancel$/, ""));
+    if (state !== "leased") return "ended";
+    await request(item.method, item.path, item.body);
+    return "done";
+  } catch (error) {
+    const isFinished = error.status === 409 && !error.fields.reason;
+    if (error.fields.type && (error.status === 404 || isFinished)) return "ended";
+    throw error;
+  }
+};
+
+const describeResults = (action, statuses, total) => {
+  const number = (status) => statuses.filter((each) => each === status).length;
+  const changed = number("done");
+  const headline = `${changed === total ? "" : `${count(changed)} of `}${pluralize(total, "job was", "jobs were")} ${action.done}.`;
+  const reasons = Object.entries(UNCHANGED).filter(([status]) => number(status) > 0);
+  const rest = total - statuses.length;
+  return [headline, ...reasons.map(([status, text]) => `${count(number(status))} ${text}.`), rest > 0 && `The action stopped before ${count(rest)} had a result.`].filter(Boolean).join(" ");
+};
+
+/**
+ * After confirmation, apply the action. Returns the sentence on its results, or null if it has sent nothing.
+ *
+ * find: gets `{onProgress, stopped}`, and returns `{jobs, notes}`. The notes say why jobs may be missing.
+ * handlerFilter: the text with which the jobs were searched, or "".
+ */
+export const runJobAction = async (action, find, handlerFilter) => {
+  let groups = [];
+  /** The requests that the user has confirmed, without those that have a response. Null before the confirmation. */
+  let pending = null;
+  const statuses = [];
+  const sendOnce = idempotentSender();
+  const chosen = () => groups.filter((group) => group.isChosen).flatMap((group) => group.jobs);
+
+  const choices = h("fieldset", { class: "job-groups", "aria-label": "Jobs by queue and handler" });
+  const summary = h("div");
+  const notes = h("div");
+  const showSummary = () => {
+    const jobs = chosen();
+    render(summary, h("p", { role: "status" }, h("strong", {}, `${pluralize(jobs.length, "job")} will be ${action.done}.`)), action.word && errorList(jobs.map((job) => job.error ?? "")));
+  };
+  const choice = (group) => {
+    const toggle = (event) => {
+      group.isChosen = event.target.checked;
+      showSummary();
+    };
+    const handler = group.handler ? h("bdi", {}, showBidiControls(group.handler)) : "unknown handler";
+    return h("label", { class: "checkbox" }, h("input", { type: "checkbox", checked: group.isChosen, input: toggle }), h("span", {}, h("strong", {}, `${count(group.jobs.length)} × `), handler, ` in ${group.queue}`));
+  };
+
+  const prepare = async (progress) => {
+    const found = await find(progress);
+    const allowed = found.jobs.filter((job) => action.mayAct(job.queue));
+    const refused = found.jobs.filter((job) => !action.mayAct(job.queue));
+    const refusedQueues = [...new Set(refused.map((job) => job.queue))].join(", ");
+    const texts = [...found.notes, refused.length > 0 && `Left out, because the token may not change them: ${pluralize(refused.length, "job")} in ${refusedQueues}.`];
+
+    groups = toGroups(allowed, handlerFilter);
+    render(choices, groups.map(choice));
+    render(notes, texts.filter(Boolean).map((text) => h("p", { class: "quiet" }, text)));
+    showSummary();
+    return `${action.title}: these jobs?`;
+  };
+  const send = async (requests, progress) => {
+    choices.disabled = true;
+    pending ??= requests;
+    while (pending.length && !progress.stopped) {
+      if (action.route) statuses.push(...(await sendOnce(pending[0])).results.map((result) => result.status));
+      else statuses.push(await cancelIfRunning(pending[0]));
+      pending.shift();
+      progress.onProgress(`${count(statuses.length)} of ${pluralize(chosen().length, "job")}`);
+    }
+    return statuses;
+  };
+  await requestDialog({
+    title: "Finding the jobs …",
+    text: action.text,
+    button: action.button,
+    fields: [choices, summary, notes],
+    name: action.word,
+    buildRequest: () => requestsOf(action, chosen()),
+    prepare,
+    send,
+  });
+
+  if (pending === null) return null;
+  return describeResults(action, statuses, chosen().length);
+};
