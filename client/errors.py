@@ -94,6 +94,9 @@ class RaftqError(Exception):
 
     #: If `lease` has failed after its `ack` was confirmed: one `Settled` for each receipt. Otherwise empty.
     acked: Sequence[Any] = ()
+    #: If `delete_messages`, `make_ready` or `redrive_messages` has failed: one `Managed` for each id that earlier
+    #: requests of the call have handled. Otherwise empty.
+    results: Sequence[Any] = ()
 
 
 class NotApplied(RaftqError):

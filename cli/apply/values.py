@@ -18,9 +18,9 @@ from raftq.cli.apply.sources import Table
 from raftq.client.encoding.body_encoding import encode_json
 from raftq.client.settings import QueueSettings
 from raftq.queues.records import MAX_FAILURES
+from raftq.requests import SCHEDULE_FILE_ATTRIBUTE
 
-#: The attribute of a schedule's message that names the file which owns the schedule.
-OWNER = "raftq_file"
+OWNER = SCHEDULE_FILE_ATTRIBUTE
 ARCHIVE_DEFAULT: Final = "on"
 
 QUEUE_KEYS = tuple(key for key in QueueRequest.__struct_fields__ if key not in ("paused", "pause"))

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import AsyncExitStack
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from contextlib import AsyncExitStack, suppress
 from datetime import datetime
 from functools import partial
 
@@ -16,6 +16,7 @@ from raftq.cli.common.foreign_refusals import for_commands
 from raftq.client.errors import Forbidden, NotFound
 from raftq.client.models import Message
 from raftq.client.worker.bindings import QueueBinding
+from raftq.client.worker.schedules import describe_undeclared
 from raftq.client.worker.worker import Worker
 
 LIMIT = 100_000
@@ -65,6 +66,7 @@ async def check_workers(
                     inspector = Inspector(workers[name], own)
                     if dead := await _check_handled(report, sources, inspector):
                         by_dead_letter_queue.setdefault((sources, dead), []).append((report, inspector))
+                    await _check_declarations(report, sources, workers.values())
             for (sources, dead), checks in by_dead_letter_queue.items():
                 await _check_dead_letters(sources, dead, checks)
         for report in () if any(report.exists for report in reports) else reports:
@@ -90,6 +92,15 @@ async def _check_handled(report: QueueReport, sources: Sources, inspector: Inspe
                 text = f"`{handler.name}` has retries but no dead-letter queue, so a failing message is {fate}"
                 report.note("warning", f"{text}: set dead_letter_queue")
     return dead
+
+
+async def _check_declarations(report: QueueReport, sources: Sources, workers: Collection[Worker]) -> None:
+    """Warn of each schedule of the queue whose decorator none of the workers has."""
+    with suppress(Incomplete, Forbidden, NotFound):  # the check of the schedules' messages has reported it
+        async for ticks in sources.scheduled(report.queue):
+            for tick in ticks:
+                if all(worker._schedules.is_undeclared(tick.id, tick.attributes) for worker in workers):
+                    report.note("warning", describe_undeclared(tick.id, sources.client))
 
 
 async def _check_dead_letters(sources: Sources, dead: str, checks: Sequence[tuple[QueueReport, Inspect]]) -> None:

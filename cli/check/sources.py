@@ -11,6 +11,7 @@ import msgspec
 from raftq.client.client import AsyncClient
 from raftq.client.errors import Forbidden, NotFound
 from raftq.client.models import Message
+from raftq.client.operations.message_pages import is_before
 from raftq.client.settings import QueueState, ScheduleState
 
 _PAGE_MESSAGES = 500
@@ -85,10 +86,10 @@ class Sources:
         for partition in await self.partitions(queue):
             end = (await self.client.peek(partition, state="any", cursor="end")).cursor
             cursor = None
-            while cursor is None or _is_before(cursor, end):
+            while cursor is None or is_before(cursor, end):
                 limit = min(left + 1, _PAGE_MESSAGES)
                 page = await self.client.peek(partition, state="any", limit=limit, cursor=cursor)
-                messages = [each for each in page.messages if _is_before(each.id, end)]
+                messages = [each for each in page.messages if is_before(each.id, end)]
                 cursor = page.cursor
                 yield messages[:left]
                 if (left := left - len(messages)) < 0:
@@ -157,15 +158,6 @@ class Sources:
             except Forbidden as error:  # the other schedules can still be checked
                 self._topic_refusal = error.detail or error.title
         return by_target
-
-
-def _is_before(position: str, end: str | None) -> bool:
-    """Compare a message id or a cursor with a cursor. Both begin with the number of the queue, which a purge changes,
-    and end with a sequence number.
-    """
-    numbers = position.split("-")
-    last = str(end).split("-")
-    return numbers[0] == last[0] and int(numbers[-1]) < int(last[-1])
 
 
 def _tick(schedule: ScheduleState) -> Message:

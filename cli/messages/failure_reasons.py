@@ -8,6 +8,7 @@ import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import nullcontext
+from functools import partial
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
@@ -164,21 +165,22 @@ async def find_ids(
     All ids are collected before any message is changed. Otherwise a redriven message that fails again would be found
     again.
     """
+    from raftq.client.operations.message_pages import search_pages
+
     id_pages: list[list[str]] = []
-    cursor = None
     remaining = limit
-    while remaining != 0:
-        count = _PAGE_MESSAGES if remaining is None else min(remaining, _PAGE_MESSAGES)
-        page = await client.peek(queue, state="any", limit=count, cursor=cursor, **search)
+    async for page in search_pages(partial(client.peek, queue), "any", search):
+        messages = page[:remaining]
         if on_match is not None:
-            for message in page.messages:
+            for message in messages:
                 on_match(message)
-        if page.messages:
-            id_pages.append([message.id for message in page.messages])
-        elif page.cursor == cursor:
+        if messages:
+            id_pages.append([message.id for message in messages])
+
+        if remaining is not None:
+            remaining -= len(messages)
+        if remaining == 0:
             break
-        cursor = page.cursor
-        remaining = None if remaining is None else remaining - len(page.messages)
     return id_pages
 
 

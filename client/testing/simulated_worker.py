@@ -23,7 +23,7 @@ import msgspec
 
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.encoding import tracing
-from raftq.client.errors import LeaseLost, failure_text, is_rejection
+from raftq.client.errors import LeaseLost, failure_text
 from raftq.client.models import Transacted
 from raftq.client.pauses import pause_fields, requested_pause_seconds
 from raftq.client.settings import Backoff
@@ -40,10 +40,11 @@ from raftq.client.worker.bulk.unfinished import PauseHistory, Unfinished
 from raftq.client.worker.delivery import CompletedAwaitable, HandlerDelivery, Rejected
 from raftq.client.worker.failures import queue_setup
 from raftq.client.worker.failures.circuit_breaker import CircuitBreaker, CircuitBreakers
-from raftq.client.worker.failures.decision import Decision, decide
+from raftq.client.worker.failures.decision import Decision, Retries, decide
 from raftq.client.worker.handler import Handler
 from raftq.client.worker.kind_routing import select_handler
 from raftq.client.worker.lifespan import LifespanRunner
+from raftq.client.worker.settler import failure_would_end
 from raftq.client.worker.threads.forks import call_and_end_forks
 from raftq.client.worker.threads.thread_pool import Outcome, check_result, has_type
 from raftq.client.worker.worker import Worker
@@ -282,13 +283,14 @@ class SimulatedWorker:
         else:
             if (breaker := self._breaker(delivery.queue, handler)) is not None:
                 breaker.before_job(delivery)
+            self._set_last_attempt(leased, handler.retries)
             trace = tracing.consumer_span(delivery.queue, delivery.id, delivery.attributes)
             call = partial(simulated_checkpoints.call_as_job, handler.call, delivery)
             outcome = yield from self._call(handler, call, trace)
         if delivery.lost:  # interrupted or cancelled, which is neither a success nor a failure
             self._conclude(handler, [(leased, Outcome(), False)], recorded_before)
             return
-        [is_outage] = self._record_outcomes(breaker, [leased], [outcome])
+        [is_outage] = self._record_outcomes(handler, breaker, [leased], [outcome])
         self._conclude(handler, [(leased, outcome, is_outage)], recorded_before)
 
     def _handle_list(self, first: RecordedMessage, handler: BulkHandler, start: int, blocked: set[_Group]) -> Steps:
@@ -329,6 +331,10 @@ class SimulatedWorker:
         for leased in splitter.remaining():
             leased.job.due_seconds = self._jobs.now_seconds + OUTAGE_RELEASE_SECONDS
 
+    def _set_last_attempt(self, leased: _LeasedJob, retries: Retries) -> None:
+        settings = self._settings(leased.job)
+        leased.delivery.is_last_attempt = failure_would_end(leased.delivery, retries, settings, None)
+
     def _is_paused(self, job: Job) -> bool:
         return self._jobs.pauses.until_seconds(*self._jobs.group_of(job.message)) > self._jobs.now_seconds
 
@@ -341,10 +347,11 @@ class SimulatedWorker:
     ) -> Steps:
         deliveries = [leased.delivery for leased in call]
         recorded_before = len(self._messages)
-        for job, _, delivery in call:
-            delivery.body = deepcopy(job.message.body)  # an earlier call may have changed it
+        for leased, delivery in zip(call, deliveries, strict=True):
+            delivery.body = deepcopy(leased.job.message.body)  # an earlier call may have changed it
             if breaker is not None:
                 breaker.before_job(delivery)
+            self._set_last_attempt(leased, handler.retries_in_call(len(call), delivery))
         with closing(handler.prepare_call(deliveries)) as bulk_call:
             value, error = yield from self._call(handler, bulk_call.run, call_context(deliveries))
             if error is None and bulk_call.has_awaitables(value):
@@ -360,7 +367,7 @@ class SimulatedWorker:
             if not requested_pause_seconds(error) and not splitter.on_raise(call) and self._follow_failures:
                 call = [leased for leased in call if leased.lease.settlement is not None]  # settled by the handler
             outcomes = [Outcome(error=error)] * len(call)
-        are_outages = self._record_outcomes(breaker, call, outcomes)
+        are_outages = self._record_outcomes(handler, breaker, call, outcomes)
         self._conclude(handler, list(zip(call, outcomes, are_outages, strict=True)), recorded_before)
 
     async def _await_entries(self, entries: Sequence[Any]) -> Outcome:
@@ -368,10 +375,11 @@ class SimulatedWorker:
             return await _outcome(await_entries(entries))
 
     def _record_outcomes(
-        self, breaker: CircuitBreaker | None, call: Sequence[_LeasedJob], outcomes: Sequence[Outcome]
+        self, handler: Handler, breaker: CircuitBreaker | None, call: Sequence[_LeasedJob], outcomes: Sequence[Outcome]
     ) -> list[bool]:
         is_used = self._follow_failures or all(outcome.error is None for outcome in outcomes)
-        return record_outcomes(breaker if is_used else None, [leased.delivery for leased in call], outcomes)
+        deliveries = [leased.delivery for leased in call]
+        return record_outcomes(breaker if is_used else None, deliveries, outcomes, handler.retries)
 
     def _conclude(
         self, handler: Handler, results: Sequence[tuple[_LeasedJob, Outcome, bool]], recorded_before: int
@@ -409,7 +417,7 @@ class SimulatedWorker:
                 )
                 lease.settlement = lease.settlement or ("release", options)
             elif failure is not None and lease.settlement is None:
-                self._fail(job, handler, failure, decision, handler.traceback(delivery, failure))
+                self._fail(job, handler, delivery, failure, decision)
             if lease.settlement is not None:
                 self._settle(job, handler, *lease.settlement)
             lease.settlement = lease.settlement or ("nack", {})
@@ -476,15 +484,14 @@ class SimulatedWorker:
             dead_queue = self._dead_queue(job)
             self._messages += self._jobs.give_up(job, reason, dead_queue, options["traceback"])
 
-    def _fail(
-        self, job: Job, handler: Handler, error: BaseException, decision: Decision, traceback: str | None
-    ) -> None:
+    def _fail(self, job: Job, handler: Handler, delivery: Delivery, error: BaseException, decision: Decision) -> None:
+        traceback = handler.traceback(delivery, error)
         reason = failure_text(error)
         dead_queue = self._dead_queue(job)
         if not self._follow_failures:
             job.failures = job.failures + 1
             job.nack_reason = reason
-            if is_rejection(error):
+            if handler.retries.rejects(error, delivery):
                 self._jobs.mark_dead(job, _rejected(reason))
         elif decision.action == "dead letter":
             self._messages += self._jobs.give_up(job, _rejected(reason), dead_queue, traceback)

@@ -392,6 +392,14 @@ _OPTION_HINTS = {
 }
 
 
+class ScheduledFunction(Protocol):
+    """A function that `Worker.handler` or `Worker.bulk_handler` has decorated."""
+
+    __name__: str
+
+    def with_result(self) -> NextMessage: ...
+
+
 class EnqueueTarget(NamedTuple):
     name: str
     queue: str

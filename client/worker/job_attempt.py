@@ -104,7 +104,7 @@ class JobAttempt:
                 after_lone_job()
 
             # In an outage, a failed job's message is released, and counts no failure.
-            is_outage = breaker is not None and breaker.after_job(delivery, outcome.error)
+            is_outage = breaker is not None and breaker.after_job(delivery, outcome.error, self._retries)
             settled = await handler.settler.settle(
                 delivery, outcome, self._retries, context, self._on_work_done, is_outage
             )
@@ -141,7 +141,7 @@ class JobAttempt:
         loop = short_wait.get_loop()
         if work is not handler.work:  # the lease was taken with the handler's default name and timeout
             delivery.take(work)
-        handler.settler.watch_nack(self._handler_delivery, delivery, self._retries, context)
+        handler.settler.before_call(self._handler_delivery, delivery, self._retries, context)
         task = loop.create_task(self._task_main(short_wait), name=handler.name)
 
         in_process = handler.runs_in_process(context)
@@ -172,6 +172,7 @@ class JobAttempt:
                 self._handler_delivery.revoke()
 
         if outcome.error is not None:
+            delivery._has_timed_out = has_timed_out or loop.time() - started_at >= timeout_seconds
             return Outcome(error=self._cause_of_failure(outcome.error, shutdown, has_timed_out))
         run_times.add_success(loop.time() - started_at)
         if self._handler_delivery.was_called and not delivery.settling:

@@ -15,8 +15,10 @@ import threading
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, nullcontext
-from functools import partial
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, cast, overload
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, cast, overload
+
+from msgspec import UNSET
 
 from raftq.client.client import AsyncClient
 from raftq.client.connection import environment
@@ -39,10 +41,10 @@ from raftq.client.worker.bindings import Limits, QueueBinding
 from raftq.client.worker.bulk.function_types import BulkDecorator
 from raftq.client.worker.bulk.handler import BulkHandler, check_bulk_options, refuse_middlewares
 from raftq.client.worker.bulk.signature import MARK
-from raftq.client.worker.failures.decision import Retries
+from raftq.client.worker.failures.decision import Retries, RetryOn
 from raftq.client.worker.handler import Handler
 from raftq.client.worker.handler_context import Middleware
-from raftq.client.worker.handler_function import HandlerFunction
+from raftq.client.worker.handler_function import HandlerFunction, ScheduledFunction
 from raftq.client.worker.handler_methods import accepting_attributes
 from raftq.client.worker.lifespan import Lifespan, LifespanDecorator, Lifespans
 from raftq.client.worker.metrics import DeliveryCounts
@@ -52,13 +54,17 @@ from raftq.client.worker.processes.worker_import import ChildProgram, WorkerLoca
 from raftq.client.worker.signals import stopped_by_signals
 from raftq.client.worker.threads.thread_pool import name_of
 from raftq.client.worker.worker_client import WorkerClient
+from raftq.requests import DedupUntil
 
 if TYPE_CHECKING:
+    from raftq.client.worker.failures.retry_rule import RetryRule
     from raftq.client.worker.run_loop import WorkerRun
+    from raftq.client.worker.schedules import DeclaredSchedules
 
 P = ParamSpec("P")
 R = TypeVar("R")
 M = TypeVar("M", bound=Middleware)
+S = TypeVar("S", bound=ScheduledFunction)
 H = TypeVar("H", bound=Callable[[], Any])
 
 _log = Log("raftq.worker")
@@ -199,6 +205,7 @@ class Worker:
         concurrency: int | None = None,
         retries: int | None = None,
         backoff_seconds: float | None = None,
+        retry_on: RetryOn | None = None,
         dead_letter_queue: str | None = None,
         timeout_seconds: float | None = None,
         prefetch: int | None = None,
@@ -224,6 +231,9 @@ class Worker:
             retries: Number of attempts after the first. By default, the queue's `max_failures` decides.
             backoff_seconds: Delay before the first retry, which doubles for each further retry. The default is the
                 queue's `backoff`.
+            retry_on: The exceptions that are worth a retry: a class, a tuple of classes, or a function that takes the
+                exception and returns a bool. Any other exception dead-letters the message at once, so the handler or
+                its worker needs a `dead_letter_queue`. Timeouts, crashes and raftq's own errors are always retried.
             dead_letter_queue: Queue for messages that have used up their retries. If the handler's queue has no
                 dead-letter queue, the worker sets this one. If it has a different one, the worker keeps that and
                 logs a warning. The default is the queue's setting.
@@ -258,6 +268,7 @@ class Worker:
             concurrency=concurrency,
             retries=retries,
             backoff_seconds=backoff_seconds,
+            retry_on=retry_on,
             dead_letter_queue=dead_letter_queue,
             timeout_seconds=timeout_seconds,
             prefetch=prefetch,
@@ -278,6 +289,7 @@ class Worker:
         concurrency: int = 1,
         retries: int | None = None,
         backoff_seconds: float | None = None,
+        retry_on: RetryOn | None = None,
         dead_letter_queue: str | None = None,
         timeout_seconds: float | None = None,
         lease_seconds: float = 30.0,
@@ -299,7 +311,7 @@ class Worker:
                 messages that are ready.
             concurrency: Number of calls at once.
             timeout_seconds: As for `handler`, but for one call.
-            retries, backoff_seconds, dead_letter_queue, lease_seconds, groups: As for `handler`.
+            retries, backoff_seconds, retry_on, dead_letter_queue, lease_seconds, groups: As for `handler`.
             process, result_seconds, circuit_breaker_seconds: As for `handler`.
             middleware: A middleware takes one delivery, so it cannot wrap this function. A worker with middlewares
                 starts only if this is False.
@@ -321,6 +333,7 @@ class Worker:
             concurrency=concurrency,
             retries=retries,
             backoff_seconds=backoff_seconds,
+            retry_on=retry_on,
             dead_letter_queue=dead_letter_queue,
             timeout_seconds=timeout_seconds,
             prefetch=0,
@@ -341,6 +354,7 @@ class Worker:
         concurrency: int | None,
         retries: int | None,
         backoff_seconds: float | None,
+        retry_on: RetryOn | None,
         dead_letter_queue: str | None,
         timeout_seconds: float | None,
         prefetch: int | None,
@@ -371,11 +385,12 @@ class Worker:
         if circuit_breaker_seconds is None:
             circuit_breaker_seconds = self._circuit_breaker_seconds
         check_count("prefetch", prefetch, 0)
+        rule = None if retry_on is None else _retry_rule(retry_on, name, dead)
         options = {"prefetch": prefetch, "lease_seconds": lease_seconds, "groups": groups}
 
         def register(function: Callable[P, R]) -> HandlerFunction[P, R]:
             names = sys._getframe(1).f_locals
-            attempts = Retries(retries, backoff_seconds, circuit_breaker_seconds)
+            attempts = Retries(retries, backoff_seconds, circuit_breaker_seconds, rule)
             handler = create_handler(function, attempts, timeout_seconds, dead, names, kind)
             handler.result_seconds = result_seconds
             handler.process = process
@@ -435,6 +450,49 @@ class Worker:
             return binding
         self._bindings.append(new)
         return new
+
+    def schedule(
+        self,
+        name: str,
+        *,
+        cron: str | None = None,
+        time_zone: str | None = None,
+        interval_seconds: float | None = None,
+        body: Any = UNSET,
+        dedup_until: DedupUntil | None = None,
+        missed: Literal["skip", "one"] = "one",
+        repeat: int | None = None,
+    ) -> Callable[[S], S]:
+        """Run the decorated handler periodically. Each tick is one job, however many workers declare the schedule.
+
+        `run` defines the schedule if it serves the handler's queue, and only if the stored schedule differs. That keeps
+        a pause, and leaves a schedule of `raftq apply` alone. Removing the decorator does not delete the schedule.
+
+        Args:
+            name: The name of the schedule. `run` refuses a name whose schedule sends to another queue or to a topic.
+            cron, time_zone, interval_seconds, missed, repeat: As for `Schedule`. Give `cron` or `interval_seconds`.
+            body: The argument of the handler, if it takes one.
+            dedup_until: With "done", a tick is skipped while the previous job is unfinished.
+
+        Raises:
+            TypeError: The function is no handler of this worker, or the body does not fit it.
+            ValueError: An option is invalid, or the worker already declares this name.
+
+        Example::
+
+            @worker.schedule("nightly", cron="30 2 * * *", time_zone="Europe/Berlin")
+            @worker.handler("reports")
+            def report() -> None:
+                print("reporting")
+        """
+        times = {"cron": cron, "time_zone": time_zone, "interval_seconds": interval_seconds}
+        return self._schedules.decorator(name, times | {"missed": missed, "repeat": repeat}, body, dedup_until)
+
+    @cached_property
+    def _schedules(self) -> DeclaredSchedules:
+        from raftq.client.worker.schedules import DeclaredSchedules  # most programs that only enqueue do not need it
+
+        return DeclaredSchedules(self._client)
 
     def middleware(self, function: M) -> M:
         """Register a middleware, which is called around every handler. The first middleware is outermost.
@@ -600,7 +658,7 @@ class Worker:
         headers = worker_headers(self._name, self._app_version)
         replacement = self.max_jobs_per_process, self.max_process_memory_bytes
         limits = Limits(self.concurrency, self.total_concurrency, self.processes if processes else 0, *replacement)
-        self._run = run = WorkerRun(bindings, self.counts, limits, self.grace_seconds)
+        self._run = run = WorkerRun(bindings, self.counts, limits, self.grace_seconds, self._schedules)
         if any(replacement) and processes and not run.has_processes:
             _log.warning("the limits on the jobs and memory of a process have no effect: no handler runs in a process")
         on_start = self._lifespans.for_parent(self._on_start) if run.has_processes else self._on_start
@@ -683,3 +741,16 @@ def _check_hook(decorator: str, function: Callable[[], Any]) -> None:
         signature_of(function).bind()
     except TypeError as error:
         raise TypeError(f"@worker.{decorator} decorates a function without parameters: {error}") from None
+
+
+def _retry_rule(retry_on: RetryOn, queue: str, dead_letter_queue: str | None) -> RetryRule:
+    """Raises TypeError or ValueError."""
+    from raftq.client.worker.failures.retry_rule import RetryRule  # only programs with `retry_on` need it
+
+    rule = RetryRule(retry_on)
+    if dead_letter_queue is None:
+        raise ValueError(
+            f"retry_on needs a dead-letter queue for the messages of {queue} that are not retried: pass "
+            "dead_letter_queue to the handler, or to its worker"
+        )
+    return rule

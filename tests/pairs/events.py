@@ -68,6 +68,14 @@ def reject_and_redrive(scenario: Scenario, queue: str) -> None:
     redrive(scenario, queue)
 
 
+def reject_find_and_redrive(scenario: Scenario, queue: str) -> None:
+    """The handler raises an exception that its `retry_on` does not list."""
+    reject(scenario, queue)
+    client = scenario.receiver
+    ids = [letter.id for letter in client.find(scenario.dead)] if scenario.depth(scenario.dead) else []
+    scenario.count(scenario.queue, lambda: len(client.redrive_messages(scenario.dead, ids)))
+
+
 def edit_all(scenario: Scenario, queue: str) -> None:
     """Send each message of the queue again, in order, with its own body as the edit."""
     client, count = scenario.receiver, scenario.root.queue_settings(queue)["partitions"]
@@ -294,6 +302,7 @@ FAILURE = {
     "lease compared with holds": Steps(second=compare_holds_with_lease),
     "lone attempt": Steps(second=run_alone_after_crash),
     "redrive": Steps(second=reject_and_redrive),
+    "retry_on": Steps(second=reject_find_and_redrive),
     "edit": Steps(second=reject_and_edit),
     "event hits dead letters": Steps(reject, redrive),
 }

@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from tests.pairs.tables import QUEUE
+from tests.pairs.tables import OPTION, QUEUE
 
 _FOLLOW_UPS = "send=chain step|chain result|batch follow-up"
 _OUTBOXES = "send=SQLite outbox|PostgreSQL outbox|Django outbox"
@@ -57,6 +57,13 @@ INEXPRESSIBLE = [
     "send=SQS|SNS, queue=SQS FIFO, group=none",
     "send=SQS, queue=SQS FIFO, option=delay",
     "send=SQS|SNS, body=largest, option=attributes",
+    # Only raftq's own handlers have `retry_on` and `worker.schedule`, which takes a body and no options of a message.
+    "failure=retry_on, handler=SQS consumer",
+    f"failure=retry_on, {_TASKS}|Celery task",
+    "send=declared schedule, handler=SQS consumer",
+    f"send=declared schedule, option={'|'.join(name for name in OPTION if name != 'none')}",
+    "send=declared schedule, group=two",
+    "send=declared schedule, codec=sender only",
     # A bulk handler has no `kind`.
     "handler=bulk, kinds=two",
     # A checkpoint belongs to a worker's job with one message.
@@ -85,11 +92,11 @@ INEXPRESSIBLE = [
     "send=Celery task, meanwhile=check",
     *(f"send=Celery task, {table}=*" for table in ("group", "codec", "handler", "kinds", "lifespan", "checkpoint")),
     # The recorder replaces the cluster, so there are no keys, no commands of an operator, and only some settings.
-    "handler=Recorder, send=concurrent requests|late attempt|stream|command|schedule|SQS|SNS",
+    "handler=Recorder, send=concurrent requests|late attempt|stream|command|schedule|declared schedule|SQS|SNS",
     "handler=Recorder, option=dedup id|unique job|replace key",
     "handler=Recorder, queue=fair|partitioned|ordered partitions|no dedup window|SQS FIFO",
     "handler=Recorder, event=*",
-    "handler=Recorder, failure=lease compared with holds|lone attempt|redrive|edit|event hits dead letters",
+    "handler=Recorder, failure=lease compared with holds|lone attempt|redrive|retry_on|edit|event hits dead letters",
     "handler=Recorder, meanwhile=worker|waiting poll|waiting consumer|check|export + apply",
 ]
 

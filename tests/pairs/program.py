@@ -195,7 +195,7 @@ class Program:
         tried = self.folder / f"tried-{hashlib.sha256(fingerprint(body).encode()).hexdigest()}"
         if mode == "reject":
             tried.write_text(repr(key))
-            raise Rejected(SECRET)
+            raise self.final_error()
         if tried.exists():
             metadata["kept_key"] = tried.read_text() == repr(key)
         elif mode != "succeed":
@@ -207,6 +207,9 @@ class Program:
                 "fail": ValueError(SECRET),
             }[mode]
         self._record("job", {"body": fingerprint(body), **metadata})
+
+    def final_error(self) -> Exception:
+        return LookupError(SECRET) if self.rows["failure"] == "retry_on" else Rejected(SECRET)
 
     def calls(self, handler: str) -> list[Any]:
         return [json.loads(file.read_text()) for file in sorted(self.folder.glob(f"{handler}-*"))]
@@ -258,7 +261,7 @@ class Program:
                     return error
 
             if (self.folder / "mode").read_text() == "reject":
-                raise Rejected(SECRET)  # so the list is split
+                raise self.final_error()  # so the list is split
             entries = map(entry, bodies, deliveries)
             if lifespan is None:  # an unrelated row chooses the form, so that the second form needs no more scenarios
                 return list(entries)
@@ -285,6 +288,8 @@ class Program:
         first.__annotations__["return"] = self.body_type
         options = {"dead_letter_queue": self.dead, "backoff_seconds": 0.01, "concurrency": 2}
         options |= HANDLER[self.rows["handler"]]
+        if self.rows["failure"] == "retry_on":
+            options["retry_on"] = ValueError
         if self.is_watched:
             options["result_seconds"] = 60  # as in the row `results` of QUEUE
         function, kind = async_job if self.rows["handler"] == "async" else job, KINDS[self.rows["kinds"]]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from raftq import Refused
+from raftq.client.errors import failure_text
 from raftq.testing import Recorder
 from tests.pairs.events import LATE
 from tests.pairs.program import CODEC, SECRET, fingerprint
@@ -92,11 +93,15 @@ def _check_checkpoint(scenario: Scenario, call: dict[str, Any]) -> None:
 def _check_error_callbacks(scenario: Scenario) -> None:
     """Each rejected job is named once. The callbacks after a purge or a deletion name no job."""
     named = {tuple(failed) for failed in scenario.calls("error") if failed is not None}
-    were_copies = scenario.rows["failure"] in ("redrive", "edit") and scenario.rows["event"].endswith(
+    were_copies = scenario.rows["failure"] in ("redrive", "retry_on", "edit") and scenario.rows["event"].endswith(
         ("replay", "undo")
     )
     ids = [] if were_copies else scenario.rejected_ids  # a replay or an undo does not copy error callbacks
-    expect("failed jobs", named, {(scenario.queue, each, f"rejected: {SECRET}") for each in ids})
+    expect(
+        "failed jobs",
+        named,
+        {(scenario.queue, each, f"rejected: {failure_text(scenario.final_error())}") for each in ids},
+    )
 
 
 def _check_group_order(scenario: Scenario, handled: list[int]) -> None:

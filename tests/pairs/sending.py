@@ -16,6 +16,7 @@ import msgspec
 from raftq import AsyncClient, Enqueue, OutcomeUnknown, Schedule, outbox
 from raftq.client.connection.direct_connection import DirectConnection
 from raftq.client.connection.transport import AiohttpTransport, Exchange, Lost, Response
+from raftq.client.worker.schedules import DeclaredSchedules
 from raftq.outbox.schema import TABLE
 from raftq.testing import Recorder
 from tests.pairs import celery_tasks, services
@@ -205,6 +206,20 @@ def by_schedule(scenario: Scenario, numbers: list[int]) -> None:
         scenario.producer.run_schedule(scenario.name)
 
 
+def by_declared_schedule(scenario: Scenario, numbers: list[int]) -> None:
+    """Each message comes from a new release of the worker, which has changed the body."""
+
+    async def start(declared: DeclaredSchedules) -> None:
+        async with AsyncClient(**scenario.handler_arguments) as client:
+            await declared.define(client, [scenario.queue])
+
+    for n in numbers:
+        declared = DeclaredSchedules(scenario.worker._client)
+        declared.decorator(scenario.name, {"cron": "0 0 1 1 *"}, scenario.body(n), None)(scenario.job)
+        asyncio.run(start(declared))
+        scenario.receiver.run_schedule(scenario.name)
+
+
 def _aws_fields(scenario: Scenario, number: int, body_field: str) -> dict[str, Any]:
     body, options = scenario.body(number), scenario.options(number)
     fields: dict[str, Any] = {body_field: body if isinstance(body, str) else json_text(body)}
@@ -320,6 +335,7 @@ SEND = {
     "batch follow-up": Sender(by_batch, ("AsyncClient.batch",), 7000),
     "topic": Sender(by_topic, ("AsyncClient.publish",), knows_handler=False),
     "schedule": Sender(by_schedule, ("AsyncClient.define_schedule",), 45_000),
+    "declared schedule": Sender(by_declared_schedule, ("AsyncClient.define_schedule",), 45_000),
     "SQS": Sender(by_sqs, ("SQS send_message", "SQS send_message_batch"), 2**20, knows_handler=False),
     "SNS": Sender(by_sns, ("SNS publish", "SNS publish_batch"), 2**18, knows_handler=False),
     "SQLite outbox": Sender(by_sqlite_outbox, ("outbox.enqueue",)),

@@ -331,7 +331,7 @@ class BulkQueueRun:
                     "%s failed with %d messages, which are split: %s", handler.name, len(call), failure_text(error)
                 )
             return []
-        return self._settle(call, outcomes, record_outcomes(breaker, deliveries, outcomes))
+        return self._settle(call, outcomes, record_outcomes(breaker, deliveries, outcomes, handler.retries))
 
     def _settle(
         self, call: list[HeldMessage], outcomes: Sequence[Outcome], are_outages: list[bool]

@@ -27,11 +27,11 @@ from weakref import WeakKeyDictionary
 
 from raftq.client.client import AsyncClient
 from raftq.client.consuming.delivery import Delivery
-from raftq.client.errors import RaftqError, Refused, failure_text, is_rejection
+from raftq.client.errors import RaftqError, Refused, failure_text
 from raftq.client.log import Log
 from raftq.client.pauses import requested_pause_seconds
 from raftq.client.worker.delivery import Rejected
-from raftq.client.worker.failures.decision import RELEASE_SECONDS_MAX, release_seconds
+from raftq.client.worker.failures.decision import RELEASE_SECONDS_MAX, Retries, release_seconds
 
 #: The breaker opens when this many messages in a row fail at their first attempt.
 FAILURES_TO_OPEN = 5
@@ -61,6 +61,8 @@ LOG_INTERVAL_SECONDS = 10.0
 
 #: `expired`: the breaker was open for all of `circuit_breaker_seconds`. It has no effect until a success closes it.
 State = Literal["closed", "open", "expired"]
+
+_PLAIN_RETRIES = Retries()
 
 _log = Log("raftq.worker")
 
@@ -204,7 +206,7 @@ class CircuitBreaker:
             if len(self._first_failures) > RELEASED_MAX:
                 self._first_failures.popitem(last=False)
 
-    def after_job(self, delivery: Delivery, error: BaseException | None) -> bool:
+    def after_job(self, delivery: Delivery, error: BaseException | None, retries: Retries = _PLAIN_RETRIES) -> bool:
         """Record the outcome of a job. Return True if its message must be released instead of counting a failure.
 
         A handler that nacks, releases or rejects its message itself, or raises PauseQueue, has neither succeeded nor
@@ -219,7 +221,7 @@ class CircuitBreaker:
             return False
         if requested_pause_seconds(error):
             return False
-        is_rejected = is_rejection(error)
+        is_rejected = retries.rejects(error, delivery)
         if delivery.settling or delivery.lost or (is_rejected and not isinstance(error, LastAttemptFailed)):
             return False
         self._has_last_job_failed = True

@@ -6,11 +6,14 @@ tasks and the `Recorder` all follow `decide`.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, Literal, NamedTuple, Protocol
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, TypeAlias
 
 from raftq.client.errors import is_rejection
 from raftq.client.pauses import asks_for_group_pause, requested_pause_seconds
+
+if TYPE_CHECKING:
+    from raftq.client.worker.failures.retry_rule import RetryRule
 
 #: Maximum retry delay for a handler with `backoff_seconds`.
 BACKOFF_SECONDS_MAX = 3600.0
@@ -23,6 +26,8 @@ JITTER = 0.25
 #: doubles with each further delivery.
 RELEASE_SECONDS_MAX = 30.0
 
+#: Exception classes, or a function that returns whether an exception is worth a retry.
+RetryOn: TypeAlias = type[Exception] | tuple[type[Exception], ...] | Callable[[Any], bool]
 #: How a delivery has ended, for the metrics. `settled`: by the handler itself. `paused`: released by `PauseQueue`.
 DeliveryOutcome = Literal["acked", "nacked", "rejected", "released", "paused", "settled"]
 
@@ -36,6 +41,14 @@ class Retries(NamedTuple):
     #: The longest time that the circuit breaker stays open. While it is open, failures do not use up retries. None or
     #: 0: no breaker.
     circuit_breaker_seconds: float | None = None
+    #: The handler's `retry_on`. None: every exception but `Rejected` is retried.
+    rule: RetryRule | None = None
+
+    def rejects(self, error: BaseException, attempt: FailedAttempt) -> bool:
+        """Return whether a job's exception ends its message at once. A timeout may surface as any exception."""
+        if self.rule is None or attempt._has_timed_out:
+            return is_rejection(error)
+        return self.rule.rejects(error)
 
     def are_used_up(self, failures: int) -> bool:
         """Return whether the attempt that follows this many failures is the last."""
@@ -50,11 +63,12 @@ class Retries(NamedTuple):
 
 
 class FailedAttempt(Protocol):
-    """The counts of a message at the start of its job, as in `Delivery`."""
+    """The part of a `Delivery` that the decision reads. The counts are from the start of the job."""
 
     deliveries: int
     failures: int
     _release_seconds_max: float
+    _has_timed_out: bool
 
 
 class Decision(NamedTuple):
@@ -90,7 +104,7 @@ def decide(
         return _ACK
     if pause_seconds := requested_pause_seconds(error):
         return Decision("release", pause_seconds=pause_seconds, pause_group=asks_for_group_pause(error))
-    is_rejected = is_rejection(error)
+    is_rejected = retries.rejects(error, attempt)
     if is_outage and not is_rejected:
         return Decision("release", release_seconds(attempt))
     # Without a dead-letter queue, a reject would discard the message.

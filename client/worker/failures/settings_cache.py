@@ -21,6 +21,8 @@ class SettingsCache:
         self._settings: Mapping[str, Any] = {}
         #: The monotonic time at which `_settings` expire.
         self._until = 0.0
+        #: The result of the last successful read, however old. Empty before the first.
+        self.latest: Mapping[str, Any] = {}
         self._request: asyncio.Future[QueueState] | None = None
 
     async def read(self, client: AsyncClient, queue: str) -> QueueState:
@@ -29,7 +31,8 @@ class SettingsCache:
             self._request = asyncio.ensure_future(client.queue_settings(queue))
             # Retrieve the error even if all callers are cancelled, so that asyncio does not log it.
             self._request.add_done_callback(lambda done: done.cancelled() or done.exception())
-        return await shield(self._request)
+        self.latest = settings = await shield(self._request)
+        return settings
 
     async def cached(self, client: AsyncClient, queue: str) -> Mapping[str, Any]:
         """Return settings that are at most CACHE_SECONDS old. Empty if no node responds."""

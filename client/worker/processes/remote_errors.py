@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 from raftq.client.encoding.tracebacks import Frame, RemoteCause, from_first_own_frame, stacks_of
 from raftq.client.errors import one_line, text_of
+from raftq.client.worker.processes.messages import UnknownErrorClass
 from raftq.client.worker.processes.pickling import safe_pickle, safe_unpickle
 
 
@@ -120,11 +121,15 @@ class _Parts(NamedTuple):
     def substitute(self, classes: list[type[BaseException]]) -> BaseException:
         """Return an exception of a new class with the same name and text, which derives from the known classes."""
         namespace = {"__module__": self.module, "__qualname__": self.qualified_name, "__str__": lambda _: self.text}
+        own_class = safe_unpickle(self.classes[0])
         for start in range(len(classes)):
+            bases = classes[start:]
+            if bases[0] is not own_class:
+                bases.insert(bases.index(BaseException), UnknownErrorClass)
             with suppress(Exception):  # the class allows no subclass
-                if (error := self.rebuild(type(self.name, tuple(classes[start:]), namespace))) is not None:
+                if (error := self.rebuild(type(self.name, tuple(bases), namespace))) is not None:
                     return error
-        plain: type[Exception] = type(self.name, (Exception,), namespace)
+        plain: type[Exception] = type(self.name, (Exception, UnknownErrorClass), namespace)
         return plain(self.text)
 
 

@@ -113,7 +113,7 @@ def job(body, settle):
         return settle(action)
 
 
-def build(handler, client=None):
+def build(handler, client=None, retry_on=None):
     worker = Worker(client, retries=1, dead_letter_queue="dead")
     worker.place = WorkerLocation(__name__, "worker")
 
@@ -122,9 +122,13 @@ def build(handler, client=None):
 
     async def coroutine(body: list[str], delivery: Delivery) -> None:
         await asyncio.sleep(0)
+        if body == ["last attempt"]:
+            raise ConnectionError(delivery.is_last_attempt)
         await job(body, lambda action: settle(delivery, action))
 
     def plain(body: list[str], delivery: SyncDelivery) -> None:
+        if body == ["last attempt"]:
+            raise ConnectionError(delivery.is_last_attempt)
         job(body, lambda action: settle(delivery, action))
 
     def bulk(bodies: list[list[str]], deliveries: list[Delivery]) -> BulkResult:
@@ -136,7 +140,7 @@ def build(handler, client=None):
                 result.fail(body, error)
         return result
 
-    options = {"backoff_seconds": 0, "process": "process" in handler, "concurrency": 1}
+    options = {"backoff_seconds": 0, "process": "process" in handler, "concurrency": 1, "retry_on": retry_on}
     if "bulk" in handler:
         worker.bulk_handler(QUEUE, size=10, **options)(bulk)
     else:

@@ -35,6 +35,8 @@ HANDLER_OPTIONS = {
     "backoff_seconds": (None, [BACKOFF_SECONDS]),
     "timeout_seconds": ("hangs", [TIMEOUT_SECONDS]),
     "circuit_breaker_seconds": ("breaker", [60.0]),
+    "retry_on": ("retry-on", [OSError, lambda error: not isinstance(error, KeyError)]),
+    "dead_letter_queue": ("retry-on", ["dead"]),
     "prefetch": ("prefetch", [0, 10, 50]),
     "wait_seconds": ("wait", [0.5, 2.0]),
     "result_seconds": ("results", [86_400.0]),
@@ -80,7 +82,7 @@ SHAPES = {
 KINDS = {
     "flaky": "fails at its first attempt",
     "bad": "always fails",
-    "rejected": "raises Rejected",
+    "rejected": "raises Rejected, or with `retry-on` an exception that is not retried",
     "hangs": "times out at its first attempt",
     "slow": "takes longer than a short lease",
     "pauses": "pauses its queue once",

@@ -215,6 +215,6 @@ class Handler:
             message.has_paused = True
             return PauseQueue(plan.PAUSE_SECONDS, group=message.kind == "pauses-group")
         if message.kind == "rejected":
-            return Rejected("never")
+            return KeyError("never") if "retry-on" in self._world.features else Rejected("never")
         fails = message.kind in ("bad", "poison") or (message.kind == "flaky" and not delivery.failures)
         return OSError("failed") if fails or self._world.now < self._world.dependency_down_until else None

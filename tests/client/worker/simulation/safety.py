@@ -88,6 +88,10 @@ class Safety:
             # A message whose lease has expired gets an extra attempt.
             is_last = delivery.failures >= max(queue.options["retries"] + (delivery.nack_reason is None), 1)
             check(len(jobs) == 1 or not is_last, "last-attempt-in-a-list", message)
+            has_no_retry = delivery.failures >= queue.options["retries"]
+            check(has_no_retry or not delivery.is_last_attempt, "false-last-attempt", message)
+            if len(jobs) == 1 and not self._features & {"breaker", *plan.FAULTS}:
+                check(delivery.is_last_attempt == has_no_retry, "unannounced-last-attempt", message)
         if len(jobs) == 1:
             self.verdicts[jobs[0][1].receipt] = "started"
         try:
@@ -281,6 +285,8 @@ class Safety:
         ends_with_nack = "no-retries" in self._features
         check(message.count("nack") <= retries + ends_with_nack, "too-many-attempts", message)
         check(message.crashes <= retries + 2, "too-many-crashes", message)
+        if message.kind == "rejected" and not self._features & {"hangs", "poison", *plan.FAULTS}:
+            check(not message.count("nack"), "rejected-message-retried", message)
         if is_dead and message.kind not in ("rejected", "expires"):
             check(message.count("nack", "reject", None) > retries, "too-few-attempts", message)
         if is_dead and message.kind == "good":

@@ -1,0 +1,120 @@
+"""`find` yields all matches, and the actions on ids take any number of them."""
+
+import asyncio
+
+import pytest
+from msgspec import structs
+
+from raftq import Client, NewMessage, NotFound, Refused, Unavailable
+from raftq.client.operations import message_pages, messages
+from tests.client.fake_nodes import IMPATIENT
+
+
+@pytest.fixture(autouse=True)
+def small_pages(monkeypatch):
+    monkeypatch.setattr(message_pages, "PAGE_MESSAGES", 4)
+    monkeypatch.setattr(messages, "IDS_MAX", 5)
+
+
+async def fill(client, count=30, **options):
+    """Return the ids. Every third message is delayed, and every second one belongs to user 1."""
+    made = [
+        NewMessage(body=n, attributes={"user": n % 2}, priority=n % 4, delay_seconds=None if n % 3 else 3600, **options)
+        for n in range(count)
+    ]
+    return [(await client.enqueue("mails", [each])).messages[0].id for each in made]
+
+
+async def bodies(client, **conditions):
+    return sorted([message.body async for message in client.find("mails", **conditions)])
+
+
+@pytest.mark.parametrize("partitions", [None, 3])
+async def test_all_matches_of_all_states_pages_and_partitions_are_found_and_deleted(client, partitions):
+    await client.queue("mails").define(partitions=partitions)
+    await fill(client)
+    leased = {message.body for message in await client.lease("mails", max=4, lease_seconds=3600)}
+    assert await bodies(client, filter={"user": [1]}) == list(range(1, 30, 2))
+
+    ids = [message.id async for message in client.find("mails", filter={"user": [1]})]
+    results = await client.delete_messages("mails", ids)
+
+    assert [result.id for result in results] == ids
+    assert await bodies(client) == [n for n in range(30) if n % 2 == 0 or n in leased]
+
+
+async def test_a_state_narrows_the_search(client):
+    await fill(client)
+    assert await bodies(client, state="delayed") == list(range(0, 30, 3))
+
+
+async def test_a_search_ends_although_messages_keep_arriving(client):
+    await fill(client, 10)
+    found = [await client.queue("mails").enqueue("later") async for _ in client.find("mails")]
+    assert len(found) == 10
+
+
+async def test_a_search_misses_nothing_if_its_matches_are_deleted_on_the_way(client):
+    await fill(client)
+    async for message in client.find("mails"):
+        await client.delete_message("mails", message.id)
+    assert await bodies(client) == []
+
+
+async def test_a_search_ends_at_a_purge(client):
+    await fill(client)
+    search = client.find("mails")
+    await anext(search)
+    await client.queue("mails").purge()
+    await fill(client)
+    assert len([message async for message in search]) == message_pages.PAGE_MESSAGES - 1
+
+
+@pytest.mark.parametrize("condition", [{"text": ""}, {"filter": {}}, {"group": ""}, {"reason": ""}])
+async def test_an_empty_condition_is_refused_instead_of_matching_everything(client, condition):
+    await fill(client, 1)
+    with pytest.raises(ValueError, match="empty"):
+        await bodies(client, **condition)
+
+
+async def test_a_missing_queue_is_an_error(client):
+    with pytest.raises(NotFound):
+        await bodies(client)
+
+
+async def test_the_blocking_client_finds_and_changes_messages(node, client):
+    await fill(client)
+
+    def make_all_ready():
+        with Client(node.url, patience=IMPATIENT) as blocking:
+            delayed = (message.id for message in blocking.find("mails", state="delayed"))
+            return [result.status for result in blocking.make_ready("mails", delayed)]
+
+    assert await asyncio.to_thread(make_all_ready) == ["done"] * 10
+
+
+async def test_no_ids_are_no_error(client):
+    assert await client.redrive_messages("mails", [], request_id="r") == []
+
+
+async def test_a_node_with_a_lower_limit_gets_smaller_requests(node, client):
+    ids = await fill(client, 9)
+    node.limits = structs.replace(node.limits, lease_messages=2)
+    with pytest.raises(Refused, match="1 to 2 message ids"):
+        await client.delete_messages("mails", ids, request_id="mine")
+    assert [result.status for result in await client.delete_messages("mails", ids)] == ["done"] * 9
+
+
+async def test_an_error_half_way_says_what_was_done(client, monkeypatch):
+    ids = await fill(client, 12)
+    post = client._post
+
+    async def fail_third_request(path, body, kind):
+        if body["ids"] == ids[10:]:
+            raise Unavailable("no node")
+        return await post(path, body, kind)
+
+    monkeypatch.setattr(client, "_post", fail_third_request)
+    with pytest.raises(Unavailable, match="first 10 of 12 ids, and changed 10") as raised:
+        await client.delete_messages("mails", ids)
+    assert [result.id for result in raised.value.results] == ids[:10]
