@@ -156,3 +156,19 @@ def test_a_spike_does_not_flatten_the_rest_of_the_hour(page: Any, url: str) -> N
     page.goto(url)
     plot(page).locator(".peak", has_text="↑ 90K").wait_for()
     assert numbers(page)[-1] in ("8", "10")
+
+
+def test_the_overview_does_not_chart_dead_letters_as_ready(page: Any, url: str, client: Client) -> None:
+    client.queue("charted").define(dead_letter_queue="charted.dead")
+    client.queue("charted").enqueue(1)
+    client.reject("charted", [message.receipt for message in client.lease("charted")])
+    told(page, lambda ago: 7)
+
+    def respond(route: Any) -> None:
+        step, count = ROWS["1h"]
+        ready = [4 if "/charted.dead/" in route.request.url else 0] * count
+        route.fulfill(json={"ready": ready, "until_ms": int(time.time() * 1000), "step_seconds": step})
+
+    page.route("**/v1/queues/*/history?*", respond)
+    page.goto(url)
+    page.get_by_text("ready 3", exact=True).wait_for()

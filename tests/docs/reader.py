@@ -29,6 +29,7 @@ FAILING = {
     "Long jobs and checkpoints",
     "Stop a slow job",
     "Survive an outage",
+    "Report errors in a middleware",
 }
 #: For a page that only shows commands for the reader's own worker.
 _DEFAULT_TASKS = """from raftq import Worker

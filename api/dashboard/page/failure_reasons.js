@@ -56,7 +56,7 @@ const reasonTable = (queue, view, { origin = "", rowsMax = Infinity }) => {
     const more = response.more && h("p", { class: "quiet" }, `Only the ${response.newest ? "newest" : "first"} ${count(response.messages)} messages of ${queue} are counted. The buttons apply to the whole queue.`);
     if (!rows.length) return more || null;
 
-    const columns = { Messages: "number", Reason: "", From: "", "First failure": "", "Last failure": "", ...(may("admin", queue) && { Actions: "" }) };
+    const columns = { Messages: "number", Reason: "", From: "", "First failure": "when", "Last failure": "when", ...(may("admin", queue) && { Actions: "" }) };
     const table = scrollRegion("Reasons", simpleTable(columns, rows.map((item) => disableIfGone(row(item, response.more), stable.isGone(item)))));
     const hidden = response.reasons.slice(rowsMax).reduce((sum, item) => sum + item.count, 0);
     const unlisted = (response.unlisted ?? 0) + hidden;

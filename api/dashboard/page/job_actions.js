@@ -13,13 +13,14 @@ import { may } from "./permissions.js";
 const isAdmin = (queue) => may("admin", queue);
 const CALLBACKS = "Each job's error callback is sent, if it has one.";
 
-/** Action -> its button, its past participle, its route, who may use it, and its effect. A destructive action has a `word` that the user must type. */
+/** Action -> its title and its question, its past participle, its route, who may use it, and its effect. A destructive action has a `word` that the user must type. */
 const ACTIONS = {
-  run: { title: "Run now", button: "Run now", done: "made ready", route: "ready", mayAct: isAdmin, text: "The delays of these jobs end." },
-  redrive: { title: "Redrive", button: "Redrive", done: "redriven", route: "redrive", mayAct: isAdmin, text: "These dead letters return to their queues." },
-  delete: { title: "Delete", button: "Delete", done: "deleted", route: "delete", mayAct: isAdmin, word: "delete", text: `These jobs are removed, unless they are running by then. ${CALLBACKS}` },
+  run: { title: "Run now", question: "Run these jobs now?", done: "made ready", route: "ready", mayAct: isAdmin, text: "The delays of these jobs end." },
+  redrive: { title: "Redrive", question: "Redrive these jobs?", done: "redriven", route: "redrive", mayAct: isAdmin, text: "These dead letters return to their queues." },
+  delete: { title: "Delete", question: "Delete these jobs?", done: "deleted", route: "delete", mayAct: isAdmin, word: "delete", text: `These jobs are removed, unless they are running by then. ${CALLBACKS}` },
   cancel: {
     title: "Cancel",
+    question: "Cancel these jobs?",
     button: "Cancel the jobs",
     done: "cancelled",
     mayAct: (queue) => may("consume", queue) || may("cancel", queue),
@@ -127,7 +128,7 @@ export const runJobAction = async (action, find, handlerFilter) => {
     render(choices, groups.map(choice));
     render(notes, texts.filter(Boolean).map((text) => h("p", { class: "quiet" }, text)));
     showSummary();
-    return `${action.title}: these jobs?`;
+    return action.question;
   };
   const send = async (requests, progress) => {
     choices.disabled = true;
@@ -143,7 +144,7 @@ export const runJobAction = async (action, find, handlerFilter) => {
   await requestDialog({
     title: "Finding the jobs …",
     text: action.text,
-    button: action.button,
+    button: action.button ?? action.title,
     fields: [choices, summary, notes],
     name: action.word,
     buildRequest: () => requestsOf(action, chosen()),

@@ -26,8 +26,11 @@ const largeScreen = matchMedia("(min-width: 720px) and (min-height: 900px)");
 /** Whether the user has expanded or collapsed the charts. Null until then. */
 let wantsCharts = null;
 
-/** On a small screen, the charts give way to the messages of a queue that nobody works on, such as a dead-letter queue. */
-const showsCharts = (stats) => wantsCharts ?? (largeScreen.matches || !stats || !stats.ready || stats.totals.acked > 0);
+/** The charts give way to the reasons of dead letters, and on a small screen to the messages of any queue that nobody works on. */
+const showsCharts = (stats) => {
+  const isUnattended = stats?.ready > 0 && !stats.totals.acked;
+  return wantsCharts ?? (!isUnattended || (largeScreen.matches && !deadLetterSources(stats.name).length));
+};
 
 /** Say when the ready messages will be done, from the rates of the last seconds. */
 const backlogTrend = (stats) => {

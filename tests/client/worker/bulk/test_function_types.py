@@ -62,6 +62,32 @@ async def main() -> None:
     await embed.aenqueue_many([7])  # wrong
     store([Event("click")])  # wrong
 
+class ApiError(Exception):
+    status = 503
+
+@worker.schedule("nightly", cron="30 2 * * *", body="sales")
+@worker.handler("reports", retry_on=(ConnectionError, ApiError))
+def report(subject: str, delivery: Delivery) -> None:
+    assert_type(delivery.is_last_attempt, bool)
+
+def is_temporary(error: Exception) -> bool:
+    return True
+
+def plain() -> None: ...
+
+def declare_and_find(client: Client) -> None:
+    report.enqueue(7)  # wrong
+    worker.schedule("hourly", interval_seconds=3600)(store).enqueue(Event("click"))
+    worker.schedule("hourly", interval_seconds=3600)(plain)  # wrong
+    worker.schedule("hourly", interval_seconds="1h")  # wrong
+    worker.schedule("hourly", cron="@hourly", missed="all")  # wrong
+    worker.bulk_handler("rows", size=5, retry_on=is_temporary)
+    worker.handler("rows", retry_on=[ApiError])  # wrong
+    worker.handler("rows", retry_on=ApiError())  # wrong
+    client.delete_messages("events", (message.id for message in client.find("events", state="delayed")))
+    client.delete_messages("events", client.find("events"))  # wrong
+    client.find("events", state="dead")  # wrong
+
 def is_done(client: Client, handler: HandlerFunction[[int], None]) -> bool:
     client.list_jobs("dead")
     client.list_jobs("failed")  # wrong
