@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import pytest
+from kombu.exceptions import OperationalError
 
+from raftq import AsyncClient, OutcomeUnknown, Unavailable
 from raftq.celery.broker import Broker
 
 
@@ -34,3 +36,19 @@ def test_a_reused_task_id_is_sent_again(site):
     for _ in range(2):
         app.send_task("add", task_id="same")
     assert site.tasks() == ["add"] * 2
+
+
+@pytest.mark.parametrize("reconnects", [True, False])
+def test_the_error_of_a_task_that_may_be_stored_says_so_after_all_retries(site, monkeypatch, reconnects):
+    app = site.app()
+    app.send_task("add")
+    errors = [OutcomeUnknown("it may have happened or not")]
+
+    def fail(*_):
+        raise errors.pop() if errors else Unavailable("no node accepted the request")
+
+    monkeypatch.setattr(Broker, "publish", fail)
+    if not reconnects:
+        monkeypatch.setattr(AsyncClient, "read", fail)
+    with pytest.raises(OperationalError, match="may have happened"):
+        app.send_task("add", retry_policy={"max_retries": 2, "interval_start": 0, "interval_step": 0})

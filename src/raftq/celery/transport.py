@@ -15,7 +15,7 @@ from raftq.celery.broker import CONNECTION_ERRORS, broker_for
 from raftq.celery.channel import EXCHANGE_TYPES, Channel, Declarations
 from raftq.celery.inbox import Inbox
 from raftq.celery.settings import DEFAULT_PORT, read_settings
-from raftq.client.errors import Unavailable
+from raftq.client.errors import OutcomeUnknown, Unavailable
 
 #: Celery's event loop gets control back after this time. The pool `solo` runs a task during its delivery, and needs the
 #: loop to ack that task and to shut down.
@@ -56,7 +56,14 @@ class Transport(base.Transport):
             except TimeoutError:
                 raise Unavailable(f"no node responded within broker_connection_timeout, {seconds:g} s") from None
 
-        broker.run(check())
+        # kombu reconnects while it handles the error of a publish, and then reports only the error of this request.
+        handled = sys.exception()
+        try:
+            broker.run(check())
+        except Unavailable as error:
+            if isinstance(handled, OutcomeUnknown):
+                raise OutcomeUnknown(str(handled)) from error
+            raise
         return self
 
     def create_channel(self, _connection: Transport) -> Channel:
