@@ -1,7 +1,7 @@
 """The schedules that a worker declares with `Worker.schedule`, and defines when it starts.
 
-Invariant: nothing is deleted, and an unchanged schedule is not written. So no restart or rolling deployment can skip or
-double a tick, and a worker of an older release cannot remove what a newer one has declared.
+Invariant: nothing is deleted, and a schedule whose times are unchanged keeps its next tick. So no restart or rolling
+deployment can skip or double a tick, and a worker of an older release cannot remove what a newer one has declared.
 """
 
 from __future__ import annotations
@@ -32,8 +32,7 @@ from raftq.client.worker.worker_client import WorkerClient
 from raftq.common import cron_syntax
 from raftq.requests import SCHEDULE_FILE_ATTRIBUTE, DedupUntil, GenericSchedule
 
-#: The attribute of a declared schedule's message. Its value says whether a codec has encoded the body, which a client
-#: no longer sees once it has read the schedule.
+#: The attribute of a declared schedule's message.
 MARK: Final = "raftq_declared"
 
 _log = Log("raftq.worker")
@@ -51,9 +50,8 @@ class _Declaration(NamedTuple):
     #: The message is built late, because its `kind` depends on the handlers that are registered later.
     build_message: Callable[..., NextMessage]
 
-    def schedule(self, *, has_codec: bool) -> Schedule:
-        attributes = {MARK: "encoded" if has_codec else "plain"}
-        return Schedule(message=self.build_message(attributes=attributes), **self.fields)
+    def schedule(self) -> Schedule:
+        return Schedule(message=self.build_message(attributes={MARK: True}), **self.fields)
 
 
 class DeclaredSchedules:
@@ -79,7 +77,7 @@ class DeclaredSchedules:
                 raise ValueError(f"the worker already declares the schedule {name}: choose another name")
 
             declaration = _Declaration(function, target, fields, partial(target.message, body, dedup_until=dedup_until))
-            declaration.schedule(has_codec=False)  # raises if the body does not fit
+            declaration.schedule()  # raises if the body does not fit
             self._declarations[name] = declaration
             return function
 
@@ -100,7 +98,7 @@ class DeclaredSchedules:
         has_codec = self._worker_client.codec is not None
         for name, declaration in self._declarations.items():
             if declaration.target.queue in queues:
-                await _define_with_retries(client, name, declaration.schedule(has_codec=has_codec))
+                await _define_with_retries(client, name, declaration.schedule(), has_codec=has_codec)
 
     def is_undeclared(self, name: object, attributes: Mapping[str, Any]) -> bool:
         """Return whether a schedule whose message has these attributes came from a decorator that this worker lacks."""
@@ -157,10 +155,10 @@ def _has_time_zones() -> bool:
     return False
 
 
-async def _define_with_retries(client: AsyncClient, name: str, wanted: Schedule) -> None:
+async def _define_with_retries(client: AsyncClient, name: str, wanted: Schedule, *, has_codec: bool) -> None:
     while True:
         try:
-            await _define(client, name, wanted)
+            await _define(client, name, wanted, has_codec=has_codec)
         except (Unavailable, OutcomeUnknown, Refused) as error:
             is_from_proxy = is_foreign(error) and client._caller.has_reached_node
             if isinstance(error, Refused) and not isinstance(error, Busy) and not is_from_proxy:
@@ -176,12 +174,12 @@ def _explained(error: Refused, name: str, wanted: Schedule) -> Refused:
     if isinstance(error, Forbidden):
         detail = (
             f"the worker's token may not define the schedule {name}. It needs `admin` on {name}, and `produce` on "
-            f"{wanted.queue}. While the schedule is unchanged, `read` on {name} is enough"
+            f"{wanted.queue}. While the schedule is unchanged and no codec is used, `read` on {name} is enough"
         )
     return type(error)(error.status, error.fields | {"detail": detail})
 
 
-async def _define(client: AsyncClient, name: str, wanted: Schedule) -> None:
+async def _define(client: AsyncClient, name: str, wanted: Schedule, *, has_codec: bool) -> None:
     try:
         stored = await client.schedule(name)
     except NotFound as error:
@@ -201,9 +199,14 @@ async def _define(client: AsyncClient, name: str, wanted: Schedule) -> None:
     attributes: Any = stored["message"].get("attributes") or {}
     if owner := attributes.get(SCHEDULE_FILE_ATTRIBUTE):
         _log.warning("@worker.schedule leaves %s alone, because it belongs to the `raftq apply` file %r", name, owner)
-    elif changes := _differences(stored, wanted):
+        return
+
+    changes = _differences(stored, wanted)
+    # A decoded body does not tell which key has encrypted it, or whether any has.
+    if changes or has_codec:
         # A pause that was part of the stored definition would end if the new definition lacked it.
         await client.define_schedule(name, structs.replace(wanted, paused=stored["paused"]))
+    if changes:
         _log.info("changed the schedule %s: %s", name, ", ".join(changes))
 
 

@@ -175,20 +175,32 @@ async def test_raftq_check_warns_of_a_schedule_without_its_decorator(client, fie
     assert ("raftq schedules delete nightly" in repr(report.findings)) == (not fields)
 
 
-class Reversing:
+class Keys:
+    """Encodes with the first key, and decodes with any."""
+
+    def __init__(self, *keys):
+        self.keys = keys
+
     def encode(self, data):
-        return data[::-1]
+        return self.keys[0] + data
 
-    decode = encode
+    def decode(self, data):
+        return next(data.removeprefix(key) for key in self.keys if data.startswith(key))
 
 
-async def test_a_new_codec_encodes_the_body_and_is_no_change_at_the_next_start(node, client):
+async def test_each_start_encodes_the_body_with_the_current_key_and_keeps_the_next_tick(node, client):
     await drain(program(client, **NIGHTLY))
-    for _ in range(2):
-        async with AsyncClient(node.url, codec=Reversing(), patience=IMPATIENT) as encoding:
+    first = await client.schedule("nightly")
+    for keys in [(b"old",), (b"new", b"old")]:
+        async with AsyncClient(node.url, codec=Keys(*keys), patience=IMPATIENT) as encoding:
             await drain(program(encoding, **NIGHTLY))
     assert (await client.schedule("nightly"))["message"]["body"] != "sales"
-    assert sum(isinstance(each, commands.DefineSchedule) for each in node.replica.applied) == 2
+
+    async with AsyncClient(node.url, codec=Keys(b"new"), patience=IMPATIENT) as rotated:
+        assert await rotated.schedule("nightly") == first
+
+    await drain(program(client, **NIGHTLY))
+    assert await client.schedule("nightly") == first
 
 
 async def test_a_worker_whose_token_is_refused_says_what_it_needs():
