@@ -62,8 +62,6 @@ LOG_INTERVAL_SECONDS = 10.0
 #: `expired`: the breaker was open for all of `circuit_breaker_seconds`. It has no effect until a success closes it.
 State = Literal["closed", "open", "expired"]
 
-_PLAIN_RETRIES = Retries()
-
 _log = Log("raftq.worker")
 
 
@@ -206,7 +204,7 @@ class CircuitBreaker:
             if len(self._first_failures) > RELEASED_MAX:
                 self._first_failures.popitem(last=False)
 
-    def after_job(self, delivery: Delivery, error: BaseException | None, retries: Retries = _PLAIN_RETRIES) -> bool:
+    def after_job(self, delivery: Delivery, error: BaseException | None, retries: Retries) -> bool:
         """Record the outcome of a job. Return True if its message must be released instead of counting a failure.
 
         A handler that nacks, releases or rejects its message itself, or raises PauseQueue, has neither succeeded nor

@@ -5,10 +5,11 @@ from collections import Counter
 
 import pytest
 
-from raftq import Delivery, PauseQueue, Rejected, SyncDelivery, Unavailable, Worker
+from raftq import AsyncClient, Delivery, PauseQueue, Rejected, SyncDelivery, Unavailable, Worker
 from raftq.client.encoding.codec import CodecFailure
 from raftq.client.worker.processes.messages import JobCrashed
 from raftq.testing import Recorder
+from tests.client.fake_nodes import IMPATIENT, FaultyTransport
 from tests.client.worker.failures import error_program
 from tests.client.worker.failures.error_program import ERRORS, QUEUE, ApiError
 from tests.client.worker.helpers import enqueued
@@ -239,3 +240,21 @@ def test_the_recorder_follows_retry_on_and_announces_the_last_attempt(is_bulk):
         handler.enqueue_many(["unlisted", "listed"])
         recorder.work(worker, follow_failures=True)
     assert seen == [("unlisted", False), ("listed", False), ("listed", True)]
+
+
+async def test_the_handlers_of_a_queue_share_the_read_of_its_settings(node):
+    async def count_reads(queue, handlers):
+        requests = []
+        transport = FaultyTransport(lambda exchange: requests.append((exchange.method, exchange.url.split("?")[0])))
+        async with AsyncClient(node.url, transport=transport, patience=IMPATIENT) as client:
+            worker = Worker(client)
+            for number in range(handlers):
+
+                @worker.handler(queue, kind=f"kind-{number}")
+                async def job(body: int, delivery: Delivery) -> None: ...
+
+            await client.queue(queue).enqueue(1, attributes={"kind": "kind-0"})
+            await drain(worker)
+        return requests.count(("GET", f"{node.url}/v1/queues/{queue}"))
+
+    assert 0 < await count_reads("one", 1) == await count_reads("many", 20)
