@@ -52,3 +52,16 @@ def test_the_error_of_a_task_that_may_be_stored_says_so_after_all_retries(site, 
         monkeypatch.setattr(AsyncClient, "read", fail)
     with pytest.raises(OperationalError, match="may have happened"):
         app.send_task("add", retry_policy={"max_retries": 2, "interval_start": 0, "interval_step": 0})
+
+
+def test_the_refusal_of_a_retry_says_that_the_task_may_be_stored(site, monkeypatch):
+    app = site.app()
+    app.send_task("add")
+    errors = [OperationalError("the disk is full"), OutcomeUnknown("it may have happened or not")]
+
+    def fail(*_):
+        raise errors.pop()
+
+    monkeypatch.setattr(Broker, "publish", fail)
+    with pytest.raises(OperationalError, match=r"(?s)the disk is full.*may have happened"):
+        app.send_task("add", retry_policy={"max_retries": 2, "interval_start": 0, "interval_step": 0})
