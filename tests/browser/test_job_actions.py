@@ -85,7 +85,7 @@ def test_stories_the_dead_letters_of_one_handler_leave_a_shared_queue_alone(page
         confirm(page, "Redrive")
         see(page, "400 jobs were redriven.")
         shoot(page, "jobs-result")
-        while len(done) < 400:
+        while next(client.find(mails), None):
             page.wait_for_timeout(50)
 
     assert done == [(send, n) for n in range(400)]
@@ -215,3 +215,28 @@ def test_redrive_is_in_view_however_long_the_history_of_a_dead_letter_is(page, u
     shoot(page, "panel")
     box = page.locator(".panel").get_by_role("button", name="Redrive").bounding_box()
     assert box["y"] + box["height"] < 400
+
+
+def test_a_filter_that_finds_several_handlers_and_names_none_chooses_none(page, url, client):
+    bury(client, "typed", "typed.dead", "TypedMail", 4)
+    bury(client, "typed", "typed.dead", "TypedInvoice", 2)
+    open_jobs(page, url, state="dead", handler="Typed")
+    press(page, "Redrive: all matching")
+    see(page, "0 jobs will be redriven.")
+
+    page.get_by_role("dialog").get_by_label("TypedMail").check()
+    confirm(page, "Redrive")
+    see(page, "4 jobs were redriven.")
+    assert handlers_in(client, "typed.dead") == {"TypedInvoice": 2}
+
+
+def test_the_reasons_of_a_partitioned_queue_include_its_dead_letters(page, url, client):
+    client.queue("parted").define(partitions=2, dead_letter_queue="parted.dead")
+    for number in range(4):
+        client.queue("parted").enqueue(number)
+    while messages := client.lease("parted", max=4):
+        client.reject("parted", [message.receipt for message in messages], reason="no such user")
+
+    page.goto(f"{url}/#/queues/parted/reasons")
+    see(page, "no such user")
+    see(page, "Redrive 4")

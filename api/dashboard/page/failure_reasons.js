@@ -53,7 +53,7 @@ const reasonTable = (queue, view, { origin = "", rowsMax = Infinity }) => {
   return async () => {
     const response = await get(withFilter(path`v1/queues/${queue}/reasons`, { origin }));
     const rows = stable.stabilize(response.reasons.slice(0, rowsMax));
-    const more = response.more && h("p", { class: "quiet" }, `Only the ${response.newest ? "newest" : "first"} ${count(response.messages)} messages of ${queue} are counted. The buttons apply to the whole queue.`);
+    const more = response.more && h("p", { class: "quiet" }, `Only the ${response.newest ? "newest" : "first"} ${count(response.messages)} messages of ${queue} are counted. The buttons also apply to the messages that are not counted.`);
     if (!rows.length) return more || null;
 
     const columns = { Messages: "number", Reason: "", From: "", "First failure": "when", "Last failure": "when", ...(may("admin", queue) && { Actions: "" }) };
@@ -70,8 +70,7 @@ export const reasons = (queue, { origin = "" }) => {
   const readOwn = reasonTable(queue, () => tab, { origin });
   /** Name of a dead-letter queue -> its `reasonTable`. */
   const deadTables = new Map();
-  const readDead = async () => {
-    const { dead_letter_queue: dlq } = await get(path`v1/queues/${queue}`);
+  const readDead = async (dlq) => {
     if (!dlq) return null;
     if (!may("read", dlq)) return h("p", { class: "quiet" }, `The token may not read its dead letters, which are in ${dlq}.`);
 
@@ -80,7 +79,9 @@ export const reasons = (queue, { origin = "" }) => {
     return table && h("section", { "data-key": "dead" }, h("h2", {}, "Its dead letters, in ", h("a", { href: withFilter(urlOf("queues", dlq), { origin: queue }) }, dlq)), table);
   };
   const tab = polled(async () => {
-    const [own, dead] = await Promise.all([readOwn(), !origin && readDead()]);
+    const settings = await get(path`v1/queues/${queue}`);
+    const partitionsNote = h("p", { class: "quiet" }, "The reasons of its retries are on the pages of its partitions.");
+    const [own, dead] = await Promise.all([settings.partitions ? partitionsNote : readOwn(), !origin && readDead(settings.dead_letter_queue)]);
     const scope = origin && h("p", {}, `Only the dead letters of ${origin}. `, h("a", { href: urlOf("queues", queue, "reasons") }, "Show all"));
     const none = !own && !dead && h("p", { class: "quiet" }, "No message here has failed with a reason.");
     return [scope, h("div", {}, own), dead, none];

@@ -47,12 +47,12 @@ export const actionsFor = (state, jobs) => (ACTIONS_OF_STATE[state] ?? []).map((
 /** A dead letter is stored in the dead-letter queue, but the user knows it by its origin. */
 const shownQueue = (job) => job.origin ?? job.queue;
 
-/** Return `{queue, handler, jobs, isChosen}` for each queue and handler. The filter matches parts of names, so a whole name excludes the other handlers. */
+/** Return `{queue, handler, jobs, isChosen}` for each queue and handler. The filter also matches parts of names, and the names of functions. If it has found several handlers, only the one that it names exactly is chosen. */
 const toGroups = (jobs, handlerFilter) => {
   const isNamed = (job) => job.handler?.toLowerCase() === handlerFilter.toLowerCase();
-  const hasWholeName = jobs.some(isNamed);
+  const isAmbiguous = handlerFilter !== "" && new Set(jobs.map((job) => job.handler)).size > 1;
   const byKey = Map.groupBy(jobs, (job) => `${shownQueue(job)} ${job.handler ?? ""}`);
-  const toGroup = (members) => ({ queue: shownQueue(members[0]), handler: members[0].handler, jobs: members, isChosen: !hasWholeName || isNamed(members[0]) });
+  const toGroup = (members) => ({ queue: shownQueue(members[0]), handler: members[0].handler, jobs: members, isChosen: !isAmbiguous || isNamed(members[0]) });
   return [...byKey.values()].map(toGroup).sort((a, b) => b.jobs.length - a.jobs.length);
 };
 
