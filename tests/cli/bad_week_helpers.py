@@ -75,7 +75,7 @@ class BadWeek:
         self.held = set()
         #: The messages that may have a second identity, from a move, `--again` or another cluster.
         self.renamed = set()
-        #: The messages of which a copy has given up its key, because the original was there too.
+        #: The messages that have given up their key for a reason: the queue had them twice, or had a newer one too.
         self.keyless = set()
         self.story = []
 
@@ -94,6 +94,8 @@ class BadWeek:
             await self._do(self.random.choice([self.purge, self.delete]))
             if self.random.random() < 0.5:  # the operator restores, and then sees that the archive has more
                 await self._do(self.restore, self.purge, self.undo_oldest)
+            if self.random.random() < 0.3:
+                await self._do(self.purge_newer_messages, self.undo_latest, self.undo_latest)
             await self._days(5)
             while self.purges:
                 await self._do(self.undo)
@@ -179,6 +181,14 @@ class BadWeek:
         await self.site.client.move_messages("jobs", to="aside")
         await self.site.client.move_messages("aside", to="jobs")
 
+    async def purge_newer_messages(self):
+        """The queue ends with messages that no copy may replace, and that are older than those of two purges."""
+        await self.produce()
+        self.renamed |= set(self._present())
+        await self.site.client.move_messages("jobs", to="aside")
+        await self._do(self.produce, self.purge, self.produce, self.purge)
+        await self.site.client.move_messages("aside", to="jobs")
+
     async def back_up(self):
         tables = self.site.cluster.members[0].copy_of_tables()
         self.backups.append(Backup(self.cluster, self.site.replica.index, tables, self._present()))
@@ -202,6 +212,9 @@ class BadWeek:
 
     async def undo_oldest(self):
         await self.undo(min)
+
+    async def undo_latest(self):
+        await self.undo(max)
 
     async def undo(self, choose=None):
         if self.purges:
@@ -317,15 +330,17 @@ class BadWeek:
             if body in source and body not in self.renamed:
                 assert count + (body in self.copied or body in before) == 1, f"{body} is doubled: {ended}"
         if "fail_over" not in self.story:  # all times are from one clock
-            holders = [_body(copy) for copy in self.site.copy("jobs").messages if copy.replace_key is not None]
-            outdated = [body for body in present - live if self._is_superseded(body, set(holders) & set(before))]
+            holders = {_body(copy) for copy in self.site.copy("jobs").messages if copy.replace_key is not None}
+            successors = (holders | (set(present) - self.keyless)) & set(before)
+            outdated = [body for body in present - live if self._is_superseded(body, successors)]
             assert set(outdated) <= self.keyless, f"{outdated} run after their successors: {ended}"
         if "queues" not in ended.json:  # --stranded prints no total of earlier runs
             totals = "messages", "enqueued", "restored_before", "still_present"
             reported = sum(ended.json.get(name, 0) for name in totals)
             assert reported + counts["repeated"] + counts["replaced"] + counts["duplicate"] == source.total(), ended
         self.copied |= set(present - live) | (self.held - set(live))
-        self.keyless |= {_body(copy) for copy in self.site.copy("jobs").messages if copy.replace_key is None}
+        keyless = {_body(copy) for copy in self.site.copy("jobs").messages if copy.replace_key is None}
+        self.keyless |= {body for body in keyless if present[body] > 1 or self._is_superseded(body, self.held)}
 
     def _is_superseded(self, body, others):
         key = self.sent[body].replace_key

@@ -202,7 +202,16 @@ def test_a_repair_replaces_only_a_copy_that_is_known_to_be_from_its_source(drive
     repair(driver, 3, at_ms, key="same source")
     keys = "sent", "unmarked", "other source", "same source"
     outcomes = [repair(driver, 4 + at, at_ms + 1, key=key, is_restore=is_restore) for at, key in enumerate(keys)]
-    assert (outcomes, len(exported(driver))) == ([WITHOUT_KEY, WITHOUT_KEY, WITHOUT_KEY, 0], 7)
+    assert (outcomes, [each.replace_key for each in exported(driver)]) == ([0] * 4, [None, None, None, *keys])
+
+
+def test_a_leased_message_that_has_passed_its_key_to_a_copy_is_not_superseded(driver):
+    at_ms = send(driver, key="k")
+    driver.lease()
+    repair(driver, 1, at_ms + 2, key="k")
+    assert repair(driver, 2, at_ms + 1, key="k") == REPLACED
+    send(driver, key="k")
+    assert [(each.replace_key, each.obsolete) for each in exported(driver)] == [(None, None), ("k", None)]
 
 
 @pytest.mark.parametrize("is_purged", [False, True])

@@ -38,6 +38,9 @@ class CopyRules(RuleBasedStateMachine):
             event = random.choice([None, c.PurgeQueue(queue), c.MoveMessages(other, queue), c.Lease(queue, 2)])
             if event is not None:
                 self.do(event)
+            if (stored := self._stored()) and random.random() < 0.3:
+                holder, message = random.choice(stored)
+                self.do(c.CancelMessage(holder.key, holder.number, message.priority, message.number))
             indexes = random.sample(range(3), 3)
             origins = [self._origin(random) for _ in indexes]
             kind = random.choice([c.EnqueueCopies, c.EnqueuePlainCopies, *[c.EnqueueRepair] * 4])
@@ -49,10 +52,12 @@ class CopyRules(RuleBasedStateMachine):
             self.do(command)
             request = None
 
+    def _stored(self: Any) -> list[tuple[Any, Any]]:
+        return [(queue, message) for queue in self.model.queues.values() for message in queue.messages]
+
     def _original(self: Any, random: Random) -> c.Original:
         original = c.Original(self.clocks.wall_ms + random.choice([0, 500, 10**9, 10**9]))
-        stored = [(queue, message) for queue in self.model.queues.values() for message in queue.messages]
-        if stored and random.random() < 0.3:
+        if (stored := self._stored()) and random.random() < 0.3:
             queue, message = random.choice(stored)
             original.position = queue.number, message.priority, message.number
             original.stored_ms = message.enqueued_at_ms + random.choice([0, 0, 1])

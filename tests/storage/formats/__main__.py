@@ -282,7 +282,7 @@ class Story:
         await self._do(commands.MoveMessages(name, "default/repaired-moved"))
 
     async def _repairs(self) -> None:
-        """A copy that replaces an older copy from its source, and a copy from another source that stays beside it."""
+        """A copy that replaces an older copy from its source, and a copy from another source that takes its key."""
         name = "default/restored"
         part = msgspec.structs.replace(_part("copy"), replace_keys=["price"], dedup_ids=["order"])
         await self._do(DefineQueue(name, QueueSettings()))

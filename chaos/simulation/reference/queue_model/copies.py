@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from raftq.chaos.simulation.reference.queue_model import enqueue
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.refusals import UNKNOWN_QUEUE
-from raftq.chaos.simulation.reference.queue_state import Queue, ReceivedCopy, split_into_singles
+from raftq.chaos.simulation.reference.queue_state import Message, Queue, ReceivedCopy, split_into_singles
 from raftq.queues import message_format
 from raftq.queues.commands import EnqueueCopies, EnqueuePart, EnqueueRepair, Origin, Original
 from raftq.queues.features import copy_records
@@ -29,6 +29,8 @@ class _Copy:
     position: tuple[int, int]
     outcome: int = 0
     is_known: bool = False
+    #: True if the older message with the copy's replace key stays, and loses that key.
+    takes_key: bool = False
     #: These three are set only for an `EnqueueRepair`.
     original: Original | None = None
     source: str | None = None
@@ -69,7 +71,7 @@ def enqueue_copies(model: ModelState, meta: Meta, command: EnqueueCopies) -> Rep
                 copy.original = command.originals[index]
                 copy.source = command.source
                 copy.is_restore = command.is_restore
-            copy.outcome = _decide(model, copy, copies)
+            copy.outcome = _decide(model, copy, copies, command.queue)
             copies.append(copy)
         needed = [copy.part for copy in copies if copy.queue is queue and copy.is_needed]
         if refusal := enqueue.check_limits(model, needed, queue):
@@ -90,7 +92,7 @@ def _received(queue: Queue) -> list[ReceivedCopy]:
     return [item for item in queue.copies if queue.now_ms < item.at_ms + copy_records.KEEP_MS]
 
 
-def _decide(model: ModelState, copy: _Copy, earlier: list[_Copy]) -> int:
+def _decide(model: ModelState, copy: _Copy, earlier: list[_Copy], target: str) -> int:
     """Return the outcome, and take away the key and the id that the copy cannot keep."""
     queue = copy.queue
     part = copy.part
@@ -101,7 +103,7 @@ def _decide(model: ModelState, copy: _Copy, earlier: list[_Copy]) -> int:
     if recorded is not None and not (copy.is_restore and recorded == DUPLICATE):
         copy.is_known = True
         return recorded if recorded in (REPLACED, DUPLICATE) else REPEATED
-    if copy.is_restore and _has_original(copy):
+    if copy.is_restore and _has_original(model, copy, target):
         return PRESENT
 
     before = [other for other in earlier if other.queue is queue and other.is_needed]
@@ -128,7 +130,7 @@ def _decide(model: ModelState, copy: _Copy, earlier: list[_Copy]) -> int:
         holder = enqueue.find_duplicate(model, queue, dedup_id)
         [data] = message_format.unpack(part.blob)
         is_holder_lost = (
-            holder is not None and copy.is_restore and all(one.number != holder[1] for one in queue.messages)
+            holder is not None and copy.is_restore and all(one.number != holder[1] for one in _pending(model, queue))
         )
         always_stays = dedup_id.startswith(HELD_PREFIX) or message_format.has_signal(data) or is_holder_lost
         if holder is not None and not always_stays and _is_repetition(queue, dedup_id, first_ms):
@@ -139,16 +141,29 @@ def _decide(model: ModelState, copy: _Copy, earlier: list[_Copy]) -> int:
         if holder is not None or has_expired or any(other.part.dedup_ids == [dedup_id] for other in before):
             part.dedup_ids = None
             outcome += WITHOUT_ID
-    if rivals and (lead_ms == 0 or copy.source not in (None, rival_sources[-1])):
+    if rivals and lead_ms == 0:
         part.replace_keys = None
         outcome += WITHOUT_KEY
+    elif rivals:
+        copy.takes_key = copy.source not in (None, rival_sources[-1])
     return outcome
 
 
-def _has_original(copy: _Copy) -> bool:
+def _pending(model: ModelState, queue: Queue) -> list[Message]:
+    """Return the messages that were neither cancelled nor replaced."""
+    unmarked = [one for one in queue.messages if not one.cancelled and not one.superseded]
+    return [one for one in unmarked if model.batches.cancelled_by(one.part) is None]
+
+
+def _has_original(model: ModelState, copy: _Copy, target: str) -> bool:
     assert copy.original is not None
-    queue = copy.queue
-    stored = [((queue.number, one.priority, one.number), one.enqueued_at_ms) for one in queue.messages]
+    whole = model.partitioned.get(target)
+    queues = [copy.queue] if whole is None else [model.queues[key] for key in whole.keys]
+    stored = [
+        ((queue.number, one.priority, one.number), one.enqueued_at_ms)
+        for queue in queues
+        for one in _pending(model, queue)
+    ]
     return (copy.original.position, copy.original.stored_ms) in stored
 
 
@@ -171,6 +186,9 @@ def _apply(model: ModelState, meta: Meta, copy: _Copy) -> None:
     received = ReceivedCopy(copy.origin.identity, copy.first[1], meta.wall_ms, copy.outcome, number, copy.source)
     queue.copies.append(received)
     queue.counts["duplicates"] += copy.outcome == DUPLICATE
+    for message in queue.messages if copy.takes_key else ():
+        if [message.replace_key] == copy.part.replace_keys and not message.superseded:
+            message.replace_key = None
     if number is not None:
         enqueue.store_messages(model, meta, [copy.part], queue)
         queue.messages[-1].first = copy.first
