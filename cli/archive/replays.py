@@ -23,11 +23,12 @@ from raftq.cli.common.output import echo
 from raftq.cli.common.progress import progress_bar
 from raftq.cli.common.suggested_commands import complete_commands, suggest
 from raftq.cli.common.table_output import format_seconds, format_utc
-from raftq.client.errors import NotFound
+from raftq.client.errors import NotFound, Refused
 from raftq.node.exit_codes import Exit, Fatal
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
+    from raftq.client.operations.archive import ArchivedPurge
     from raftq.client.operations.replays import RunProgress, UndoProgress
 
 P = TypeVar("P", bound="RunProgress")
@@ -167,6 +168,7 @@ def undelete(queue: str, yes: bool, dry_run: bool, **options: Any) -> None:
     event = f"the {'purge' if purge.kind == 'purged' else 'deletion'} of {queue} at {format_utc(purge.at_ms)}"
     place = f" in {plan.to}" if plan.to else ""
     _warn(plan)
+    _name_previous_purge(queue, plan)
     advice = _advice_for_undo(queue, plan)
     if plan.done:
         line = f"{event} was undone before, with {format_count(plan.enqueued)}{place}: to repeat it, add --again"
@@ -197,6 +199,34 @@ def undelete(queue: str, yes: bool, dry_run: bool, **options: Any) -> None:
 def _warn(plan: RunProgress) -> None:
     for warning in plan.warnings:
         echo(complete_commands(warning), err=True)
+
+
+def _name_previous_purge(queue: str, plan: UndoProgress) -> None:
+    """Nodes up to 0.11.0 name no earlier purge in their warnings."""
+    if any("--purge" in warning for warning in plan.warnings):
+        return
+
+    previous = call_cluster(lambda client: _previous_purge(client, queue, plan.purge.id))
+    if previous is not None:
+        kind = "purge" if previous.kind == "purged" else "deletion"
+        removed = f"{format_count(previous.messages)} of {queue} at {format_utc(previous.at_ms)}"
+        command = suggest("queues undelete", queue, purge=previous.id)
+        echo(f"An earlier {kind} removed {removed}. To undo it: {command}", err=True)
+
+
+async def _previous_purge(client: AsyncClient, queue: str, purge_id: int) -> ArchivedPurge | None:
+    """Return the last earlier purge whose messages the archive has kept, unless it was undone."""
+    purges = (await client.archived_purges(queue)).purges
+    kept = [purge for purge in purges if purge.messages and purge.state not in ("no-bodies", "too-large")]
+    previous = next((purge for purge in kept if purge.id < purge_id), None)
+    if previous is None:
+        return None
+
+    try:
+        plan = await client.undelete_queue(queue, purge_id=previous.id, dry_run=True, partial=True)
+    except Refused:  # the undo needs another option, which its refusal names
+        return previous
+    return None if plan.done else previous
 
 
 def _advice_for_undo(queue: str, plan: UndoProgress) -> dict[str, str]:
