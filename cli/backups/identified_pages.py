@@ -41,11 +41,15 @@ class Provenance(NamedTuple):
     queue: str
     #: The uuids of the data folders of the cluster's members.
     folders: Sequence[str] = ()
+    #: The numbers of the restored queue or partitions, with which the ids of their messages begin.
+    numbers: frozenset[int] = frozenset()
 
     @classmethod
     def of(cls, content_id: str, head: SnapshotHead, view: View, key: str) -> Provenance:
         folders = membership.decode_base(head.membership)[1].folders() if head.membership else []
-        return cls(content_id, head.cluster_id, view.own_clock, view.names(key)[-1], folders)
+        keys = [f"{key}.{index}" for index in range(view.partitions(key) or 0)] or [key]
+        numbers = frozenset(map(view.number_of, keys))
+        return cls(content_id, head.cluster_id, view.own_clock, view.names(key)[-1], folders, numbers)
 
     def clock_name(self, clock: int) -> str:
         """Return the name of one of the cluster's clocks in other clusters. Its id alone may not be unique."""
@@ -68,21 +72,28 @@ class IdentifiedPages:
         """Whether the requests name the kind of repair, without which the nodes apply the rule of 0.11.0."""
         return self._state.takes_repair is True
 
+    @property
+    def is_own_backup(self) -> bool:
+        """Whether the backup is known to be of the target's cluster."""
+        return self._scope == self._state.cluster_id
+
+    @property
+    def _scope(self) -> str:
+        return self._state.scope or self._provenance.cluster_id
+
     def fields(self, copy: MessageCopy) -> dict[str, Any]:
         source = self._provenance
         salt = self._state.salt or ""
         first = copy.first_enqueue(source.clock)
-        scope = self._state.scope or source.cluster_id
-        is_own_backup = scope == self._state.cluster_id
-        if isinstance(first.clock, int) and not is_own_backup:
+        if isinstance(first.clock, int) and not self.is_own_backup:
             first = FirstEnqueue(source.clock_name(first.clock), first.at_ms)
-        identity = copy_identities.of_copy(copy, scope, source.queue, salt)
+        identity = copy_identities.of_copy(copy, self._scope, source.queue, salt)
         fields = identified_fields(copy, time.time() * 1000, identity, first, is_again=bool(salt))
         if not self.is_marked:
             return fields
 
         fields["dedup_expires_at_ms"] = copy.dedup_expires_ms
-        if is_own_backup and not salt:
+        if self.is_own_backup and not salt:
             message = copy.message
             fields["original_id"] = identifiers.message_id(copy.queue_number, message.priority, message.number)
             fields["original_enqueued_at_ms"] = message.enqueued_at_ms

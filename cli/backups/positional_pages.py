@@ -49,8 +49,9 @@ class PositionalPages:
     is_stranded: bool
     #: The statistics of the target before the restore, or None if the restore has created it.
     stats: Mapping[str, Any] | None
-    #: See `IdentifiedPages.is_marked`.
+    #: See `IdentifiedPages`.
     is_marked: ClassVar[bool] = False
+    is_own_backup: ClassVar[bool] = False
 
     def __post_init__(self) -> None:
         stats = self.stats

@@ -4,12 +4,17 @@
 
 from __future__ import annotations
 
+import itertools
+from types import SimpleNamespace
+
 import msgspec
 import pytest
 
 from raftq import NewMessage
+from raftq.api import queue_copy
 from raftq.api.archive import restores
 from raftq.api.http.request_schemas import Schema
+from raftq.cli.backups import identified_pages
 from raftq.queues import message_format, versions
 from raftq.replication.commands import SetVersion
 from tests.api.archive.conftest import cluster  # noqa: F401 - a fixture
@@ -192,3 +197,113 @@ async def test_a_marked_request_needs_its_source_and_the_upgrade_of_all_nodes(si
     request = {"messages": [{"body": 1}], "repair": "restore"}
     assert (await site.cluster.client("POST", "/v1/queues/jobs/copies", request)).status == 422
     assert (await site.cluster.client("POST", "/v1/queues/jobs/copies", request | {"source": "jobs"})).status == status
+
+
+async def purge_values(site, *values):
+    """Send each value of one replace key, and purge it. Return the options that select the purges, latest first."""
+    for value in values:
+        await send(site, value, replace_key="price")
+        site.replica.later(1)
+        await site.cause_need_for("undo of a purge")
+    return [f"--purge={purge.id}" for purge in (await site.client.archived_purges("jobs")).purges]
+
+
+@pytest.mark.parametrize("target", ["jobs", "other"])
+@pytest.mark.parametrize("is_latest_first", [False, True])
+async def test_the_newest_value_runs_last_beside_a_message_that_no_copy_may_replace(site, target, is_latest_first):
+    await send(site, 1, "other", replace_key="price")
+    site.replica.later(1)
+    purges = await purge_values(site, 2, 3)
+    if target == "jobs":
+        await site.client.move_messages("other", to="jobs")
+    for purge in purges if is_latest_first else reversed(purges):
+        await site.repair("undo of a purge", purge, "--to", target)
+    assert bodies(site, target) == [1, 3]
+    await send(site, 4, target, replace_key="price")
+    assert bodies(site, target) == [1, 4]
+
+
+@pytest.mark.usefixtures("nodes")
+@pytest.mark.parametrize("nodes", ["partly upgraded"], indirect=True)
+async def test_the_newest_value_runs_last_beside_a_copy_from_before_the_upgrade(site):
+    *later, first = await purge_values(site, 1, 2, 3)
+    await site.repair("undo of a purge", first)
+    site.cluster.apply(SetVersion(versions.NARROW_REPAIRS))
+    for purge in later:
+        await site.repair("undo of a purge", purge)
+    assert bodies(site) == [1, 3]
+
+
+@pytest.mark.parametrize("loss", ["cancelled", "replaced"])
+@pytest.mark.parametrize("dedup_id", [None, "a"])
+async def test_a_restore_brings_back_a_job_that_was_cancelled_or_replaced_while_leased(site, loss, dedup_id):
+    message_id = await site.send(replace_key="price", dedup_id=dedup_id)
+    site.back_up()
+    [leased] = await site.client.lease("jobs")
+    if loss == "cancelled":
+        await site.client.cancel_message("jobs", message_id)
+    else:
+        await site.client.delete_message("jobs", await site.send(replace_key="price"))
+    assert (await restore(site))["messages"] == 1
+    await site.client.nack("jobs", [leased.receipt])
+    assert bodies(site) == [1]
+
+
+async def test_a_restore_of_a_partition_into_its_whole_queue_skips_the_originals(site):
+    await site.client.define_queue("jobs", {"partitions": 2})
+    for body in range(4):
+        await send(site, body, "jobs.1")
+    site.back_up()
+    ended = await site.raftq("restore", str(BACKUP), "--queue", "jobs.1", "--as", "jobs", "--add", "--json")
+    assert (ended.json["still_present"], ended.error, bodies(site)) == (4, "", [0, 1, 2, 3])
+
+
+@pytest.mark.parametrize("removal", ["undo of a purge", "undo of a deletion"])
+@pytest.mark.parametrize("acks", [0, 1])
+async def test_a_restore_that_has_skipped_everything_is_no_earlier_run(site, monkeypatch, removal, acks):
+    monkeypatch.setattr(queue_copy, "PAGE_MESSAGES", 1)
+    monkeypatch.setattr(restores, "_REQUESTS_MAX", 1)
+    for body in range(3):
+        await send(site, body)
+    site.back_up()
+    await restore(site)
+    if acks:
+        await site.client.ack("jobs", [message.receipt for message in await site.client.lease("jobs", max=acks)])
+    await (site.client.purge_queue if removal == "undo of a purge" else site.client.delete_queue)("jobs")
+    site.cluster.expire()
+    ended = await site.repair("restore")
+    assert (ended.code, ended.error, bodies(site)) == (0, "", [0, 1, 2])
+
+
+@pytest.mark.parametrize("pages_max", [2, 1000])
+async def test_a_restore_that_has_added_only_to_its_last_page_is_an_earlier_run(site, monkeypatch, pages_max):
+    monkeypatch.setattr(queue_copy, "PAGE_MESSAGES", 1)
+    monkeypatch.setattr(restores, "_REQUESTS_MAX", 1)
+    monkeypatch.setattr(restores, "_SKIPPED_PAGES_MAX", pages_max)
+    numbers = itertools.count()
+    monkeypatch.setattr(identified_pages, "secrets", SimpleNamespace(token_hex=lambda _size: f"{next(numbers):016x}"))
+    ids = [await site.send() for _ in range(4)]
+    site.back_up()
+    await site.client.delete_message("jobs", ids[-1])
+    await restore(site)
+    await reject(site)
+    await site.send()
+    await site.client.purge_queue("jobs")
+    site.cluster.expire()
+    assert "add --again" in (await site.repair("restore")).error
+
+
+@pytest.mark.usefixtures("nodes")
+@pytest.mark.parametrize("event", ["deleted one", "rejected all", "purged"])
+async def test_a_restore_warns_only_if_it_may_double_originals(site, event):
+    ids = [await site.send() for _ in range(2)]
+    site.back_up()
+    if event == "deleted one":
+        await site.client.delete_message("jobs", ids[0])
+    elif event == "rejected all":
+        await reject(site)
+    else:
+        await site.client.purge_queue("jobs")
+        await send(site, 2)
+    ended = await site.repair("restore")
+    assert ("cannot recognize" in ended.error) == (bodies(site).count(1) > 2)

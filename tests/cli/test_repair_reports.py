@@ -7,9 +7,11 @@ from __future__ import annotations
 import re
 import shlex
 
+import msgspec
 import pytest
 
 from raftq import NewMessage
+from raftq.api.archive import undo
 from tests.api.archive.conftest import cluster  # noqa: F401 - a fixture
 from tests.api.conftest import serve  # noqa: F401 - a fixture
 from tests.cli.repairs_helpers import site  # noqa: F401 - a fixture
@@ -119,3 +121,50 @@ async def test_the_prompt_of_a_purge_promises_no_undo_for_dead_letters_without_b
         await site.client.delete_queue("jobs")
     prompts = [(await site.raftq("queues", "purge", queue)).error for queue in ("jobs.dead", "mails.dead", "mails")]
     assert ["cannot bring back dead letters" in prompt for prompt in prompts] == [True, False, False]
+
+
+async def test_an_undo_names_the_previous_purge_even_if_the_nodes_do_not(site, monkeypatch):
+    monkeypatch.setattr(undo._Step, "_other_purge_warnings", lambda _self: iter(()))
+    for _ in range(2):
+        await site.send()
+        await site.cause_need_for("undo of a purge")
+    for _ in range(2):
+        [command] = re.findall("To undo it: (.*)", (await site.repair("undo of a purge")).error)
+    await run_printed(site, command, "--yes")
+    assert ((await site.repair("undo of a purge")).error, site.copy("jobs").info.ready) == ("", 2)
+
+
+async def test_a_finished_undo_names_an_earlier_purge_whose_undo_is_unfinished(site):
+    await site.send()
+    await site.cause_need_for("undo of a purge")
+    await site.cluster.client("POST", "/v1/queues/jobs/archive/undo", {})
+    await site.send()
+    await site.cause_need_for("undo of a purge")
+    for _ in range(2):
+        [line] = (await site.repair("undo of a purge")).error.splitlines()
+        assert "To continue it: raftq queues undelete jobs" in line
+
+
+@pytest.mark.parametrize("is_recreated", [False, True])
+async def test_a_restore_lists_pauses_and_dedup_ids_only_if_the_queue_has_lost_them(site, is_recreated):
+    settings = {"max_leased_per_group": 1}
+    await site.client.define_queue("jobs", settings)
+    await site.client.ack("jobs", await site.lease(dedup_id="a"))
+    await site.send(group="g")
+    await site.client.pause("jobs", group="g")
+    site.back_up()
+    if is_recreated:
+        await site.client.delete_queue("jobs")
+        await site.client.define_queue("jobs", settings)
+    out = (await site.repair("restore")).out
+    assert ["pause them again" in out, "dedup ids of finished messages" in out] == [is_recreated] * 2
+
+
+async def test_a_restore_from_before_a_recovery_says_that_a_missing_job_may_be_in_the_queue(site, monkeypatch):
+    await site.send(dedup_id="a")
+    site.back_up()
+    status = site.replica.status
+    monkeypatch.setattr(site.replica, "status", lambda: msgspec.structs.replace(status(), cluster_id="other"))
+    ended = await site.repair("restore")
+    assert "may be the job itself" in ended.out.splitlines()[1]
+    assert "cannot recognize" in ended.error
