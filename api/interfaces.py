@@ -224,7 +224,8 @@ class Node(Protocol):
     def backup(self, *, streamed: bool) -> AbstractAsyncContextManager[Backup]:
         """Make a backup of everything that this node has applied. Raises BackupRefused.
 
-        Unless it is `streamed`, the backup is first written to a file, which is deleted when the context manager exits.
+        Unless it is `streamed`, the backup knows its size in advance. For that, the node writes it to a file, which is
+        deleted when the context manager exits. A node that has lost its data folder reads its tables twice instead.
         """
         ...
 
