@@ -59,6 +59,8 @@ class BadWeek:
         self.random = Random(seed)
         self.partitions = self.random.choice([None, None, 2])
         self.kinds = _KINDS[seed % len(_KINDS)]
+        #: The chances that a producer sends a message before a page of a repair.
+        self.producer_rates = [0, 0.5, 1]
         self.cluster = "c1"
         self.sent: list[Sent] = []
         self.backups: list[Backup] = []
@@ -79,12 +81,22 @@ class BadWeek:
         self.keyless = set()
         self.story = []
 
-    async def check(self):
+    def _set_up(self):
         status = self.site.replica.status
         self.monkeypatch.setattr(self.site.replica, "status", lambda: replace(status(), cluster_id=self.cluster))
         self.monkeypatch.setattr(queue_copy, "PAGE_MESSAGES", 3)
         self.head = restore.verify_restorable(BACKUP)
         self._define()
+
+    async def check_two_undos(self):
+        """Only the part of a week in which a stale value can run last. In a whole week, producers often hide that."""
+        self.kinds = ["key"]
+        self.producer_rates = [0]
+        self._set_up()
+        await self._do(self.purge_newer_messages, self.undo_latest, self.undo_latest)
+
+    async def check(self):
+        self._set_up()
         try:
             await self._do(self.produce, self.back_up)
             if self.random.random() < 0.5:  # what the first restore has skipped may be lost before the second
@@ -279,7 +291,7 @@ class BadWeek:
         before = self._present()
         first_new = len(self.sent)
         propose = self.site.replica.propose
-        rate = self.random.choice([0, 0.5, 1])
+        rate = self.random.choice(self.producer_rates)
 
         def after_producers(proposed, *others):
             """These messages are in the log before the copies, but were in no table when the node looked."""

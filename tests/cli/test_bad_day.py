@@ -39,3 +39,8 @@ async def test_a_repeated_file_transfer_loses_and_doubles_nothing_and_counts_tru
 )
 async def test_after_each_repair_a_message_is_present_finished_superseded_or_reported(site, monkeypatch, seed) -> None:
     await BadWeek(site, monkeypatch, seed).check()
+
+
+@pytest.mark.parametrize("seed", range(4))
+async def test_after_two_undos_no_value_runs_after_its_successor(site, monkeypatch, seed) -> None:
+    await BadWeek(site, monkeypatch, seed).check_two_undos()
