@@ -36,8 +36,9 @@ from raftq.client.worker.arguments.parameters import check_intact
 from raftq.client.worker.bulk.call import await_entries
 from raftq.client.worker.bulk.handler import BulkHandler, call_context, record_outcomes
 from raftq.client.worker.bulk.splitting import OUTAGE_RELEASE_SECONDS, RetrySize, Splitter, is_last_attempt
-from raftq.client.worker.bulk.unfinished import PauseHistory, Unfinished
+from raftq.client.worker.bulk.unfinished import PauseHistory
 from raftq.client.worker.delivery import CompletedAwaitable, HandlerDelivery, Rejected
+from raftq.client.worker.error_markers import Unfinished
 from raftq.client.worker.failures import queue_setup
 from raftq.client.worker.failures.circuit_breaker import CircuitBreaker, CircuitBreakers
 from raftq.client.worker.failures.decision import Decision, Retries, decide

@@ -13,6 +13,7 @@ from typing import NamedTuple
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.log import Log
 from raftq.client.pauses import asks_for_group_pause, contains_pause
+from raftq.client.worker.error_markers import Unfinished
 from raftq.client.worker.threads.thread_pool import Outcome
 
 #: How many messages a `PauseHistory` remembers: ten of the longest lists.
@@ -21,10 +22,6 @@ _MESSAGES_MAX = 10_000
 _STUCK_RELEASES = 8
 
 _log = Log("raftq.worker")
-
-
-class Unfinished(Exception):
-    """The outcome of a message whose work may not be done, although it has not failed. The message is released."""
 
 
 class _Record(NamedTuple):

@@ -7,13 +7,10 @@ tasks and the `Recorder` all follow `decide`.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, TypeAlias
+from typing import Any, Literal, NamedTuple, Protocol, TypeAlias
 
 from raftq.client.errors import is_rejection
 from raftq.client.pauses import asks_for_group_pause, requested_pause_seconds
-
-if TYPE_CHECKING:
-    from raftq.client.worker.failures.retry_rule import RetryRule
 
 #: Maximum retry delay for a handler with `backoff_seconds`.
 BACKOFF_SECONDS_MAX = 3600.0
@@ -32,6 +29,10 @@ RetryOn: TypeAlias = type[Exception] | tuple[type[Exception], ...] | Callable[[A
 DeliveryOutcome = Literal["acked", "nacked", "rejected", "released", "paused", "settled"]
 
 
+class RejectionRule(Protocol):
+    def rejects(self, error: BaseException) -> bool: ...
+
+
 class Retries(NamedTuple):
     #: Number of retries, counting expired leases, before a message is dead-lettered. None: only the queue's
     #: `max_failures` applies.
@@ -42,7 +43,7 @@ class Retries(NamedTuple):
     #: 0: no breaker.
     circuit_breaker_seconds: float | None = None
     #: The handler's `retry_on`. None: every exception but `Rejected` is retried.
-    rule: RetryRule | None = None
+    rule: RejectionRule | None = None
 
     def rejects(self, error: BaseException, attempt: FailedAttempt) -> bool:
         """Return whether a job's exception ends its message at once. A timeout may surface as any exception."""

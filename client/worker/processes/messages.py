@@ -82,10 +82,6 @@ class JobCrashed(Exception):
     """The process of a handler exited before the handler returned."""
 
 
-class UnknownErrorClass(BaseException):
-    """Marks the copy of an exception whose class the receiving process could not rebuild."""
-
-
 class JobNotStarted(BaseException):
     """No process was there to take the job, so its message is released without a failure.
 
