@@ -280,7 +280,7 @@ def test_a_muted_cause_keeps_its_place_while_the_list_is_in_use(page: Any, url: 
     rows = page.locator(".causes li")
     rows.nth(1).wait_for()
     names = rows.locator(".name").all_inner_texts()
-    rows.nth(0).locator("summary").click()
+    rows.nth(0).get_by_label("More about").click()
     rows.nth(0).get_by_role("button", name="Mute").click()
     press(page, "Mute")
     page.get_by_role("dialog").wait_for(state="detached")
