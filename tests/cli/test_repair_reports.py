@@ -168,3 +168,30 @@ async def test_a_restore_from_before_a_recovery_says_that_a_missing_job_may_be_i
     ended = await site.repair("restore")
     assert "may be the job itself" in ended.out.splitlines()[1]
     assert "cannot recognize" in ended.error
+
+
+async def test_a_restore_that_stops_names_the_undo_which_repeats_no_job(site):
+    await site.send()
+    await site.send()
+    await site.cause_need_for("restore")
+    await site.repair("restore")
+    [message] = await site.client.lease("jobs", max=1)
+    await site.client.ack("jobs", [message.receipt])
+    await site.client.purge_queue("jobs")
+    site.cluster.expire()
+
+    stopped = await site.repair("restore")
+    [command] = re.findall("(raftq queues undelete .*) brings back", stopped.error)
+    await run_printed(site, command, "--yes")
+    assert site.copy("jobs").info.ready == 1
+
+
+async def test_an_undo_warns_that_a_message_which_a_producer_has_sent_again_can_run_twice(site):
+    await site.send(dedup_id="a")
+    await site.cause_need_for("undo of a deletion")
+    await site.send(dedup_id="a")
+    await site.cause_need_for("undo of a purge")
+
+    [command] = re.findall("To undo it: (.*)", (await site.repair("undo of a purge")).error)
+    assert "can run twice" in (await run_printed(site, command, "--yes")).out
+    assert site.copy("jobs").info.ready == 2
