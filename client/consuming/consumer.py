@@ -14,6 +14,7 @@ of two. Such a request never waits for messages, since the confirmation of the a
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple, NoReturn, Protocol
@@ -139,12 +140,15 @@ class Consumer:
         if not delivery.lost:
             delivery._leases.release([delivery])
 
-    def serve(self, work: WorkSpec, *, is_shared: bool = False) -> None:  # noqa: ARG002 - a released parameter
+    def serve(self, work: WorkSpec, *, is_shared: bool = False) -> None:
         """Called by a worker to set the name and timeout of the handler that processes the messages.
 
-        is_shared: has no effect.
+        is_shared: the jobs of other consumers may take the worker's slots. A fixed `prefetch` is then only an upper
+        bound for the adaptive one, since its messages could wait for any length of time.
         """
         self._prefetcher.work = work
+        if is_shared:
+            self._prefetcher.is_adaptive = True
 
     def next_prefetched(self) -> Delivery | None:
         """Called by a worker to take the next message, if that needs no waiting."""
@@ -298,8 +302,9 @@ class _Prefetcher:
         self._groups = groups
         self._wait_for_queue = wait_for_queue
         self.work = WorkSpec(f"the work on {queue}")
-        #: Configured number of messages to prefetch. None: adapt to the consumption rate.
-        self._prefetch = prefetch
+        #: Whether the number of prefetched messages follows the consumption rate. If not, it is `_prefetch_max`.
+        self.is_adaptive = prefetch is None
+        self._prefetch_max = sys.maxsize if prefetch is None else prefetch
         #: Number of messages to prefetch at present, and whether the queue has a rate limit or `max_leased`. Nothing is
         #: prefetched until a lease response has shown that the queue has neither.
         self._prefetch_target = 0
@@ -455,7 +460,8 @@ class _Prefetcher:
         now = asyncio.get_running_loop().time()
         if now - self._measured_at > RATE_WINDOW_SECONDS:
             seconds = max(PREFETCH_SECONDS, min(PREFETCH_REQUESTS * min(self._request_seconds), PREFETCH_SECONDS_MAX))
-            self._prefetch_target = int((self._taken - self._measured) * seconds / (now - self._measured_at))
+            count = int((self._taken - self._measured) * seconds / (now - self._measured_at))
+            self._prefetch_target = min(count, self._prefetch_max)
             self._measured = self._taken
             self._measured_at = now
 
@@ -471,7 +477,7 @@ class _Prefetcher:
                     self._releases = [release for release in self._releases if not release.done()]
 
                 self._needs_messages.clear()
-                if self._prefetch is None and not (self._is_rate_limited or self.is_suspended):
+                if self.is_adaptive and not (self._is_rate_limited or self.is_suspended):
                     self._adapt_prefetch()
                 if (free := self._free_capacity()) > 0:
                     acks = self._take_acks(free)
@@ -563,8 +569,8 @@ class _Prefetcher:
             self.max_leased = messages[0].max_leased
             if self._is_rate_limited or self.is_suspended:
                 self._prefetch_target = 0
-            elif self._prefetch is not None:
-                self._prefetch_target = self._prefetch
+            elif not self.is_adaptive:
+                self._prefetch_target = self._prefetch_max
         deliveries = [Delivery(message, leases, self._queue, self._lease_seconds, until) for message in messages]
         for delivery in deliveries:
             delivery._check_at = now + CHECK_SECONDS
@@ -631,7 +637,7 @@ class _Prefetcher:
         left = self._ready.qsize()
         if self._closing is not None or not left:
             return
-        fixed_count = 0 if self._prefetch is None else self._prefetch_target
+        fixed_count = 0 if self.is_adaptive else self._prefetch_target
         keep_count = max(newly_taken + self._waiting, fixed_count)
         if keep_count < left:
             self._release_buffered(keep_count)

@@ -146,10 +146,40 @@ async def test_jobs_start_in_order_after_a_release(client, prefetch, busy_second
 
 
 @with_memory_node
-async def test_a_fixed_prefetch_is_kept_beside_slow_jobs(client):
+async def test_a_fixed_prefetch_is_not_leased_in_a_circle_beside_slow_jobs(client):
     started = []
     await enqueued(client, *range(200))
     async with at_work(shared_worker(client, started.append, 1, prefetch=50)):
         await asyncio.sleep(30)
         assert len(started) >= 29
         assert await released(client) == 0
+
+
+@pytest.mark.parametrize("has_backlog", [False, True])
+@with_memory_node
+async def test_prefetched_messages_return_while_another_queue_has_the_slots(client, has_backlog):
+    started = []
+    async with at_work(shared_worker(client, started.append, 0.01, prefetch=5)):
+        await enqueued(client, *range(500 if has_backlog else 1))
+        await asyncio.sleep(1)
+        await client.queue(BUSY).enqueue(1000)
+        await asyncio.sleep(1)
+        await enqueued(client, 500, 501, 502)
+        await asyncio.sleep(10)
+        assert started
+        assert (await client.stats(QUEUE))["leased"] == 0
+
+
+@with_memory_node
+async def test_a_fixed_prefetch_bounds_the_messages_of_quick_jobs(client, monkeypatch):
+    sizes = []
+
+    async def lease(queue, real=client.lease, **options):
+        sizes.append(options["max"])
+        return await real(queue, **options)
+
+    monkeypatch.setattr(client, "lease", lease)
+    await enqueued(client, *range(300))
+    async with at_work(shared_worker(client, lambda _: None, 0.001, prefetch=8)):
+        await asyncio.sleep(5)
+    assert 4 <= max(sizes) <= 9  # one more for the waiting task
