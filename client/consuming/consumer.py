@@ -190,6 +190,12 @@ class Consumer:
         """Whether a lease request is in flight."""
         return self._prefetcher._request is not None
 
+    async def _skip_poll(self, wait_seconds: float) -> None:
+        """Wait as long as `_poll` would wait for an empty queue, but without a request."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(min(wait_seconds, self._prefetcher.wait_seconds_max)):
+                await self._prefetcher.close_requested.wait()
+
     async def _poll(self, wait_seconds: float) -> Delivery | None:
         """Like `anext`, but return None after an empty response. No other task may be waiting for a message.
 
@@ -299,6 +305,7 @@ class _Prefetcher:
         self._client = client
         self._queue = queue
         self._lease_seconds = lease_seconds
+        self.wait_seconds_max = min(WAIT_SECONDS, lease_seconds * WAIT_FRACTION)
         self._groups = groups
         self._wait_for_queue = wait_for_queue
         self.work = WorkSpec(f"the work on {queue}")
@@ -332,6 +339,7 @@ class _Prefetcher:
         self._needs_messages = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self._closing: asyncio.Task[None] | None = None
+        self.close_requested = asyncio.Event()
         self._checking = asyncio.Lock()
         self.poll: _Poll | None = None
         #: The lease request in flight, if any.
@@ -412,6 +420,7 @@ class _Prefetcher:
     def close_soon(self) -> asyncio.Task[None]:
         if self._closing is None:
             self._closing = asyncio.create_task(self._close())
+            self.close_requested.set()
         return self._closing
 
     async def close(self) -> None:
@@ -511,7 +520,7 @@ class _Prefetcher:
             arguments["wait_for_queue"] = True
         suspended_seconds = self._client.leases.check_suspension()
         request = self._request = _Request(arguments, asyncio.get_running_loop().time(), suspended_seconds, acks)
-        wait_seconds = min(WAIT_SECONDS, self._lease_seconds * WAIT_FRACTION)
+        wait_seconds = self.wait_seconds_max
         if self.poll is not None:
             wait_seconds = min(wait_seconds, self.poll.wait_seconds)
         pause_seconds = PAUSE_SECONDS

@@ -20,9 +20,9 @@ LIMITS = RATES | {"max_leased": {"max_leased": 1}}
 BUSY = "busy"
 
 
-def shared_worker(client, on_start, job_seconds=0.0, **options):
+def shared_worker(client, on_start, job_seconds=0.0, grace_seconds=0, **options):
     """Return a worker with one slot. A message of BUSY takes the slot for as many seconds as its body says."""
-    worker = Worker(client, total_concurrency=1, grace_seconds=0, dead_letter_queue="dead")
+    worker = Worker(client, total_concurrency=1, grace_seconds=grace_seconds, dead_letter_queue="dead")
 
     @worker.handler(QUEUE, **options)
     async def work(number: int) -> None:
@@ -183,3 +183,62 @@ async def test_a_fixed_prefetch_bounds_the_messages_of_quick_jobs(client, monkey
     async with at_work(shared_worker(client, lambda _: None, 0.001, prefetch=8)):
         await asyncio.sleep(5)
     assert 4 <= max(sizes) <= 9  # one more for the waiting task
+
+
+@pytest.mark.parametrize("rate", RATES)
+@pytest.mark.parametrize("period_seconds", [20, 60])
+@with_memory_node
+async def test_a_rate_is_not_used_up_beside_a_job_with_the_same_period(client, rate, period_seconds):
+    started = []
+    await client.queue(QUEUE).define(**RATES[rate] | {"rate_seconds": period_seconds})
+    async with at_work(shared_worker(client, started.append)):
+        await asyncio.sleep(1)
+        for wave in range(8):
+            await client.queue(BUSY).enqueue(10)
+            await asyncio.sleep(1)
+            if wave == 0:
+                await enqueue_in_a_group(client, 20)
+            await asyncio.sleep(period_seconds - 1)
+        assert len(started) >= 6
+        assert await released(client) == 1
+
+
+async def waste_a_lease(client, rate_seconds):
+    """Make the worker release the only message that the rate allows, and let the worker become idle."""
+    await client.queue(QUEUE).define(rate_limit=1, rate_seconds=rate_seconds)
+    await client.queue(BUSY).enqueue(3)
+    await asyncio.sleep(1)
+    await enqueued(client, 1)
+    await asyncio.sleep(30)
+    assert await released(client) == 1
+
+
+@pytest.mark.parametrize("has_message", [False, True])
+@with_memory_node
+async def test_a_wasted_lease_causes_no_more_polls_and_long_polls_resume(client, has_message, monkeypatch):
+    waits = []
+
+    async def lease(queue, real=client.lease, **options):
+        if queue == QUEUE:
+            waits.append(options["wait_seconds"])
+        return await real(queue, **options)
+
+    async with at_work(shared_worker(client, lambda _: None)):
+        await waste_a_lease(client, rate_seconds=200)
+        if not has_message:
+            await client.queue(QUEUE).purge()
+        monkeypatch.setattr(client, "lease", lease)
+        await asyncio.sleep(90)
+        assert waits == [0] * 10
+        await asyncio.sleep(110 if has_message else 310)
+        assert waits[-1] == 9
+
+
+@with_memory_node
+async def test_a_worker_stops_at_once_between_two_polls(client):
+    worker = shared_worker(client, lambda _: None, grace_seconds=30)
+    running = asyncio.create_task(worker.run(signals=False))
+    await waste_a_lease(client, rate_seconds=200)
+    worker.stop()
+    await asyncio.sleep(0.1)  # of virtual time
+    assert running.done()
