@@ -215,10 +215,14 @@ class Consumer:
 
     async def _release_unstarted(self, delivery: Delivery) -> None:
         """Called by a worker that cannot start a message. The prefetched messages are released with it, since they
-        would otherwise start first.
+        would otherwise start first. Raises RaftqError if a release fails.
         """
         delivery._settling = True
-        await asyncio.wait(self._prefetcher.release_all(delivery))
+        releases = self._prefetcher.release_all(delivery)
+        await asyncio.wait(releases)
+        for release in releases:
+            if not release.cancelled():
+                release.result()
 
     def suspend_prefetch(self) -> None:
         """Release the prefetched messages except the next one, and lease only for waiting tasks until

@@ -242,3 +242,20 @@ async def test_a_worker_stops_at_once_between_two_polls(client):
     worker.stop()
     await asyncio.sleep(0.1)  # of virtual time
     assert running.done()
+
+
+@with_memory_node
+async def test_a_refused_release_is_logged(client, monkeypatch, caplog):
+    async def send(exchange, *arguments, real=client._transport.send):
+        if exchange.url.endswith(f"/{QUEUE}/release"):
+            exchange = exchange._replace(body=b"invalid")
+        return await real(exchange, *arguments)
+
+    monkeypatch.setattr(client._transport, "send", send)
+    async with at_work(shared_worker(client, lambda _: None)):
+        await client.queue(BUSY).enqueue(10)
+        await asyncio.sleep(1)
+        await enqueued(client, 1)
+        await asyncio.sleep(2)
+        assert await released(client) == 0
+    assert f"of {QUEUE} may come again" in caplog.text
