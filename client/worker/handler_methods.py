@@ -5,8 +5,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import cache, partial, update_wrapper
 from inspect import Parameter, Signature, signature
+from operator import getitem
 from types import NoneType
 from typing import Any, Self
 
@@ -83,6 +85,22 @@ class _Proxy(partial[Any]):
     def __get__(self, _instance: object, _owner: type | None = None) -> Self:
         """Like a bound method, the proxy is not bound again as the attribute of a class."""
         return self
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle only the callable, since the added methods refer to the worker."""
+        return getitem, ((self.func,), 0)
+
+    def __eq__(self, other: object) -> bool:
+        return self.func == (other.func if isinstance(other, _Proxy) else other)
+
+    def __hash__(self) -> int:
+        return hash(self.func)
+
+
+def add_attribute(function: Callable[..., Any], name: str, value: object) -> None:
+    """Set the attribute, unless the callable's class has a read-only property of that name."""
+    with suppress(AttributeError):
+        setattr(function, name, value)
 
 
 def accepting_attributes(function: Callable[..., Any]) -> Callable[..., Any]:

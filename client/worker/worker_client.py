@@ -33,7 +33,7 @@ from raftq.client.sync import Client
 from raftq.client.worker.arguments.parameters import Parameters
 from raftq.client.worker.delivery import CompletedAwaitable, WorkerLoop
 from raftq.client.worker.handler_function import EnqueueTarget
-from raftq.client.worker.handler_methods import NAMES, HandlerMethod
+from raftq.client.worker.handler_methods import NAMES, HandlerMethod, add_attribute
 from raftq.client.worker.threads.thread_pool import name_of
 
 #: Type of the worker's `urls` argument.
@@ -104,31 +104,35 @@ class WorkerClient:
             target = EnqueueTarget(name, queue, parameters.body, middlewares, kind, self, parameters.takes_delivery)
             for method in self._methods(target, is_async=is_async):
                 if getattr(function, vars(method)["__name__"], None) is None:
-                    setattr(function, vars(method)["__name__"], method)
+                    add_attribute(function, vars(method)["__name__"], method)
             if read is None:
                 no_results = f"{name} keeps no results: give its handler result_seconds"
                 for refused in RESULT_NAMES:
-                    setattr(function, refused, partial(_refuse, ValueError, no_results))
+                    add_attribute(function, refused, partial(_refuse, ValueError, no_results))
             else:
-                function.result = partial(self._result if is_async else self._result_in_a_thread, queue, read)
-                function.results = partial(self._results if is_async else self._results_in_a_thread, queue, read)
-                function.aresult = partial(self._result, queue, read)
-                function.aresults = partial(self._results, queue, read)
+                readers: dict[str, Callable[..., Any]] = {
+                    "result": self._result if is_async else self._result_in_a_thread,
+                    "results": self._results if is_async else self._results_in_a_thread,
+                    "aresult": self._result,
+                    "aresults": self._results,
+                }
+                for method_name, reader in readers.items():
+                    add_attribute(function, method_name, partial(reader, queue, read))
             for method_name, job_method in self._job_methods(name, queue, read, is_async=is_async).items():
                 if not hasattr(function, method_name):
-                    setattr(function, method_name, job_method)
+                    add_attribute(function, method_name, job_method)
             for foreign in FOREIGN_NAMES:
                 if not hasattr(function, foreign):
                     advice = f"{name} has no {foreign}(): write {name}.enqueue(body)"
-                    setattr(function, foreign, partial(_refuse, AttributeError, advice))
+                    add_attribute(function, foreign, partial(_refuse, AttributeError, advice))
         elif isinstance(existing, partial):
             several = f"{name} handles several queues: name one, as in Client().queue(name).enqueue(body)"
             for refused in (*NAMES, *RESULT_NAMES):
-                setattr(function, refused, partial(_refuse, ValueError, several))
+                add_attribute(function, refused, partial(_refuse, ValueError, several))
             for refused in JOB_NAMES:
                 if isinstance(getattr(function, refused, None), partial):
                     advice = f"{name} handles several queues: use watch() or cancel_message() of a client"
-                    setattr(function, refused, partial(_refuse, ValueError, advice))
+                    add_attribute(function, refused, partial(_refuse, ValueError, advice))
 
     def _job_methods(
         self, name: str, queue: str, read: Callable[[Any], Any] | None, *, is_async: bool

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import pickle
 import pydoc
 import sqlite3
 from contextlib import closing
@@ -157,3 +158,33 @@ def test_an_error_callback_that_takes_the_result_must_take_none(send: Any, when:
     assert clean_up.with_result(when=when).when == when
     with pytest.raises(TypeError, match="a step that fails has no result"):
         send.with_result(when=when)
+
+
+class Report:
+    @property
+    def results(self):
+        return ["own"]
+
+    def __call__(self, number: int) -> int:
+        return number
+
+    def send(self, number: int) -> int:
+        return number
+
+
+@pytest.mark.parametrize("result_seconds", [None, 60])
+def test_a_callable_object_keeps_its_read_only_property(result_seconds):
+    report = Report()
+    handler = Worker().handler("reports", result_seconds=result_seconds)(report)
+    assert handler is report
+    assert handler.results == ["own"]
+    assert handler.message(1).queue == "reports"
+    assert callable(handler.cancel)
+
+
+def test_a_registered_bound_method_is_pickled_and_compared_like_the_method():
+    report = Report()
+    handler = Worker().handler("reports")(report.send)
+    assert pickle.loads(pickle.dumps(handler))(7) == 7
+    assert handler == report.send
+    assert hash(handler) == hash(report.send)
