@@ -23,7 +23,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Sequence
-from typing import Any
+from typing import Any, TypeGuard
 
 from raftq.client.older_errors import UPGRADE_HINTS, with_new_fields
 
@@ -33,6 +33,8 @@ NODE_TYPES = "https://raftq.dev/problems/"
 _FOREIGN = "foreign"
 #: The message of every exception group from asyncio or anyio.
 _TASK_GROUP_MESSAGE = "unhandled errors in a TaskGroup"
+#: How many different members the text of an exception group names.
+_MEMBERS_MAX = 5
 
 #: Pairs of pattern and replacement that turn the HTTP requests in a node's error text into the equivalent Python calls.
 IN_PYTHON = (
@@ -64,7 +66,7 @@ def reword(text: str, words: Iterable[tuple[str, str]]) -> str:
 
 def one_line(error: BaseException) -> str:
     """Return the type and message of an exception in one line. The message of a group begins with its members."""
-    text = _group_text(error) if isinstance(error, BaseExceptionGroup) else text_of(error)
+    text = _group_text(error) if is_plain_group(error) else text_of(error)
     text = text.replace("\n", " ")
     return f"{type(error).__name__}: {text}" if text else type(error).__name__
 
@@ -77,14 +79,26 @@ def text_of(error: BaseException) -> str:
         return "(its __str__ raises)"
 
 
+def is_plain_group(error: BaseException) -> TypeGuard[BaseExceptionGroup[BaseException]]:
+    """Return whether the exception is a group whose class has no `__str__` of its own."""
+    return type(error).__str__ is BaseExceptionGroup.__str__
+
+
+def _join_members(texts: Iterable[str]) -> str:
+    """The result depends neither on how many tasks have failed with each error, nor on their order."""
+    different = sorted(set(texts))
+    if len(different) > _MEMBERS_MAX:
+        different[_MEMBERS_MAX:] = ["..."]
+    return "; ".join(different)
+
+
 def _group_text(group: BaseExceptionGroup[BaseException]) -> str:
-    """Each different member appears once, so that the text does not depend on how many tasks have failed."""
-    members = "; ".join(dict.fromkeys(map(one_line, _leaves(group))))
+    members = _join_members(map(one_line, _leaves(group)))
     return members if group.message in ("", _TASK_GROUP_MESSAGE) else f"{members} ({group.message})"
 
 
 def _leaves(error: BaseException) -> list[BaseException]:
-    if isinstance(error, BaseExceptionGroup):
+    if is_plain_group(error):
         return [leaf for member in error.exceptions for leaf in _leaves(member)]
     return [error]
 

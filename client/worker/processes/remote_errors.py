@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from raftq.client.encoding.tracebacks import Frame, RemoteCause, from_first_own_frame, stacks_of
-from raftq.client.errors import one_line, text_of
+from raftq.client.errors import is_plain_group, one_line, text_of
 from raftq.client.worker.error_markers import UnknownErrorClass
 from raftq.client.worker.processes.pickling import safe_pickle, safe_unpickle
 
@@ -72,6 +72,7 @@ class _Parts(NamedTuple):
     qualified_name: str
     module: str
     text: str
+    is_plain_group: bool
     #: The arguments for the constructor of the nearest built-in class, without the members of a group.
     arguments: list[bytes]
     members: list[RemoteError]
@@ -94,6 +95,7 @@ class _Parts(NamedTuple):
             kind.__qualname__,
             kind.__module__,
             text_of(error),
+            is_plain_group(error),
             [safe_pickle(argument) for argument in arguments],
             members,
             {name: safe_pickle(value) for name, value in _attributes(error)},
@@ -120,7 +122,9 @@ class _Parts(NamedTuple):
 
     def substitute(self, classes: list[type[BaseException]]) -> BaseException:
         """Return an exception of a new class with the same name and text, which derives from the known classes."""
-        namespace = {"__module__": self.module, "__qualname__": self.qualified_name, "__str__": lambda _: self.text}
+        namespace: dict[str, Any] = {"__module__": self.module, "__qualname__": self.qualified_name}
+        if not self.is_plain_group:  # `one_line` would no longer name the members
+            namespace["__str__"] = lambda _: self.text
         own_class = safe_unpickle(self.classes[0])
         for start in range(len(classes)):
             bases = classes[start:]

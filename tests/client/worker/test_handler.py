@@ -131,7 +131,7 @@ def raises_in_the_loop(error: BaseException) -> Callable[[Delivery], Awaitable[N
         (RecursionError("too deep"), "RecursionError: too deep"),
         (
             ExceptionGroup("two", [Unprintable(), SystemError()]),
-            "ExceptionGroup: Unprintable: (its __str__ raises); SystemError (two)",
+            "ExceptionGroup: SystemError; Unprintable: (its __str__ raises) (two)",
         ),
         (msgspec.ValidationError("of another service"), "ValidationError: of another service"),
     ],

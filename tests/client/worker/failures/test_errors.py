@@ -10,6 +10,7 @@ from urllib.error import HTTPError
 import pytest
 
 from raftq import AsyncClient, Delivery, Worker
+from raftq.client.errors import failure_text
 from raftq.client.worker.processes.remote_errors import RemoteError
 from tests.client.memory_node import URL, MemoryNode
 from tests.client.worker import virtual_time
@@ -163,3 +164,30 @@ def test_the_copy_of_an_unusual_exception_has_its_class_text_and_attributes(erro
     assert isinstance(copy, type(error))
     assert str(copy) == str(error)
     assert [getattr(copy, name) for name in names] == [getattr(error, name) for name in names]
+
+
+def test_groups_of_equal_errors_have_one_short_reason():
+    errors = [ValueError(f"row {number}") for number in range(100)]
+    reason = failure_text(ExceptionGroup("", errors))
+    assert failure_text(ExceptionGroup("", [ExceptionGroup("", errors[::-1]), *errors])) == reason
+    assert reason.count("row") == 5
+    assert reason.endswith("; ...")
+
+
+class InvalidOrder(ExceptionGroup):
+    def __str__(self):
+        return "order 17 is invalid"
+
+
+def test_a_group_keeps_its_own_text():
+    error = InvalidOrder("invalid", [ValueError("price")])
+    assert failure_text(error) == "InvalidOrder: order 17 is invalid"
+    assert failure_text(ExceptionGroup("", [error])) == "ExceptionGroup: InvalidOrder: order 17 is invalid"
+
+
+def test_the_copy_of_a_group_of_an_unknown_class_names_its_members():
+    class Local(ExceptionGroup):
+        pass
+
+    copy = RemoteError.of(Local("import", [ValueError("price")])).error()
+    assert failure_text(copy) == "Local: ValueError: price (import)"
