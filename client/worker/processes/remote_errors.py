@@ -7,7 +7,7 @@ text if the constructor formats it. So the parts of the exception are sent too.
 from __future__ import annotations
 
 import traceback
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -32,10 +32,17 @@ class RemoteError(NamedTuple):
     @classmethod
     def of(cls, error: BaseException) -> RemoteError:
         frames = traceback.extract_tb(error.__traceback__)
+        pickled = safe_pickle(error)
+        line = one_line(error)
+
+        # A faithful copy lacks the attributes that the class leaves out of its pickle. Its parts are still needed,
+        # since the other process may be unable to import the class.
+        copy = safe_unpickle(pickled)
+        is_faithful = type(copy) is type(error) and one_line(copy) == line
         return cls(
-            safe_pickle(error),
-            _Parts.of(error),
-            one_line(error),
+            pickled,
+            _Parts.of(error, _attributes(copy if is_faithful else error)),
+            line,
             "".join(traceback.format_exception(type(error), error, from_first_own_frame(error))),
             f"{frames[-1].filename}:{frames[-1].lineno}" if frames else "",
             stacks_of(error),
@@ -79,7 +86,7 @@ class _Parts(NamedTuple):
     attributes: dict[str, bytes]
 
     @classmethod
-    def of(cls, error: BaseException) -> _Parts:
+    def of(cls, error: BaseException, attributes: Iterable[tuple[str, Any]]) -> _Parts:
         kind = type(error)
         members = []
         arguments: tuple[Any, ...]
@@ -98,7 +105,7 @@ class _Parts(NamedTuple):
             is_plain_group(error),
             [safe_pickle(argument) for argument in arguments],
             members,
-            {name: safe_pickle(value) for name, value in _attributes(error)},
+            {name: safe_pickle(value) for name, value in attributes},
         )
 
     def known_classes(self) -> list[type[BaseException]]:

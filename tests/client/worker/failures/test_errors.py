@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import pickle
 import threading
 from urllib.error import HTTPError
 
@@ -11,6 +12,7 @@ import pytest
 
 from raftq import AsyncClient, Delivery, Worker
 from raftq.client.errors import failure_text
+from raftq.client.worker.processes.messages import UnknownErrorClass
 from raftq.client.worker.processes.remote_errors import RemoteError
 from tests.client.memory_node import URL, MemoryNode
 from tests.client.worker import virtual_time
@@ -191,3 +193,28 @@ def test_the_copy_of_a_group_of_an_unknown_class_names_its_members():
 
     copy = RemoteError.of(Local("import", [ValueError("price")])).error()
     assert failure_text(copy) == "Local: ValueError: price (import)"
+
+
+class SlimError(LookupError):
+    def __init__(self, status, data=None):
+        super().__init__(status)
+        self.status = status
+        self.data = data
+
+    def __reduce__(self):
+        return SlimError, (self.status,)
+
+
+def test_an_attribute_that_the_class_does_not_pickle_is_not_sent():
+    remote = RemoteError.of(SlimError(404, bytes(1_000_000)))
+    assert len(pickle.dumps(remote)) < 10_000
+    assert type(remote.error()) is SlimError
+
+
+def test_an_error_whose_class_only_the_child_can_import_keeps_its_bases_and_attributes(monkeypatch):
+    remote = RemoteError.of(SlimError(404))
+    monkeypatch.delitem(globals(), "SlimError")
+    copy = remote.error()
+    assert isinstance(copy, LookupError)
+    assert isinstance(copy, UnknownErrorClass)
+    assert copy.status == 404
