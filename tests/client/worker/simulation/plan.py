@@ -76,6 +76,7 @@ SHAPES = {
     "slow-rate": "with `two-queues` and `total`, the second queue has a low rate limit, and the first long jobs",
     "group-rate": "with `slow-rate`, the limit is that of a group",
     "gaps": "with `two-queues`, waves of the first queue's jobs take all slots, with idle gaps between them",
+    "periodic": "with `gaps` and `slow-rate`, the waves have the period of the rate limit",
     "no-retries": "the handlers have no `retries`, so the queue's `max_failures` applies",
 }
 #: The kinds of message besides "good".
@@ -107,7 +108,7 @@ FEATURES = {*SHAPES, *KINDS, *FAULTS} | {name for name, _ in (HANDLER_OPTIONS | 
 #: The shares of the features in the seeds that search among handlers with shared slots.
 SHARED_SLOTS = (
     dict.fromkeys(("gaps", "two-queues", "total"), 1.0)
-    | dict.fromkeys(("prefetch", "group-rate", "bad"), 0.5)
+    | dict.fromkeys(("prefetch", "group-rate", "periodic", "bad"), 0.5)
     | dict.fromkeys(("slow-rate", "no-retries", "two-workers", "flaky"), 0.3)
     | dict.fromkeys(("rate", "max-leased", "ordered", "kill", "poison"), 0.15)
 )
@@ -128,7 +129,8 @@ def features_of(seed):
     }
     shares |= dict.fromkeys(("slow-start", "recycle", "child-dies", "failed-start"), 0.5)  # they need `processes`
     shares |= dict.fromkeys(("threads", "swallows", "erratic"), 0.5)
-    shares |= dict.fromkeys(("quick-first", "slow-rate", "group-rate", "no-retries", "gaps"), 0.0)  # they are costly
+    costly = "quick-first", "slow-rate", "group-rate", "no-retries", "gaps", "periodic"
+    shares |= dict.fromkeys(costly, 0.0)
     if Random(f"{seed}/shared slots").random() < 0.2:
         share = 0.02  # most other features excuse releases, or change the order
         shares = SHARED_SLOTS

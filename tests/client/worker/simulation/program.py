@@ -40,11 +40,17 @@ async def produce(world, client, queue):
     step, pause_seconds = (5, 0.2) if "trickle" in world.features else (len(messages), 0.0)
     if "gaps" in world.features:
         step, pause_seconds = _waves(world, queue)
+    if _is_periodic(world) and queue.name == "b":
+        await asyncio.sleep(plan.RATE_SECONDS + 0.7)  # so that the rate allows each lease during a wave
     for start in range(0, len(messages), step):
         await asyncio.sleep(pause_seconds * bool(start))
         await enqueue(client, queue, messages[start : start + step])
     if queue.batch:
         await persist(batch.close)
+
+
+def _is_periodic(world):
+    return {"gaps", "slow-rate", "periodic"} <= world.features
 
 
 def _waves(world, queue):
@@ -53,6 +59,8 @@ def _waves(world, queue):
     if queue.name == "b":
         return rng.choice([1, 3, 5, 40]), rng.uniform(2, 7)
     slots = (world.plan.total_concurrency or 1) * (1 + ("two-workers" in world.features))
+    if _is_periodic(world):
+        return slots, plan.RATE_SECONDS
     return slots, queue.messages[0].long_seconds + rng.choice(plan.GAP_SECONDS)
 
 

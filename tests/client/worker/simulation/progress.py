@@ -13,7 +13,7 @@ from tests.client.worker.simulation import plan, program
 #: A message starts within this time while a worker has a free slot for it.
 START_SECONDS = 8
 #: With these features, a message may rightly wait beside a free slot.
-HOLDS_MESSAGES = {*plan.FAULTS, "ordered", "max-leased", "prefetch", "breaker", "poison", "slow-start"}
+HOLDS_MESSAGES = {*plan.FAULTS, "ordered", "max-leased", "breaker", "poison", "slow-start"}
 
 
 async def watch_starts(world, queue):
@@ -21,7 +21,8 @@ async def watch_starts(world, queue):
     features = world.features
     # A list keeps its messages while it is split, and while it waits for a shared slot.
     holds_lists = queue.size and features & {*plan.KINDS, "total", "processes"}
-    if features & HOLDS_MESSAGES or holds_lists:
+    keeps_prefetch = "prefetch" in features and not (queue.processes or "total" in features)
+    if features & HOLDS_MESSAGES or holds_lists or keeps_prefetch:
         return
     rate_seconds = queue.settings.get("rate_seconds", 0)
     free_seconds = Counter()
