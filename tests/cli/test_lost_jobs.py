@@ -307,3 +307,29 @@ async def test_a_restore_warns_only_if_it_may_double_originals(site, event):
         await send(site, 2)
     ended = await site.repair("restore")
     assert ("cannot recognize" in ended.error) == (bodies(site).count(1) > 2)
+
+
+@pytest.mark.parametrize("tool", ["restore", "undo of a purge"])
+async def test_a_repair_reports_the_older_message_whose_key_a_copy_has_taken(site, tool):
+    await send(site, 1, "other", replace_key="price")
+    site.replica.later(1)
+    await purge_values(site, 2)
+    await site.client.move_messages("other", to="jobs")
+    assert "may run after newer values): 1" in (await site.repair(tool)).out
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+async def test_a_cancelled_message_that_is_still_leased_keeps_no_copy_from_its_key(site, is_replaced):
+    await send(site, 1, replace_key="price")
+    site.back_up()
+    site.replica.later(1)
+    if is_replaced:
+        await send(site, 2, replace_key="price")
+    [leased] = await site.client.lease("jobs")
+    await site.client.cancel_message("jobs", leased.id)
+
+    await restore(site)
+    await site.client.nack("jobs", [leased.receipt])
+    assert bodies(site) == [1]
+    await send(site, 3, replace_key="price")
+    assert bodies(site) == [3]

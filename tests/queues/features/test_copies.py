@@ -12,6 +12,7 @@ from raftq.queues.features.copies import (
     PRESENT,
     REPEATED,
     REPLACED,
+    TAKES_KEY,
     TOO_MANY_COPIES,
     WITHOUT_ID,
     WITHOUT_KEY,
@@ -202,7 +203,10 @@ def test_a_repair_replaces_only_a_copy_that_is_known_to_be_from_its_source(drive
     repair(driver, 3, at_ms, key="same source")
     keys = "sent", "unmarked", "other source", "same source"
     outcomes = [repair(driver, 4 + at, at_ms + 1, key=key, is_restore=is_restore) for at, key in enumerate(keys)]
-    assert (outcomes, [each.replace_key for each in exported(driver)]) == ([0] * 4, [None, None, None, *keys])
+    assert (outcomes, [each.replace_key for each in exported(driver)]) == (
+        [TAKES_KEY] * 3 + [0],
+        [None, None, None, *keys],
+    )
 
 
 def test_a_leased_message_that_has_passed_its_key_to_a_copy_is_not_superseded(driver):

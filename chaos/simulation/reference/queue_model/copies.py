@@ -11,7 +11,7 @@ from raftq.chaos.simulation.reference.queue_state import Message, Queue, Receive
 from raftq.queues import message_format
 from raftq.queues.commands import EnqueueCopies, EnqueuePart, EnqueueRepair, Origin, Original
 from raftq.queues.features import copy_records
-from raftq.queues.features.copies import DUPLICATE, PRESENT, REPEATED, REPLACED, WITHOUT_ID, WITHOUT_KEY
+from raftq.queues.features.copies import DUPLICATE, PRESENT, REPEATED, REPLACED, TAKES_KEY, WITHOUT_ID, WITHOUT_KEY
 from raftq.queues.features.unique_jobs import HELD_PREFIX
 from raftq.queues.replies import CopiesEnqueued, Reply
 from raftq.replication.state_machine import Meta
@@ -80,7 +80,7 @@ def enqueue_copies(model: ModelState, meta: Meta, command: EnqueueCopies) -> Rep
         _apply(model, meta, copy)
     copies.sort(key=lambda copy: copy.index)
     reply = CopiesEnqueued(copies[0].queue.number, None, [(*copy.position, not copy.is_needed) for copy in copies])
-    reply.outcomes = bytes(copy.outcome for copy in copies)
+    reply.outcomes = bytes(copy.outcome + TAKES_KEY * copy.takes_key for copy in copies)
     if whole is not None:
         whole.next_enqueue_partition = (whole.next_enqueue_partition + uses_turn) % len(whole.keys)
         reply.queue_number = whole.number
@@ -111,7 +111,8 @@ def _decide(model: ModelState, copy: _Copy, earlier: list[_Copy], target: str) -
     rivals = []
     rival_sources: list[str | None] = []
     if replace_key is not None:
-        holders = [one for one in queue.messages if one.replace_key == replace_key and not one.superseded]
+        candidates = _pending(model, queue) if copy.is_restore else queue.messages
+        holders = [one for one in candidates if one.replace_key == replace_key and not one.superseded]
         rivals = [holder.first_enqueue(model.incarnation) for holder in holders]
         sources = {item.number: item.source for item in _received(queue)}
         rival_sources = [sources.get(holder.number) for holder in holders]
