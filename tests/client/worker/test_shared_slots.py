@@ -203,6 +203,25 @@ async def test_a_rate_is_not_used_up_beside_a_job_with_the_same_period(client, r
         assert await released(client) == 1
 
 
+@with_memory_node
+async def test_workers_do_not_take_turns_at_wasting_a_rate(client):
+    workers = 4
+    started = []
+    await client.queue(QUEUE).define(rate_limit=1, rate_seconds=60)
+    async with AsyncExitStack() as stack:
+        for _ in range(workers):
+            await stack.enter_async_context(at_work(shared_worker(client, started.append)))
+        await asyncio.sleep(1)
+        for wave in range(20):
+            for _ in range(workers):
+                await client.queue(BUSY).enqueue(10)
+            await asyncio.sleep(1)
+            if wave == 0:
+                await enqueued(client, *range(30))
+            await asyncio.sleep(59)
+        assert len(started) >= 12
+
+
 async def waste_a_lease(client, rate_seconds):
     """Make the worker release the only message that the rate allows, and let the worker become idle."""
     await client.queue(QUEUE).define(rate_limit=1, rate_seconds=rate_seconds)
@@ -230,7 +249,10 @@ async def test_a_wasted_lease_causes_no_more_polls_and_long_polls_resume(client,
         monkeypatch.setattr(client, "lease", lease)
         await asyncio.sleep(90)
         assert waits == [0] * 10
-        await asyncio.sleep(110 if has_message else 310)
+        await asyncio.sleep(110)
+        if not has_message:
+            await enqueued(client, 2)
+            await asyncio.sleep(20)
         assert waits[-1] == 9
 
 
