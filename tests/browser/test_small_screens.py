@@ -46,7 +46,7 @@ def test_messages_begin_on_the_first_screen(page: Any, url: str, client: Client,
     client.enqueue(queue, [NewMessage(body=at) for at in range(3)])
     client.pause(queue)
     open_queue(page, url, queue)
-    see(page, "lets consumers lease again")  # this notice loads last, and moves the table down
+    see(page, "On the command line")  # this notice loads last, and moves the table down
     row = page.locator(".messages tbody tr").first
     row.wait_for()
     assert is_in_window(row)
