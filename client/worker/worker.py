@@ -465,8 +465,9 @@ class Worker:
     ) -> Callable[[S], S]:
         """Run the decorated handler periodically. Each tick is one job, however many workers declare the schedule.
 
-        `run` defines the schedule if it serves the handler's queue, and only if the stored schedule differs. That keeps
-        a pause, and leaves a schedule of `raftq apply` alone. Removing the decorator does not delete the schedule.
+        `run` defines the schedule if it serves the handler's queue, and if the stored schedule differs or a codec is
+        used. That keeps a pause, and leaves a schedule of `raftq apply` alone. Removing the decorator does not delete
+        the schedule.
 
         Args:
             name: The name of the schedule. `run` refuses a name whose schedule sends to another queue or to a topic.
