@@ -47,7 +47,7 @@ from raftq.client.worker.kind_routing import select_handler
 from raftq.client.worker.lifespan import LifespanRunner
 from raftq.client.worker.settler import failure_would_end
 from raftq.client.worker.threads.forks import call_and_end_forks
-from raftq.client.worker.threads.thread_pool import Outcome, check_result, has_type
+from raftq.client.worker.threads.thread_pool import Outcome, check_result, has_type, own_error
 from raftq.client.worker.worker import Worker
 
 #: The simulation reports an endless loop after this many handler runs in a row, each caused by the previous one, for
@@ -459,7 +459,7 @@ class SimulatedWorker:
                 outcome = yield _outcome(outcome.value)
             check_result(handler.name, outcome.value)
         except (Exception, SystemExit) as error:
-            return Outcome(error=error)
+            return Outcome(error=own_error(error))
         return outcome
 
     def _settle(self, job: Job, handler: Handler, verb: str, options: Mapping[str, Any]) -> None:
@@ -550,7 +550,7 @@ async def _outcome(work: Awaitable[Any]) -> Outcome:
     except (Exception, SystemExit) as error:
         if os.getpid() != pid:  # a process that the handler has forked must not run the other jobs
             raise
-        return Outcome(error=error)
+        return Outcome(error=own_error(error))
     return Outcome(result)
 
 

@@ -34,9 +34,9 @@ from raftq.client.worker.processes.messages import JobCrashed, JobNotStarted
 from raftq.client.worker.shared_timer import SHORT_WAIT_SECONDS, wake
 from raftq.client.worker.threads.thread_pool import (
     CLEAN_UP_SECONDS,
-    Escaped,
     Outcome,
     cancel_and_wait,
+    own_error,
     wait,
 )
 
@@ -238,10 +238,8 @@ class JobAttempt:
                 if context.middlewares:
                     return Outcome(await self._call_through_middlewares())
                 return Outcome(await self._handler.start_call(delivery, context, self._work))
-        except Escaped as escaped:
-            return Outcome(error=escaped.__cause__)
         except BaseException as error:
-            return Outcome(error=error)
+            return Outcome(error=own_error(error))
 
     async def _call_through_middlewares(self) -> Any:
         """Return the function's result. The first middleware is outermost, and the function is innermost."""

@@ -105,19 +105,9 @@ class WorkerClient:
             for method in self._methods(target, is_async=is_async):
                 if getattr(function, vars(method)["__name__"], None) is None:
                     add_attribute(function, vars(method)["__name__"], method)
-            if read is None:
-                no_results = f"{name} keeps no results: give its handler result_seconds"
-                for refused in RESULT_NAMES:
-                    add_attribute(function, refused, partial(_refuse, ValueError, no_results))
-            else:
-                readers: dict[str, Callable[..., Any]] = {
-                    "result": self._result if is_async else self._result_in_a_thread,
-                    "results": self._results if is_async else self._results_in_a_thread,
-                    "aresult": self._result,
-                    "aresults": self._results,
-                }
-                for method_name, reader in readers.items():
-                    add_attribute(function, method_name, partial(reader, queue, read))
+            for method_name, reader in self._readers(name, queue, read, is_async=is_async).items():
+                if getattr(function, method_name, None) is None:
+                    add_attribute(function, method_name, reader)
             for method_name, job_method in self._job_methods(name, queue, read, is_async=is_async).items():
                 if not hasattr(function, method_name):
                     add_attribute(function, method_name, job_method)
@@ -133,6 +123,21 @@ class WorkerClient:
                 if isinstance(getattr(function, refused, None), partial):
                     advice = f"{name} handles several queues: use watch() or cancel_message() of a client"
                     add_attribute(function, refused, partial(_refuse, ValueError, advice))
+
+    def _readers(
+        self, name: str, queue: str, read: Callable[[Any], Any] | None, *, is_async: bool
+    ) -> dict[str, Callable[..., Any]]:
+        if read is None:
+            no_results = f"{name} keeps no results: give its handler result_seconds"
+            return dict.fromkeys(RESULT_NAMES, partial(_refuse, ValueError, no_results))
+
+        readers: dict[str, Callable[..., Any]] = {
+            "result": self._result if is_async else self._result_in_a_thread,
+            "results": self._results if is_async else self._results_in_a_thread,
+            "aresult": self._result,
+            "aresults": self._results,
+        }
+        return {method_name: partial(reader, queue, read) for method_name, reader in readers.items()}
 
     def _job_methods(
         self, name: str, queue: str, read: Callable[[Any], Any] | None, *, is_async: bool

@@ -18,6 +18,7 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import closing, suppress
 from contextvars import copy_context
+from dataclasses import FrozenInstanceError
 from functools import partial
 from queue import SimpleQueue
 from types import AsyncGeneratorType, GeneratorType
@@ -56,6 +57,18 @@ class Escaped(Exception):
     """Wraps an exception, such as SystemExit or StopIteration, that would stop or hang the event loop if a task raised
     it.
     """
+
+
+def own_error(error: BaseException) -> BaseException:
+    """Return the exception that a handler has raised, if another one has taken its place on the way.
+
+    A `@contextmanager` sets the traceback of each exception that passes it, which fails for a frozen dataclass.
+    """
+    if isinstance(error, Escaped):
+        return error.__cause__ or error
+    if isinstance(error, FrozenInstanceError) and "'__traceback__'" in str(error):
+        return error.__context__ or error
+    return error
 
 
 class ThreadPool:
@@ -171,7 +184,7 @@ def outcome_of(call: Callable[[], Any]) -> Outcome:
         finally:
             _refresh_django()
     except BaseException as error:
-        return Outcome(error=error)
+        return Outcome(error=own_error(error))
 
 
 def has_type(result: Any, *types: type) -> bool:

@@ -17,6 +17,7 @@ import pytest
 from raftq import AsyncClient, NewMessage, Refused, Schedule, Worker, outbox
 from raftq.testing import Recorder
 from tests.client.fake_nodes import Node
+from tests.client.worker.memory_worker import drain, with_memory_node
 
 
 @dataclass
@@ -188,3 +189,31 @@ def test_a_registered_bound_method_is_pickled_and_compared_like_the_method():
     assert pickle.loads(pickle.dumps(handler))(7) == 7
     assert handler == report.send
     assert hash(handler) == hash(report.send)
+
+
+def test_a_callable_object_keeps_its_own_list_of_results():
+    class Collector:
+        def __init__(self):
+            self.results = []
+
+        def __call__(self, number: int) -> None:
+            self.results.append(number)
+
+    handler = Worker().handler("numbers")(Collector())
+    handler(1)
+    assert handler.results == [1]
+
+
+@with_memory_node
+async def test_an_object_with_an_async_call_runs_in_the_event_loop_of_a_worker_with_processes(client):
+    numbers = []
+
+    class Collector:
+        async def __call__(self, number: int) -> None:
+            numbers.append(number)
+
+    worker = Worker(client, processes=1, retries=0, dead_letter_queue="dead")
+    worker.handler("numbers")(Collector())
+    await client.queue("numbers").enqueue(1)
+    await drain(worker)
+    assert numbers == [1]

@@ -46,6 +46,11 @@ class SlotsError(Exception):
     status: int
 
 
+@dataclasses.dataclass(frozen=True)
+class FrozenError(Exception):
+    status: int
+
+
 def local_error():
     class LocalError(ApiError): ...
 
@@ -98,6 +103,7 @@ ERRORS = {
     "urllib": (lambda: fail(http_error), HTTPError, "HTTPError: HTTP Error 404: Not Found"),
     "lock": (lambda: fail(LockError), LockError, "LockError: locked: False"),
     "slots": (lambda: fail(lambda: SlotsError(status=404)), SlotsError, "SlotsError"),
+    "frozen": (lambda: fail(lambda: FrozenError(404)), FrozenError, "FrozenError: 404"),
     "local": (lambda: fail(local_error), ApiError, "LocalError: no such customer"),
 }
 
