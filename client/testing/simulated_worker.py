@@ -38,10 +38,9 @@ from raftq.client.worker.bulk.handler import BulkHandler, call_context, record_o
 from raftq.client.worker.bulk.splitting import OUTAGE_RELEASE_SECONDS, RetrySize, Splitter, is_last_attempt
 from raftq.client.worker.bulk.unfinished import PauseHistory
 from raftq.client.worker.delivery import CompletedAwaitable, HandlerDelivery, Rejected
-from raftq.client.worker.error_markers import Unfinished
 from raftq.client.worker.failures import queue_setup
 from raftq.client.worker.failures.circuit_breaker import CircuitBreaker, CircuitBreakers
-from raftq.client.worker.failures.decision import Decision, Retries, decide
+from raftq.client.worker.failures.decision import Decision, Retries, Unfinished, decide
 from raftq.client.worker.handler import Handler
 from raftq.client.worker.kind_routing import select_handler
 from raftq.client.worker.lifespan import LifespanRunner

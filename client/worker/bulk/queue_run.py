@@ -28,10 +28,9 @@ from raftq.client.worker.bulk.splitting import (
 )
 from raftq.client.worker.bulk.unfinished import PauseHistory, pause_for
 from raftq.client.worker.concurrency_limit import ConcurrencyLimit
-from raftq.client.worker.error_markers import Unfinished
 from raftq.client.worker.failures import circuit_breaker
 from raftq.client.worker.failures.circuit_breaker import START_INTERVAL_SECONDS, CircuitBreaker
-from raftq.client.worker.failures.decision import DeliveryOutcome
+from raftq.client.worker.failures.decision import DeliveryOutcome, Unfinished
 from raftq.client.worker.failures.poison import may_have_crashed
 from raftq.client.worker.handler import Handler
 from raftq.client.worker.handler_context import HandlerContext

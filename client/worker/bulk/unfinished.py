@@ -13,7 +13,7 @@ from typing import NamedTuple
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.log import Log
 from raftq.client.pauses import asks_for_group_pause, contains_pause
-from raftq.client.worker.error_markers import Unfinished
+from raftq.client.worker.failures.decision import Unfinished
 from raftq.client.worker.threads.thread_pool import Outcome
 
 #: How many messages a `PauseHistory` remembers: ten of the longest lists.

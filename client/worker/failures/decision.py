@@ -29,6 +29,10 @@ RetryOn: TypeAlias = type[Exception] | tuple[type[Exception], ...] | Callable[[A
 DeliveryOutcome = Literal["acked", "nacked", "rejected", "released", "paused", "settled"]
 
 
+class Unfinished(Exception):
+    """The outcome of a message whose work may not be done, although it has not failed. The message is released."""
+
+
 class RejectionRule(Protocol):
     def rejects(self, error: BaseException) -> bool: ...
 

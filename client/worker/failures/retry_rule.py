@@ -11,9 +11,9 @@ from raftq.client.errors import RaftqError, is_rejection, one_line
 from raftq.client.log import Log, RateLimitedLog
 from raftq.client.pauses import PauseQueue
 from raftq.client.worker.arguments.parameters import signature_of
-from raftq.client.worker.error_markers import Unfinished, UnknownErrorClass
-from raftq.client.worker.failures.decision import RetryOn
+from raftq.client.worker.failures.decision import RetryOn, Unfinished
 from raftq.client.worker.processes.messages import JobCrashed
+from raftq.client.worker.processes.pickling import UnknownErrorClass
 
 #: These say nothing about the message, so `retry_on` does not apply to them.
 _EXEMPT = (TimeoutError, JobCrashed, PauseQueue, RaftqError, CodecFailure, UnknownErrorClass, Unfinished)

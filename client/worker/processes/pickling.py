@@ -10,6 +10,10 @@ class UnpicklableValue:
     """Placeholder for a value that could not be pickled or unpickled."""
 
 
+class UnknownErrorClass(BaseException):
+    """Marks the copy of an exception whose class the receiving process could not rebuild."""
+
+
 def safe_pickle(value: Any) -> bytes:
     try:
         return pickle.dumps(value)

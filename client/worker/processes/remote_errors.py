@@ -13,8 +13,7 @@ from typing import Any, NamedTuple
 
 from raftq.client.encoding.tracebacks import Frame, RemoteCause, from_first_own_frame, stacks_of
 from raftq.client.errors import is_plain_group, one_line, text_of
-from raftq.client.worker.error_markers import UnknownErrorClass
-from raftq.client.worker.processes.pickling import safe_pickle, safe_unpickle
+from raftq.client.worker.processes.pickling import UnknownErrorClass, safe_pickle, safe_unpickle
 
 
 class RemoteError(NamedTuple):

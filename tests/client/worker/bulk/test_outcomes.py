@@ -14,7 +14,7 @@ import pytest
 from raftq import BulkResult, PauseQueue, Rejected
 from raftq.client.worker.bulk.call import BulkCall, await_entries, wait_for_futures
 from raftq.client.worker.bulk.unfinished import PauseHistory, pause_for
-from raftq.client.worker.error_markers import Unfinished
+from raftq.client.worker.failures.decision import Unfinished
 from raftq.client.worker.threads.thread_pool import Outcome
 from tests.client.worker.bulk.helpers import failing
 

@@ -14,7 +14,7 @@ import pytest
 
 from raftq import BulkResult, Client, NewMessage, PauseQueue, Worker
 from raftq.client.worker.bulk.call import BulkCall
-from raftq.client.worker.error_markers import Unfinished
+from raftq.client.worker.failures.decision import Unfinished
 from raftq.testing import Recorder
 from tests.client.worker.bulk.helpers import failing
 from tests.client.worker.helpers import QUEUE, enqueued

@@ -12,7 +12,7 @@ import pytest
 
 from raftq import AsyncClient, Delivery, Worker
 from raftq.client.errors import failure_text
-from raftq.client.worker.error_markers import UnknownErrorClass
+from raftq.client.worker.processes.pickling import UnknownErrorClass
 from raftq.client.worker.processes.remote_errors import RemoteError
 from tests.client.memory_node import URL, MemoryNode
 from tests.client.worker import virtual_time
