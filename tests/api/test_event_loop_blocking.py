@@ -32,6 +32,7 @@ from raftq.api.monitoring import diagnosis_routes, metrics
 from raftq.api.request.routing import Route
 from raftq.api.route_table import ROUTES
 from raftq.api.state import incremental_scans
+from raftq.chaos.simulation.checkers import command_encoding
 from raftq.node.archive.archive import Archive
 from raftq.node.archive.store import Budget
 from raftq.queues import commands
@@ -97,8 +98,9 @@ class Loop(asyncio.SelectorEventLoop):
         sys.setprofile(self._count if counts_calls else None)
         self._began = self.work()
 
-    def _count(self, _frame: object, event: str, _argument: object) -> None:
-        if event in ("call", "c_call"):
+    def _count(self, frame: Any, event: str, _argument: object) -> None:
+        is_check_of_fake_node = frame.f_code is command_encoding.differences.__code__
+        if event in ("call", "c_call") and not is_check_of_fake_node:
             self._calls += 1  # type: ignore[operator]
 
 
@@ -454,7 +456,7 @@ def test_no_pass_scans_through_many_records(
     monkeypatch.setattr(diagnosis_routes, "CAUSES_MAX", 1000, raising=False)
     monkeypatch.setattr(incremental_scans, "_STEP_SECONDS", 0.0)  # otherwise a faster machine does more in a step
     monkeypatch.setattr(incremental_scans, "_PAUSE_FACTOR", 0)
-    assert _longest(apart, many, route, b"1") <= many.most * (2 if route.pattern.endswith(COPYING) else 1)
+    assert _longest(apart, many, route, b"1") <= many.most * (1.5 if route.pattern.endswith(COPYING) else 1)
 
 
 @pytest.mark.parametrize("state", ["ready", "retrying", "scheduled", "dead"])
