@@ -146,7 +146,7 @@ async def test_an_empty_or_unclear_reason_changes_nothing(raftq: Raftq, argument
 async def test_a_redrive_by_reason_that_ends_early_may_have_had_an_effect(
     raftq: Raftq, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(failure_reasons, "_PAGE_MESSAGES", 1)
+    monkeypatch.setattr("raftq.client.operations.message_pages.PAGE_MESSAGES", 1)
     redrive, calls = AsyncClient.redrive_messages, count()
 
     async def lose_second(*given: Any, **options: Any) -> Any:

@@ -45,6 +45,6 @@ def test_a_delivery_has_every_field_of_its_message() -> None:
     message = (
         fields(models.LeasedMessage) - {"encoding", "deadline_ms", "receipt", "rate_limited", "max_leased"} - PEEKED
     )
-    message = message - {"wait_for", "waiting", "has_next_steps"} | {"timed_out"}
+    message = message - {"wait_for", "waiting", "has_next_steps"} | {"timed_out", "is_last_attempt"}
     assert isinstance(Delivery.receipt, property)
     assert {name for name in fields(Delivery) if name[0] != "_"} - {"queue"} == message, "change Delivery"
