@@ -468,7 +468,7 @@ async def test_a_restored_message_runs_after_a_producers_older_one(scene: Scene,
     raftq.node.replica.later(1)
     await scene.enqueue(NewMessage(body=2, replace_key="key"))
     await scene.lose()
-    assert await scene.restore("--as", "other", "--add") == {}
+    assert await scene.restore("--as", "other", "--add") == {"older_key": 1}
     assert [one.body for one in await scene.client.lease("other", max=9)] == [1, 2]
 
 
