@@ -194,10 +194,11 @@ def expire(state: State, meta: Meta, command: Expire) -> tuple[Expired, list[Eff
     return step.result, step.effects()
 
 
-def next_due(state: State) -> tuple[int | None, int | None]:
+def next_due(state: State, cleanup_interval_ms: int = 1) -> tuple[int | None, int | None]:
     """Return when the next timers are due: (time on the monotonic lease clock, wall time).
 
-    0 means now, and None means that no timer is set on that clock.
+    0 means now, and None means that no timer is set on that clock. A cleanup timer counts as due at the next multiple
+    of `cleanup_interval_ms`.
     """
     lease_ms = state.deadlines.earliest()
     compaction_ms = state.compaction_timers.earliest()
@@ -207,6 +208,8 @@ def next_due(state: State) -> tuple[int | None, int | None]:
         return lease_ms, 0
     wall_ms = state.wall_timers.earliest()
     cleanup_ms = state.cleanup_timers.earliest()
+    if cleanup_ms is not None:
+        cleanup_ms += -cleanup_ms % cleanup_interval_ms
     return lease_ms, wall_ms if cleanup_ms is None or (wall_ms is not None and wall_ms < cleanup_ms) else cleanup_ms
 
 

@@ -168,13 +168,13 @@ class Machine:
         self._results.completed = []
         return completed
 
-    def next_due(self) -> tuple[int | None, int | None]:
+    def next_due(self, cleanup_interval_ms: int = 1) -> tuple[int | None, int | None]:
         """Return when `Expire` next has work: (earliest timer on the monotonic lease clock, earliest timer in wall
         time).
 
-        0 means now, and None means never.
+        0 means now, and None means never. See `expiry.next_due` for `cleanup_interval_ms`.
         """
-        return expiry.next_due(self._state)
+        return expiry.next_due(self._state, cleanup_interval_ms)
 
     def next_tick_ms(self) -> int | None:
         """Return the wall time at which the next schedule is due."""

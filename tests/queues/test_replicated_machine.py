@@ -22,7 +22,7 @@ from raftq.queues.commands import (
 )
 from raftq.queues.features.clock_entries import INTERVAL_MS
 from raftq.queues.features.tokens import NODE_TOKEN
-from raftq.queues.replicated_machine import EXPIRE_INTERVAL_MS, QueueMachine
+from raftq.queues.replicated_machine import CLEANUP_INTERVAL_MS, EXPIRE_INTERVAL_MS, QueueMachine
 from raftq.replication.commands import SetVersion
 from raftq.replication.entries import Clocks
 from raftq.replication.replica import DiskReserve, NothingReady, TokenRefused
@@ -134,6 +134,46 @@ def test_steps_of_expire_pause_unless_one_has_left_something() -> None:
     assert leader.later(200) == [Expire()]
     leader.do(Expire(limit=1))
     assert leader.later(1) == [Expire()]
+
+
+def enqueue_with_id(request_id: str) -> Enqueue:
+    return Enqueue(QUEUE, [EnqueuePart(0, None, blob(b"1"))], request=RequestKey(request_id, 1_000))
+
+
+def test_expired_request_ids_cost_one_entry_in_each_cleanup_interval() -> None:
+    leader = Leader()
+    removed = []
+    for second in range(3 * CLEANUP_INTERVAL_MS // 1000):
+        leader.do(enqueue_with_id(str(second)))
+        removed += [leader.do(command).records_removed for command in leader.later(1_000)]
+    assert removed == [10, 10, 10]
+
+
+def test_an_expired_request_id_drops_nothing_while_it_waits_for_the_cleanup() -> None:
+    leader = Leader()
+    leader.do(enqueue_with_id("r"))
+    leader.do(enqueue_with_id("r"))
+    assert leader.later(1_000) == []
+
+    leader.do(enqueue_with_id("r"))
+    assert leader.queues.view().ready(QUEUE) == 2
+
+    # The cleanup of the first record must not take the id from the second.
+    assert leader.do(Expire()).records_removed == 1
+    leader.do(enqueue_with_id("r"))
+    assert leader.queues.view().ready(QUEUE) == 2
+
+
+def test_a_backlog_of_cleanups_continues_at_once() -> None:
+    leader = Leader()
+    for number in range(5):
+        leader.do(enqueue_with_id(str(number)))
+    assert leader.later(CLEANUP_INTERVAL_MS) == [Expire()]
+
+    assert leader.do(Expire(limit=2)).more
+    assert leader.later(0) == [Expire()]
+    assert leader.do(Expire()).records_removed == 3
+    assert leader.later(CLEANUP_INTERVAL_MS) == []
 
 
 def test_schedules_do_not_tick_while_a_disk_is_full() -> None:
