@@ -1,4 +1,4 @@
-"""`RaftReplica`, the entry point of the replication package: startup, shutdown, status, and the periodic tick."""
+"""`RaftReplica`, the entry point of the replication package: startup, shutdown, status, and the tick."""
 
 from __future__ import annotations
 
@@ -21,6 +21,7 @@ from raftq.replication.reseed.conditions import OUTDATED
 from raftq.replication.reseed.empty_folder import EmptyFolder
 from raftq.replication.reseed.outdated_node import OutdatedNode
 from raftq.replication.snapshots.backup_stream import STOPPING, BackupStream
+from raftq.replication.ticker import Ticker
 from raftq.storage.errors import EnvironmentDamaged
 from raftq.storage.snapshot import SnapshotError, SnapshotHead
 
@@ -270,7 +271,9 @@ class RaftReplica(Cycle[View]):
         self.outdated.register(self._registry)
         await self._peers.start()
         self._ticked_at = self._monotonic()
-        self._ticker = self._loop.call_later(self.config.tick, self._tick)
+        self._tick_at = self._ticked_at + self.config.tick
+        self._ticker = Ticker(self._monotonic, self._on_tick, retry_seconds=self.config.tick)
+        self._set_ticker()
         self._schedule()
 
     async def stop(self, grace: float = 5.0) -> None:
@@ -327,45 +330,61 @@ class RaftReplica(Cycle[View]):
             await asyncio.gather(self._installing, return_exceptions=True)
         await self._close_data()
 
-    # The periodic tick
+    # The tick
 
-    def _tick(self) -> None:
-        self._ticker = self._loop.call_later(self.config.tick, self._tick)
+    def _on_tick(self, late_seconds: float) -> None:
         now = self._monotonic()
-        elapsed = now - self._ticked_at
-        self._ticked_at = now
+        self._tick_at = now + self._tick_interval()
+        try:
+            self._tick(now, late_seconds)
+        finally:
+            self._ticked_at = now
+            self._set_ticker()
+
+    def _tick_interval(self) -> float:
+        """Return the longest time until the next tick.
+
+        An idle leader must wake for each heartbeat anyway, so its periodic work shares these ticks. They also tell
+        `ReadKeepalive` that the event loop runs.
+        """
+        config = self.config
+        if self._write_started_at is not None or self._snapshots.active:
+            return config.tick
+        return min(config.timing.heartbeat, config.members_pause)
+
+    def _tick(self, now: float, late_seconds: float) -> None:
         self._check_caught_up()
-        self.stages.lag.observe(max(elapsed - self.config.tick, 0.0))
+        self.stages.lag.observe(late_seconds)
         if self._members.failure_detector.due(now) and not self._is_write_stalled(now):
             self._members.failure_detector.update(now)
+
+        was_stalled = late_seconds > self.config.timing.heartbeat / 2
         if self._write_started_at is not None:
-            # If this tick is late, the whole process was stalled. The log write may then only seem slow, with its
-            # completion still queued in the event loop, so do not step down because of it yet.
-            self._tick_during_write(
-                now, now - self._write_started_at, may_step_down=elapsed <= self.config.timing.heartbeat
-            )
-        elif elapsed > self.config.timing.heartbeat:
-            # This process was stalled. First read the messages that arrived meanwhile, or a live leader would seem
-            # silent.
-            self._loop.call_later(0.001, self._schedule)
-        elif self._is_due(now):
-            self._schedule()
-        if self._write_started_at is None and self._raft.is_receiving:
-            self._echo(self._raft.round)
+            # After a stall of the whole process, the log write may only seem slow, with its completion still queued in
+            # the event loop. So do not step down because of it yet.
+            self._tick_during_write(now, now - self._write_started_at, may_step_down=not was_stalled)
+
         has_stepped_down = self._raft.is_leader and self._applier.leading_term is None
         # Judge the log write as of the previous tick: it may have completed while the event loop was blocked.
-        self._read_keepalive.on_tick(now, may_send=not (has_stepped_down or self._is_write_stalled(now - elapsed)))
+        is_write_stalled = self._is_write_stalled(self._ticked_at)
+        self._read_keepalive.on_tick(now, may_send=not (has_stepped_down or is_write_stalled))
+
+        if was_stalled:
+            # First read the messages that arrived meanwhile, or a live leader would seem silent.
+            self._loop.call_later(0.001, self._schedule)
+        elif self._scheduled or self._is_due(now):
+            self._run()
+
+        # Check this after the loop has handled the complete messages, so that a heartbeat does not seem unfinished.
+        if self._write_started_at is None and not self._closed and self._raft.is_receiving:
+            self._echo(self._raft.round)
 
     def _is_due(self, now: float) -> bool:
         """Return whether a timer is due, so that the replication loop must run although no message has arrived.
 
         Checkpoints need no check of their own, because the maintenance timer runs the loop regularly.
         """
-        raft = self._raft
-        return (
-            now >= min(self._maintenance_at, self._applier.leader_tasks.next_poll_at, raft.due_at)
-            or raft.election_in < self.config.tick
-        )
+        return now >= min(self._maintenance_at, self._applier.leader_tasks.next_poll_at, self._raft.due_at)
 
     # Slow log writes
 

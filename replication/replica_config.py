@@ -61,6 +61,7 @@ class ReplicaConfig(msgspec.Struct, frozen=True, kw_only=True):
     large_bytes: int = 8 * 1024 * 1024
     #: Size of the in-memory cache of the newest log entries.
     tail_bytes: int = TAIL_BYTES
+    #: Interval between ticks during a log write or a snapshot. An idle node ticks only once per heartbeat.
     tick: float = 0.01
     #: Interval between checkpoints. A checkpoint starts earlier when the buffered changes exceed `checkpoint_bytes`.
     checkpoint_pause: float = 0.5

@@ -310,7 +310,7 @@ def _node_families() -> Iterator[Family]:
     yield Family(
         "raftq_checkpoint_seconds", "histogram", text, _unlabelled(lambda s: s.shared.node.replica.stages.checkpointed)
     )
-    text = "Event loop lag, measured as the delay of a timer that is due every 10 ms."
+    text = "Event loop lag, measured as the delay of a timer that is due at least once per heartbeat."
     yield Family("raftq_loop_lag_seconds", "histogram", text, _unlabelled(lambda s: s.shared.node.replica.stages.lag))
     yield _gauge(
         "raftq_clock_offset_seconds",

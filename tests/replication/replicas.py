@@ -37,7 +37,7 @@ class Clock:
 
     def __call__(self) -> float:
         read = time.monotonic()
-        self._now += min(read - self._read, 0.02)  # two ticks of a replica
+        self._now += min(read - self._read, 0.045)  # the longest sleep of an idle replica
         self._read = read
         return self._now
 
