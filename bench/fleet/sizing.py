@@ -3,41 +3,73 @@
 from __future__ import annotations
 
 import secrets
+import sys
 import time
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Annotated, Final
 
 import msgspec
 
-from raftq.bench import bodies, cluster, load_generator, system_stats
+from raftq.bench import bodies, brokers, cluster, load_generator, system_stats
 from raftq.bench.connection import Connection, encode_request
 from raftq.bench.fleet import workers as fleet
 from raftq.bench.report import BenchmarkResult, Row, Table, print_progress
 from raftq.bench.request_scripts import Conversation, Done
 
-RATES: Final = (10, 100, 1000)
 JOB_BYTES: Final = 2048
 WAITING_BYTES: Final = (100, 1400, JOB_BYTES, 4200, 20_480)
+#: A node remembers a request id for 300 s. Only then does its memory stop growing, and the cleanup of the ids begin.
+WARM_UP_SECONDS: Final = 315
+#: An idle cluster has no request ids to wait for.
+_IDLE_WARM_UP_SECONDS: Final = 10
 _WORKERS: Final = 4
+_HEAD: Final = (
+    "jobs per second",
+    "completed",
+    "leader's cores",
+    "heap, MB",
+    "log entries per job",
+    "write IOPS",
+    "GB written a day",
+    "GB for an hour's backlog",
+)
 
 
 def run(
     folder: Path,
     *,
-    seconds: Annotated[int, "per rate"] = 20,
+    seconds: Annotated[int, "per rate"] = 60,
+    warmup: Annotated[int, "seconds at each rate before its measurement"] = WARM_UP_SECONDS,
+    rates: Annotated[str, "jobs per second, separated by commas"] = "0,1,10,100,1000",
     messages: Annotated[int, "waiting, of each size"] = 1000,
+    source: Annotated[str, "another checkout of raftq, whose nodes are measured instead"] = "",
 ) -> BenchmarkResult:
     """Measure the CPU, memory, IOPS and disk space that a node needs."""
-    with cluster.running(folder, 1) as nodes:
+    if not all(rate.isdecimal() for rate in rates.split(",")):
+        raise SystemExit(f"--rates is {rates!r}: give whole numbers, such as 0,1,10")
+    checkout = brokers.find_checkout(source) if source else brokers.CHECKOUT
+    command = (sys.executable, "-P", "-m", "raftq.cli")
+    environment = {"PYTHONPATH": str(checkout / "src")}
+
+    with cluster.running(folder, 1, raftq=command, environment=environment) as nodes:
         disk_bytes = {size: _bytes_on_disk(nodes.leader(), size, messages) for size in WAITING_BYTES}
-    with cluster.running(folder) as nodes, fleet.running(nodes, _WORKERS, ["jobs"]) as status:
-        rows = [_measure(nodes, status, rate, seconds, disk_bytes[JOB_BYTES]) for rate in RATES]
-    head = ("jobs per second", "completed", "leader's cores", "heap, MB", "write IOPS", "GB written a day")
+
+    with (
+        cluster.running(folder, raftq=command, environment=environment) as nodes,
+        fleet.running(nodes, _WORKERS, ["jobs"]) as status,
+    ):
+        rows = [
+            _measure(nodes, status, int(rate), warmup=warmup, seconds=seconds, disk_bytes=disk_bytes[JOB_BYTES])
+            for rate in rates.split(",")
+        ]
+
     parts = (
-        Table((*head, "GB for an hour's backlog"), rows),
+        Table(_HEAD, rows),
         "The figures are for one of three nodes, with the archive on. Each job is 2 KiB of JSON, and is enqueued on "
-        f"its own, with a request id. {_WORKERS} Python workers lease and ack the jobs. The writes are a third of what "
-        f"reached the shared disk in {seconds} s, including the file system's journal.",
+        f"its own, with a request id. {_WORKERS} Python workers lease and ack the jobs, or wait for them. Jobs arrive "
+        f"at even intervals, from {warmup} s before the measurement. The writes are a third of what reached the shared "
+        f"disk in {seconds} s, including the file system's journal.",
         Table(("bytes of a body", *(f"{size:,}" for size in disk_bytes)), [("bytes on disk", *disk_bytes.values())]),
         f"The second table is for {messages:,} waiting messages that arrived one by one. It and the backlog "
         "are for bodies that do not shrink, such as encrypted ones.",
@@ -45,23 +77,31 @@ def run(
     return BenchmarkResult(parts, [])
 
 
-def _measure(nodes: cluster.Cluster, status: fleet.FleetStatus, rate: int, seconds: int, disk_bytes: float) -> Row:
+def _measure(
+    nodes: cluster.Cluster, status: fleet.FleetStatus, rate: int, *, warmup: int, seconds: int, disk_bytes: float
+) -> Row:
     print_progress(f"{rate} jobs a second")
     leader = nodes.leader()
     count = len(nodes.nodes())
 
     def totals() -> tuple[float, ...]:
-        return status.completed, system_stats.cpu_seconds(leader.pid), *system_stats.device_writes(nodes.folder)
+        entries = max(view["applied_index"] or 0 for view in nodes.view(leader)["nodes"])
+        cpu_seconds = system_stats.cpu_seconds(leader.pid)
+        return status.completed, entries, cpu_seconds, *system_stats.device_writes(nodes.folder)
 
-    with load_generator.running(leader.api_url, _produce, connections=64, rate=rate):
-        time.sleep(1)
+    load = load_generator.running(leader.api_url, _produce, connections=64, rate=rate) if rate else nullcontext()
+    with load:
+        time.sleep(warmup if rate else min(warmup, _IDLE_WARM_UP_SECONDS))
         before = totals()
         with system_stats.sampled(lambda: system_stats.anonymous_bytes([leader.pid])) as heap:
             time.sleep(seconds)
-        jobs, cores, writes, written = ((now - then) / seconds for now, then in zip(totals(), before, strict=True))
+        after = totals()
+
+    jobs, entries, cores, writes, written = ((now - then) / seconds for now, then in zip(after, before, strict=True))
+    entries_per_job = entries / jobs if jobs else None
     daily_gb = written / count * 86_400 / 1e9
     backlog_gb = rate * 3600 * disk_bytes / 1e9
-    return rate, jobs, cores, max(heap) / 1e6, writes / count, daily_gb, backlog_gb
+    return rate, jobs, cores, max(heap) / 1e6, entries_per_job, writes / count, daily_gb, backlog_gb
 
 
 def _produce(_connection_index: int) -> Conversation:
