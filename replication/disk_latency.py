@@ -16,8 +16,8 @@ from typing import Final
 
 import structlog
 
+from raftq.replication.peer_messages import AppendResponse
 from raftq.replication.raft.raft import Raft
-from raftq.replication.raft.state import PeerMessage
 from raftq.replication.stage_metrics import Histogram
 
 #: A sample is the mean duration of the log writes in one second. Seconds without a write give no sample.
@@ -52,7 +52,7 @@ class DiskLatency:
         #: Number of times that this node has given up the leadership.
         self.transfers = 0
 
-    def on_report(self, node: str, message: PeerMessage) -> None:
+    def on_report(self, node: str, message: AppendResponse) -> None:
         self._reports[node] = message.get("write_us")
 
     def update(self, now: float, writes: Histogram) -> None:

@@ -10,8 +10,9 @@ and then still has room for leases and acks.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
+from raftq.replication.peer_messages import DiskReport
 from raftq.replication.replica import DiskReserve, Overloaded, ReplicaError
 from raftq.replication.state_machine import RewritePace
 from raftq.storage.environment import Environment
@@ -137,15 +138,15 @@ class DiskSpace:
         else:
             self.almost_full[node] = disk
 
-    def report(self) -> dict[str, Any]:
+    def report(self) -> DiskReport:
         """Return the fields with which this node reports its disk space to the leader."""
         disk = self.almost_full.get(self._node)
-        fields = {"low": False} if disk is None else {"low": disk.is_low, "disk": disk}
+        fields: DiskReport = {"low": False} if disk is None else {"low": disk.is_low, "disk": disk}
         if self._node in self._without_rewrites:
             fields["no_rewrites"] = True
         return {**fields, "near": self.near_reserve[self._node]} if self._node in self.near_reserve else fields
 
-    def on_report(self, node: str, message: dict[str, Any]) -> None:
+    def on_report(self, node: str, message: DiskReport) -> None:
         """Record the disk space of `node`. `message` contains the fields from that node's `report`."""
         if self._without_rewrites or "no_rewrites" in message:
             self._update_rewrites(node, is_paused="no_rewrites" in message)

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from raftq.replication.catch_up import CatchUp, follower_lags
 from raftq.replication.cycle import Cycle
 from raftq.replication.network.wire import Hello, ReseedDecision, ReseedRequest
-from raftq.replication.raft.state import PeerMessage
+from raftq.replication.peer_messages import WaitingPolls, WakePolls
 from raftq.replication.replica import EmptyFolderRefused, PeerStatus, Status, View
 from raftq.replication.reseed.approvals import ReseedApprovals
 from raftq.replication.reseed.conditions import OUTDATED
@@ -164,7 +164,7 @@ class RaftReplica(Cycle[View]):
     def forwards(self) -> int:
         return self._applier.forwarder.pending_count
 
-    def notify(self, node: str | None, message: PeerMessage) -> None:
+    def notify(self, node: str | None, message: WaitingPolls | WakePolls) -> None:
         target = self._applier.forwarder.leader() if node is None else node
         if target is not None and self._members.supports_forwarding(target):
             self._peers.send([target], message, lane="work")

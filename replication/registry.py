@@ -5,12 +5,14 @@ them.
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Any, TypeVar
 
-from raftq.replication.raft.state import PeerMessage
+from raftq.replication.peer_messages import Incoming, kind_of
 from raftq.storage.log_format import Record
 
-#: Called with (sender, message).
-Handler = Callable[[str, PeerMessage], None]
+_Message = TypeVar("_Message", bound=Incoming)
+#: Called with (sender, message). The registration has checked that the handler accepts the messages of its kind.
+_Handler = Callable[[str, Any], None]
 
 
 class StoredState:
@@ -37,27 +39,24 @@ class StoredState:
 
 
 class Registry:
-    """The handlers of a message type are called in the order of their registration.
+    """The handlers of a message class are called in the order of their registration.
 
-    Besides the types of `wire.MESSAGES`, there are three for the connections to a peer: `connected`, `disconnected`,
-    and `work_lost` if only the connection for forwarded commands broke.
+    `peer_messages.Incoming` lists the classes: the peer messages, and the events of the connections to a peer.
     """
 
     def __init__(self) -> None:
-        self.arrival_handlers: dict[str, list[Handler]] = {}
-        self.cycle_handlers: dict[str, list[Handler]] = {}
+        self.arrival_handlers: dict[str, list[_Handler]] = {}
+        self.cycle_handlers: dict[str, list[_Handler]] = {}
         #: The states that have changes for the next log record.
         self.unsaved: list[StoredState] = []
 
-    def on_arrival(self, handler: Handler, *kinds: str) -> None:
+    def on_arrival(self, handler: Callable[[str, _Message], None], message_class: type[_Message]) -> None:
         """Handle these messages at once, even during a log write. So `handler` must not step Raft."""
-        for kind in kinds:
-            self.arrival_handlers.setdefault(kind, []).append(handler)
+        self.arrival_handlers.setdefault(kind_of(message_class), []).append(handler)
 
-    def in_cycle(self, handler: Handler, *kinds: str) -> None:
+    def in_cycle(self, handler: Callable[[str, _Message], None], message_class: type[_Message]) -> None:
         """Handle these messages in the next cycle, in order with Raft's own messages."""
-        for kind in kinds:
-            self.cycle_handlers.setdefault(kind, []).append(handler)
+        self.cycle_handlers.setdefault(kind_of(message_class), []).append(handler)
 
     def store(self, state: StoredState) -> None:
         state.unsaved = self.unsaved

@@ -13,6 +13,7 @@ from typing import Any, Literal, Protocol, TypeVar
 import msgspec
 
 from raftq.common.restart_safety import Lag
+from raftq.replication.peer_messages import WaitingPolls, WakePolls
 from raftq.replication.stage_metrics import Stages
 from raftq.replication.verification_results import VerificationStatus
 
@@ -397,8 +398,8 @@ class Replica(Protocol[View]):
 
     def status(self) -> Status: ...
 
-    def notify(self, node: str | None, message: dict[str, Any]) -> None:
-        """Send a one-way message (see `wire.MESSAGES`) to the API layer of `node`, or of the leader if `node` is None.
+    def notify(self, node: str | None, message: WaitingPolls | WakePolls) -> None:
+        """Send a one-way message to the API layer of `node`, or of the leader if `node` is None.
 
         Delivery is not guaranteed. If a message is lost, the receiving API layer is notified as for a change of role.
         """

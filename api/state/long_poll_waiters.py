@@ -29,13 +29,14 @@ from collections import Counter, OrderedDict, deque
 from collections.abc import Iterable
 from itertools import count
 from operator import attrgetter
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from raftq.api.interfaces import Node
 from raftq.api.state.loop_throttle import LoopThrottle, wake
 from raftq.queues import versions
 from raftq.queues.commands import Enqueue, Lease, LeaseGroups
 from raftq.queues.replies import Effect
+from raftq.replication.peer_messages import Notification
 from raftq.replication.replica import NotLeader, Stopping
 
 _tickets = count()
@@ -373,7 +374,7 @@ class Waiters:
                 free = free - 1
                 turns.append(name)
 
-    def on_peer_message(self, node: str, message: dict[str, Any]) -> None:
+    def on_peer_message(self, node: str, message: Notification) -> None:
         """Handle a message from another node, or the notice that it has disconnected or that its
         messages may be lost.
         """

@@ -16,6 +16,7 @@ from raftq.chaos.simulation.history import Op, Violation
 from raftq.chaos.simulation.node import SimNode
 from raftq.queues import keys
 from raftq.replication.halts.failures import EntryFailed
+from raftq.replication.peer_messages import PeerMessage
 from raftq.replication.replica import Halt
 from raftq.storage import damage_record
 from raftq.storage.database import DATA
@@ -195,7 +196,7 @@ class ContainmentNemesis:
         if void_index > max(void_before, node.commit_index):
             self._reached("void appended", node)
 
-    def sent(self, node: SimNode, target: str, message: dict[str, Any]) -> None:
+    def sent(self, node: SimNode, target: str, message: PeerMessage) -> None:
         """End the run if a snapshot copies damage, because the checkers allow wrong replies from only one node.
 
         The weather "copies" covers what follows.

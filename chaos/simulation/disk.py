@@ -22,10 +22,11 @@ from collections.abc import Callable
 from itertools import pairwise
 from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING, Any, Final, Generic, Literal, NamedTuple, cast
+from typing import TYPE_CHECKING, Final, Generic, Literal, NamedTuple, cast
 
 import msgspec
 
+from raftq.replication.peer_messages import PeerMessage
 from raftq.storage import log_format
 from raftq.storage.checkpoint import Checkpoint, fill
 from raftq.storage.database import DATA
@@ -159,7 +160,7 @@ class Process:
     def reach_crash_point(self, point: CrashPoint) -> None:
         raise NotImplementedError
 
-    def sent(self, target: str, message: dict[str, Any]) -> None:
+    def sent(self, target: str, message: PeerMessage) -> None:
         """Called just before the process sends a message to the peer `target`."""
         raise NotImplementedError
 

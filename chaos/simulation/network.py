@@ -13,7 +13,7 @@ acknowledged.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
@@ -24,6 +24,7 @@ from raftq.replication.network import wire
 from raftq.replication.network.links import QUEUED_BYTES_MAX, SIDE_QUEUED_BYTES_MAX, SMALL_BYTES
 from raftq.replication.network.security import PeerSecurity
 from raftq.replication.network.wire import Hello, Refusal
+from raftq.replication.peer_messages import PeerMessage
 
 OPENING_SECONDS: Final = 1.0
 REDIAL_SECONDS_MIN: Final = 0.05
@@ -313,7 +314,7 @@ class SimPeers:
         hello: Callable[[], Hello],
         listen: str,
         *,
-        on_message: Callable[[str, dict[str, Any]], None],
+        on_message: Callable[[str, PeerMessage], None],
         on_connected: Callable[[str, Hello], None],
         on_disconnected: Callable[[str], None],
         on_bytes: Callable[[str], None],
@@ -325,7 +326,7 @@ class SimPeers:
         network: Network,
         loop: NodeLoop,
         process: Process,
-        decode: Callable[[memoryview], dict[str, Any] | None] = wire.message,
+        decode: Callable[[memoryview], PeerMessage | None] = wire.message,
     ) -> None:
         self.hello = hello
         self.address = listen
@@ -379,7 +380,7 @@ class SimPeers:
             self.alive = False
             self.network.remove_process(self, notify_peers=notify_peers)
 
-    def send(self, nodes: Sequence[str], message: dict[str, Any], *, lane: wire.Lane = "main") -> list[str]:
+    def send(self, nodes: Sequence[str], message: PeerMessage, *, lane: wire.Lane = "main") -> list[str]:
         """Send the message, and return the nodes that it was sent to.
 
         A message too large for a frame crashes the node, so that the run fails.

@@ -57,6 +57,7 @@ from raftq.queues import versions
 from raftq.queues.commands import VERSION_MAX, Command
 from raftq.queues.views.view import View
 from raftq.replication.halts.failures import EntryFailed
+from raftq.replication.peer_messages import PeerMessage
 from raftq.replication.raft import membership
 from raftq.replication.raft.membership import Configuration
 from raftq.replication.raft.progress import Flow, Timing
@@ -461,7 +462,7 @@ class Simulation:
             if self._compresses and not self.workload.compresses and node.has_tables:
                 self.workload.compresses = node.view().version >= versions.COMPRESSED_BODIES
 
-    def sent(self, node: SimNode, target: str, message: dict[str, Any]) -> None:
+    def sent(self, node: SimNode, target: str, message: PeerMessage) -> None:
         self.run_check(self.checkers.sent, node.id, target, message)
         self.run_check(self._containment.sent, node, target, message)
 

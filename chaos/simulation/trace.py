@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from raftq.chaos.simulation.event_loop import Scheduler
+from raftq.replication.peer_messages import PeerMessage
 
 #: The fields of a Raft message that the trace shows.
 _TRACED_FIELDS = (
@@ -27,11 +28,11 @@ class Trace:
             role, term = self.state(node)
             self._write(f"{self._scheduler.now:10.6f}  {node:<4} {role:<9} {term:>4}  {text}")
 
-    def message(self, node: str, source: str, message: dict[str, Any]) -> None:
+    def message(self, node: str, source: str, message: PeerMessage) -> None:
         self.line(node, f"from {source}: {describe_message(message)}")
 
 
-def describe_message(message: dict[str, Any]) -> str:
+def describe_message(message: Mapping[str, Any]) -> str:
     fields = " ".join(f"{name}={message[name]}" for name in _TRACED_FIELDS if name in message)
     entries = message.get("entries")
     if entries:

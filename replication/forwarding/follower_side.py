@@ -24,9 +24,9 @@ import msgspec
 from raftq.replication.forwarding import error_codec
 from raftq.replication.members.members import Members
 from raftq.replication.network import wire
+from raftq.replication.peer_messages import CommandOutcomes, CommandPositions, ForwardedCommands, ReadIndexResponse
 from raftq.replication.raft.proposal_batching import ProposalBatcher
 from raftq.replication.raft.raft import Raft
-from raftq.replication.raft.state import PeerMessage
 from raftq.replication.replica import (
     Committed,
     ForwardLimitReached,
@@ -166,7 +166,12 @@ class Forwarder:
         unsent = self._unsent
         self._unsent = []
         for part in wire.parts(unsent, lambda item: len(item[0])):
-            message = {"type": "commands", "first": first, "seen": self._raft.applied_index, "commands": part}
+            message: ForwardedCommands = {
+                "type": "commands",
+                "first": first,
+                "seen": self._raft.applied_index,
+                "commands": part,
+            }
             after = first + len(part)
             if not self._members.peers.send([leader], message, lane="work"):
                 for number in range(first, after):
@@ -175,7 +180,7 @@ class Forwarder:
         if self._unsent_reads and not self._requested_reads:
             self._request_read_index(leader)
 
-    def on_placed(self, node: str, message: PeerMessage) -> None:
+    def on_placed(self, node: str, message: CommandPositions) -> None:
         """Record at which log index and positions the leader has placed this node's forwarded commands."""
         term = message["term"]
         index = message["index"]
@@ -206,7 +211,7 @@ class Forwarder:
         if (pending := self._pending.pop(number, None)) is not None and not pending.future.done():
             pending.future.set_result(committed)
 
-    def on_outcomes(self, message: PeerMessage) -> None:
+    def on_outcomes(self, message: CommandOutcomes) -> None:
         for number, kind, text in message["refused"]:
             self._fail(number, error_codec.decode_error(kind, text))
         for number, index, position, wall_ms, reply, details in message["replies"]:
@@ -240,7 +245,7 @@ class Forwarder:
         self._read_requested_at = self._clock()
         self._members.peers.send([leader], {"type": "index_asked", "number": self._read_request_number})
 
-    def on_read_index(self, message: PeerMessage) -> None:
+    def on_read_index(self, message: ReadIndexResponse) -> None:
         """Handle the leader's response to a ReadIndex request."""
         if message["number"] == self._read_request_number and self._requested_reads:
             self.confirmed_reads.append((message["index"], self._requested_reads))

@@ -12,13 +12,13 @@ from itertools import count
 
 from raftq.replication.forwarding import error_codec
 from raftq.replication.network.peers import Peers
-from raftq.replication.raft.state import PeerMessage
+from raftq.replication.peer_messages import Disconnected, RpcRequest, RpcResponse, WorkLaneLost
 from raftq.replication.registry import Registry
 from raftq.replication.replica import NotLeader, OutcomeUnknown, ReplicaError, Token
 
 
 class Rpc:
-    def __init__(self, peers: Peers, handler: Callable[[PeerMessage], Awaitable[bytes]]) -> None:
+    def __init__(self, peers: Peers, handler: Callable[[RpcRequest], Awaitable[bytes]]) -> None:
         """`handler` serves an incoming call and returns the encoded result. It may raise ReplicaError."""
         self._peers = peers
         self._handler = handler
@@ -27,9 +27,10 @@ class Rpc:
         self._tasks: dict[asyncio.Task[None], None] = {}
 
     def register(self, registry: Registry) -> None:
-        registry.on_arrival(self.on_message, "call", "result")
-        registry.on_arrival(self._on_connection_lost, "work_lost")
-        registry.in_cycle(self._on_connection_lost, "disconnected")
+        registry.on_arrival(self.on_message, RpcRequest)
+        registry.on_arrival(self.on_message, RpcResponse)
+        registry.on_arrival(self._on_connection_lost, WorkLaneLost)
+        registry.in_cycle(self._on_connection_lost, Disconnected)
 
     async def call(self, node: str, name: str, data: bytes, within: float, token: Token | None = None) -> bytes:
         """Call the procedure `name` on `node` and return its result, with a timeout of `within` seconds.
@@ -40,8 +41,14 @@ class Rpc:
         future = asyncio.get_running_loop().create_future()
         self._pending[number] = node, future
         try:
-            message = {"type": "call", "number": number, "name": name, "data": data}
-            message |= {"token": "", "digest": b""} if token is None else {"token": token.id, "digest": token.digest}
+            message: RpcRequest = {
+                "type": "call",
+                "number": number,
+                "name": name,
+                "data": data,
+                "token": "" if token is None else token.id,
+                "digest": b"" if token is None else token.digest,
+            }
             if not self._peers.send([node], message, lane="work"):
                 raise NotLeader(None)
             async with asyncio.timeout(within):
@@ -52,7 +59,7 @@ class Rpc:
         finally:
             del self._pending[number]
 
-    def on_message(self, node: str, message: PeerMessage) -> None:
+    def on_message(self, node: str, message: RpcRequest | RpcResponse) -> None:
         """Handle an incoming call, or the result of a call that this node made."""
         if message["type"] == "call":
             task = asyncio.get_running_loop().create_task(self._serve(node, message))
@@ -67,17 +74,17 @@ class Rpc:
         else:
             future.set_result(message["data"])
 
-    async def _serve(self, node: str, message: PeerMessage) -> None:
+    async def _serve(self, node: str, message: RpcRequest) -> None:
         data = b""
         error = None
         try:
             data = await self._handler(message)
         except ReplicaError as refusal:
             error = error_codec.encode_error(refusal)
-        result = {"type": "result", "number": message["number"], "error": error, "data": data}
+        result: RpcResponse = {"type": "result", "number": message["number"], "error": error, "data": data}
         self._peers.send([node], result, lane="work")
 
-    def _on_connection_lost(self, node: str, _message: PeerMessage) -> None:
+    def _on_connection_lost(self, node: str, _message: Disconnected | WorkLaneLost) -> None:
         """Fail the pending calls to `node`, whose connection was lost."""
         for callee, future in self._pending.values():
             if callee == node and not future.done():

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Any, Final, Protocol
 
 from raftq.replication.extended_raft import ExtendedRaft
@@ -10,8 +9,8 @@ from raftq.replication.halts.decisions import Decisions
 from raftq.replication.halts.failures import EntryFailed
 from raftq.replication.halts.halt_state import Halts
 from raftq.replication.network.peers import Peers
+from raftq.replication.peer_messages import DigestRequest, PeerMessage, QuarantineRequest
 from raftq.replication.raft.cluster_clock import ClusterClock
-from raftq.replication.raft.state import PeerMessage
 from raftq.replication.registry import Registry
 from raftq.replication.state_machine import StateMachine
 
@@ -44,8 +43,8 @@ class SecondRuns:
         self._next_digest_at = float("-inf")
 
     def register(self, registry: Registry) -> None:
-        registry.in_cycle(lambda _node, _message: self._on_digest_asked(), "digest_asked")
-        registry.in_cycle(lambda _node, message: self._on_quarantine_asked(message), "quarantine_asked")
+        registry.in_cycle(lambda _node, _message: self._on_digest_asked(), DigestRequest)
+        registry.in_cycle(lambda _node, message: self._on_quarantine_asked(message), QuarantineRequest)
 
     def try_again(self, failure: EntryFailed, command: bytes, term: int) -> bool:
         """Roll back, and apply the failed entry once more with no client waiting. If it fails again, halt.
@@ -65,7 +64,7 @@ class SecondRuns:
             if self._raft.is_leader:
                 self._on_quarantine_asked(request)
             else:
-                self._send_to_leader({"type": "quarantine_asked", **request})
+                self._send_to_leader(request)
         return True
 
     def tick(self) -> None:
@@ -83,7 +82,7 @@ class SecondRuns:
 
     # On the leader
 
-    def _on_quarantine_asked(self, request: Mapping[str, str]) -> None:
+    def _on_quarantine_asked(self, request: QuarantineRequest) -> None:
         applier = self._applier
         machine = self._applier.machine
         if applier.can_append() and machine.supports_void and not machine.is_quarantined(request["owner"]):

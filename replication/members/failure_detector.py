@@ -13,8 +13,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from raftq.replication.peer_messages import AppendEntries, OptionalAppendFields
 from raftq.replication.raft.raft import Raft
-from raftq.replication.raft.state import PeerMessage
 
 #: A member that sends nothing for this long counts as unreachable. A busy machine may pause for a second or two.
 SILENT_SECONDS: Final = 3.0
@@ -44,14 +44,14 @@ class FailureDetector:
         #: When this node last heard from a leader, or was itself a leader with a quorum.
         self._leader_seen_at = 0.0
         #: Extra field for the leader's AppendEntries that lists the silent members. Usually empty.
-        self.append_fields: PeerMessage = {}
+        self.append_fields: OptionalAppendFields = {}
 
     def on_bytes(self, node: str) -> None:
         """Called when bytes have arrived from `node`."""
         self._recently_heard.add(node)
         self._raft.contact(node)
 
-    def on_append(self, message: PeerMessage) -> None:
+    def on_append(self, message: AppendEntries) -> None:
         """Take the list of silent members from the leader's AppendEntries."""
         self._leader_report = message.get("silent", {})
 

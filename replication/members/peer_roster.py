@@ -7,13 +7,12 @@ this knowledge when the leader is gone. `peer_admission` compares the roster wit
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
 
 import msgspec
 
 from raftq.replication.network.wire import Hello
+from raftq.replication.peer_messages import AppendResponse, VoteResponse
 from raftq.replication.raft import metadata_keys
-from raftq.replication.raft.state import PeerMessage
 from raftq.replication.registry import StoredState
 from raftq.storage.log_format import Record
 
@@ -57,14 +56,14 @@ class Roster(StoredState):
             if self._may_save:
                 self.save(now=False)
 
-    def on_response(self, node: str, message: PeerMessage) -> None:
+    def on_response(self, node: str, message: AppendResponse | VoteResponse) -> None:
         """Record the term of a response from `node`, which proves that the term is on its disk."""
         known = self._entries.get(node)
         if known is not None and message["term"] > known.term:
             known.term = message["term"]
             self._on_minor_change()
 
-    def merge(self, others: dict[str, Any]) -> None:
+    def merge(self, others: dict[str, tuple[str, int, int]]) -> None:
         """Merge the leader's roster into this one. Entries whose uuid differs from the one known here are ignored."""
         for node, (uuid, boot, match) in others.items():
             known = self._entries.setdefault(node, RosterEntry(uuid, 0))

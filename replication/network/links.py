@@ -27,6 +27,7 @@ from raftq.replication.network.reachability import Reachability
 from raftq.replication.network.secure_channel import Channel, Transport
 from raftq.replication.network.security import AuthenticationFailed, PeerSecurity, is_proof
 from raftq.replication.network.wire import Buffer, Hello, Lane, Malformed, Refusal
+from raftq.replication.peer_messages import PeerMessage
 
 #: Send buffer limit. A peer that leaves more bytes unread is disconnected.
 QUEUED_BYTES_MAX: Final = 64 << 20
@@ -71,7 +72,7 @@ class Links(ABC):
         self,
         hello: Callable[[], Hello],
         *,
-        on_message: Callable[[str, dict[str, Any]], None],
+        on_message: Callable[[str, PeerMessage], None],
         on_connected: Callable[[str, Hello], None],
         on_disconnected: Callable[[str], None],
         on_bytes: Callable[[str], None],

@@ -19,6 +19,7 @@ from raftq.replication.network import addresses, links, reachability, wire
 from raftq.replication.network.links import AcceptedLink, DialedLink, Links, Peer, SideLink
 from raftq.replication.network.security import mac_input
 from raftq.replication.network.wire import Hello, Lane, Refusal
+from raftq.replication.peer_messages import PeerMessage
 
 REDIAL_SECONDS_MIN: Final = 0.05
 REDIAL_SECONDS_MAX: Final = 0.5
@@ -126,7 +127,7 @@ class Peers(Links):
         if self._server is not None:
             await self._server.wait_closed()
 
-    def send(self, nodes: Sequence[str], message: dict[str, Any], *, lane: Lane = "main") -> list[str]:
+    def send(self, nodes: Sequence[str], message: PeerMessage, *, lane: Lane = "main") -> list[str]:
         """Send `message` to the reachable nodes among `nodes`, and return their ids. For the other nodes the message is
         dropped.
 

@@ -25,6 +25,7 @@ from xxhash import xxh3_64_intdigest
 
 from raftq.replication.disk_space import min_free_bytes
 from raftq.replication.network.wire import Lane
+from raftq.replication.peer_messages import PeerMessage
 from raftq.storage.environment import Environment
 
 CHUNK_BYTES: Final = 256 * 1024
@@ -35,7 +36,6 @@ PAUSE_SECONDS: Final = 1.0
 #: Size of one step of `delete_in_steps`.
 _DELETE_BYTES: Final = 16 * 1024 * 1024
 
-PeerMessage = dict[str, Any]
 _T = TypeVar("_T")
 
 

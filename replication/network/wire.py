@@ -1,7 +1,7 @@
-"""The wire format between nodes: length-prefixed msgpack frames, and the schema of every message.
+"""The wire format between nodes: length-prefixed msgpack frames, and their decoders.
 
 A frame is a 4-byte length (big endian) followed by one msgpack value. This module defines the two handshake frames
-(`Hello`, `Refusal`) and all later messages (`MESSAGES`). `security` adds authentication and MACs.
+(`Hello`, `Refusal`), and `peer_messages` all later messages. `security` adds authentication and MACs.
 
 Invariant: a frame's declared length is checked before any of its bytes are buffered. Bytes that are not exactly one
 well-formed value of the expected type raise Malformed, and no other exception. So a message that reaches the
@@ -11,11 +11,13 @@ replication loop has all its fields, each of the right type. Nothing is ever unp
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterator, Sequence
-from typing import Annotated, Any, Final, Literal, NoReturn, NotRequired, TypedDict, TypeVar
+from collections.abc import Callable, Iterator
+from typing import Annotated, Final, Literal, NoReturn, TypeVar
 
 import msgspec
 from msgspec import Meta
+
+from raftq.replication.peer_messages import MESSAGES, Name, Number, PeerMessage
 
 #: Version of the peer protocol. Increase it when new and old nodes cannot talk to each other: both sides then refuse
 #: the connection.
@@ -45,13 +47,6 @@ class Malformed(Exception):
 
 class TooLarge(ValueError):
     """A message does not fit into a frame."""
-
-
-#: A log index, a term, or a count. It fits into 8 bytes on disk, even after adding 1.
-Number = Annotated[int, Meta(ge=0, le=(1 << 63) - 2)]
-#: A string field of a `Hello`. Its length is limited so that a `Hello`, and a `Refusal` that quotes it, fit into
-#: HELLO_BYTES_MAX.
-Name = Annotated[str, Meta(max_length=512)]
 
 
 class ReseedRequest(msgspec.Struct, frozen=True):
@@ -160,143 +155,6 @@ class Refusal(msgspec.Struct, tag="refusal", tag_field="kind"):
     recovery: Recovery | None = None
 
 
-_VOTE_REQUEST: Final = {"term": Number, "last_index": Number, "last_term": Number, "transfer": bool}
-_VOTE_RESPONSE: Final = {"term": Number, "asked": Number, "granted": bool}
-#: The content of a log entry: a type byte and the payload.
-_Command = Annotated[bytes, Meta(min_length=1)]
-#: An encoded state machine command: a msgpack array that starts with its tag.
-_Encoded = Annotated[bytes, Meta(min_length=2)]
-#: Milliseconds since the Unix epoch. Negative on a node whose clock was never set.
-_Wall = Annotated[int, Meta(ge=-(1 << 62), le=1 << 62)]
-#: Uuids of the data folders of which the sender's tables are an unverified copy. See `verification.lineage`.
-_SOURCES: Final = {"sources": NotRequired[list[Name]]}
-
-#: Message type -> its fields besides `type`. Unknown fields are dropped when a message is decoded.
-MESSAGES: Final[dict[str, dict[str, Any]]] = {
-    "append": {
-        "term": Number,
-        "round": Number,
-        "prev_index": Number,
-        "prev_term": Number,
-        "commit": Number,
-        "compact": Number,
-        "entries": list[tuple[Number, _Command]],
-        "wall": _Wall,
-        "lease": Number,
-        # Last log index on the leader's own disk. Older versions do not send it.
-        "durable": NotRequired[Number],
-        # By how much "wall" is ahead of cluster time, see `clock_jump`. Omitted if that is 0.
-        "jump": NotRequired[Number],
-        # Member -> milliseconds for which the leader has not heard from it. Omitted if no member is silent.
-        "silent": NotRequired[dict[str, Number]],
-        # Only to a standby, whose "commit" is lower: (the leader's commit index, a time before which no later entry was
-        # acknowledged, or 0).
-        "acknowledged": NotRequired[tuple[Number, _Wall]],
-    },
-    "append_answer": {
-        "term": Number,
-        "round": Number,
-        "ok": bool,
-        "match": Number,
-        "prev_index": Number,
-        "hint": Number,
-        "applied": Number,
-        "wall": _Wall,
-        # The sender's cluster time, for a new leader, if "wall" has jumped. See `clock_jump`.
-        "steady": NotRequired[_Wall],
-        "low": bool,
-        # (free disk, free LMDB pages, reserve) in bytes. Sent only by a node whose disk is almost full.
-        "disk": NotRequired[tuple[Number, int, Number]],
-        # Free bytes on the disk. Sent only by a node whose disk is approaching its reserve.
-        "near": NotRequired[Number],
-        # Sent only while the disk has no room for rewrites. See `DiskSpace.rewrite_pace`.
-        "no_rewrites": NotRequired[bool],
-        # See `DiskLatency.own`. Older versions do not send it.
-        "write_us": NotRequired[tuple[Number, Number]],
-        # (first log index, last log index, sum of the hashes of their replies). Older versions do not send it.
-        "replies": NotRequired[tuple[Number, Number, Number]],
-    },
-    "prevote": _VOTE_REQUEST,
-    "prevote_answer": _VOTE_RESPONSE,
-    "vote": _VOTE_REQUEST,
-    "vote_answer": _VOTE_RESPONSE,
-    "timeout_now": {"term": Number},
-    "echo": {"term": Number, "round": Number},
-    "ping": {},
-    # The sender is shutting down gracefully.
-    "stopping": {},
-    "digest": {"index": Number, "digest": str, **_SOURCES},
-    # Sent while a member is halted, which may then be overruled without a digest.
-    "sources": _SOURCES,
-    # A client waits for the digest at this log index, so it is not throttled.
-    "digest_awaited": {"index": Number},
-    # The sender still works on its digests up to this log index. A repair needs the digest at `required`.
-    "digest_running": {"index": Number, "required": NotRequired[Number]},
-    # The last result that the sender knows: an encoded `verification_results.Verification`.
-    "verified": {"result": bytes},
-    # The sender exits, because its data is damaged.
-    "damaged": {},
-    # A scan of the sender's tables at this log index has found a wrong checksum. The sender keeps voting.
-    # `obstacle` says why the sender's machine rules out a re-seed.
-    "corrupt": {"index": Number, "obstacle": NotRequired[str]},
-    # Asks the leader for a re-seed, because a snapshot does not fit. `request` is an encoded `ReseedRequest`.
-    "outdated": {"request": bytes},
-    "outdated_answer": {"reason": str},
-    # Asks the leader for a digest, because an entry has failed once on the sender.
-    "digest_asked": {},
-    # Asks the leader for a quarantine, because entries keep failing once on the sender. The fields are those of `Void`.
-    "quarantine_asked": {"owner": str, "error": str, "text": str, "release": str},
-    # Sent while a member is halted. `halt` is the sender's encoded `replica.Halt`, or empty if it is not halted.
-    "halt": {"applied": Number, "halt": bytes},
-    # From the leader: standby -> the fields of its `standby.lag.Lag`, and the standbys whose disk is low.
-    "standby_lags": {"lags": dict[str, tuple[str, _Wall, Number]], "low": list[str]},
-    "roster": {"known": dict[str, tuple[str, Number, Number]]},
-    # Command forwarding, described in `forwarding.follower_side`. Used only with nodes for which
-    # `Members.supports_forwarding` is true.
-    "commands": {
-        "first": Number,
-        "seen": Number,
-        # Each item: (encoded command, weight, client, token id, token digest).
-        "commands": list[tuple[_Encoded, Number, str, str, bytes]],
-    },
-    "placed": {"term": Number, "index": Number, "numbers": list[Number], "positions": list[Number]},
-    "committed": {"term": Number, "commit": Number},
-    "outcomes": {
-        # Each item: (command number, error class, error message).
-        "refused": list[tuple[Number, str, str]],
-        # Each item: (command number, log index, position in the entry, wall time, reply, leased messages).
-        "replies": list[tuple[Number, Number, Number, _Wall, bytes, bytes]],
-    },
-    "index_asked": {"number": Number},
-    # "commit" is sent only to a standby, which must not take "index" as its commit index.
-    "index": {"term": Number, "number": Number, "index": Number, "commit": NotRequired[Number]},
-    # RPC request and response, see `forwarding.rpc`.
-    "call": {"number": Number, "name": str, "data": bytes, "token": str, "digest": bytes},
-    "result": {"number": Number, "error": tuple[str, str] | None, "data": bytes},
-    # For long polling: queue key -> (number of long polls that wait on the sending node, number that were woken there
-    # and have not responded yet).
-    "waiting": {"queues": dict[str, tuple[Number, Number]]},
-    # Queue key -> number of long polls for that queue that the receiving node should wake.
-    "wake": {"queues": dict[str, Number]},
-    "snapshot_offer": {
-        "term": Number,
-        "index": Number,
-        "snapshot_term": Number,
-        "bytes": Number,
-        # The room that the loaded tables need. Older versions do not send it.
-        "tables_bytes": NotRequired[Number],
-        "id": str,
-        **_SOURCES,
-    },
-    # "loaded": how many bytes of the complete download are loaded. Older versions do not send it.
-    "snapshot_ask": {"term": Number, "id": str, "offset": Number, "loaded": NotRequired[Number]},
-    # The fields of a `replica.CopyProblem`, and whether the sender would refuse another offer.
-    "snapshot_refused": {"missing_bytes": Number, "error": str, "waits": bool},
-    "snapshot_size": {"tables_bytes": Number},
-    "snapshot_chunk": {"term": Number, "id": str, "offset": Number, "data": bytes, "checksum": int},
-}
-
-
 _PREFIX = struct.Struct(">I")
 
 
@@ -363,7 +221,7 @@ def frame(value: object) -> bytearray:
     return data
 
 
-def parts(items: Sequence[T], size: Callable[[T], int], bytes_max: int = FRAME_BYTES) -> Iterator[Sequence[T]]:
+def parts(items: list[T], size: Callable[[T], int], bytes_max: int = FRAME_BYTES) -> Iterator[list[T]]:
     """Split `items` into groups, one per frame. A group ends with the item that brings its size to `bytes_max`."""
     start = total = 0
     for end, item in enumerate(items, 1):
@@ -387,7 +245,7 @@ def opening(payload: memoryview) -> Hello | Refusal:
         raise Malformed(f"not an opening: {error}") from None
 
 
-def message(payload: memoryview) -> dict[str, Any] | None:
+def message(payload: memoryview) -> PeerMessage | None:
     """Decode a frame after the handshake.
 
     Return None for a message type that only newer versions know. Raises Malformed.
@@ -415,7 +273,6 @@ _UNDECODABLE: Final = (ValueError, RecursionError)
 _encoder = msgspec.msgpack.Encoder()
 _openings: msgspec.msgpack.Decoder[Hello | Refusal] = msgspec.msgpack.Decoder(Hello | Refusal)
 _kinds = msgspec.msgpack.Decoder(_Kind, ext_hook=_no_extensions)
-_decoders: dict[str, msgspec.msgpack.Decoder[dict[str, Any]]] = {
-    kind: msgspec.msgpack.Decoder(TypedDict(kind, {"type": str, **fields}), ext_hook=_no_extensions)  # type: ignore[operator]
-    for kind, fields in MESSAGES.items()
+_decoders: dict[str, msgspec.msgpack.Decoder[PeerMessage]] = {
+    kind: msgspec.msgpack.Decoder(message_class, ext_hook=_no_extensions) for kind, message_class in MESSAGES.items()
 }

@@ -14,6 +14,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from raftq.replication.peer_messages import OptionalResponseFields
+
 #: Cluster time follows a jump of up to this size.
 FOLLOWED_MS_MAX: Final = 7 * 86_400_000
 
@@ -43,7 +45,7 @@ class ClockJump:
         expected_ms = self._monotonic() * 1000 + self._offset_ms
         return int(expected_ms) if clocks_ms - expected_ms > FOLLOWED_MS_MAX else clocks_ms
 
-    def hint(self) -> dict[str, int]:
+    def hint(self) -> OptionalResponseFields:
         """Follower: return the fields that tell a new leader the cluster time, if this node knows it."""
         return {} if self._offset_ms is None else {"steady": int(self._monotonic() * 1000 + self._offset_ms)}
 

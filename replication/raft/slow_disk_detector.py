@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from raftq.replication.peer_messages import Incoming
 from raftq.replication.raft.raft import Raft
-from raftq.replication.raft.state import PeerMessage
 
 #: Fractions of the `slow_commit` time limit. A log write that takes more than the fraction `_SLOW` counts as slow. Once
 #: writing has taken the fraction `_HAND_OVER`, the leader transfers leadership to a faster node. The durations of
@@ -53,7 +53,7 @@ class SlowDiskDetector:
         if self._since is not None:
             self._since = min(self._since + elapsed, now)
 
-    def too_slow(self, now: float, inbox: Iterable[tuple[str, PeerMessage]]) -> tuple[bool, str | None]:
+    def too_slow(self, now: float, inbox: Iterable[tuple[str, Incoming]]) -> tuple[bool, str | None]:
         """Leader, during a log write: return (whether to step down, follower that should campaign at once or None).
 
         `inbox` has the messages that have arrived during the write.
@@ -79,7 +79,7 @@ class SlowDiskDetector:
         """Return one of `nodes` as the next leader if they form a majority without this node, else None."""
         return max(nodes) if len(nodes) >= self._raft.majority() else None
 
-    def _caught_up_voters(self, inbox: Iterable[tuple[str, PeerMessage]]) -> set[str]:
+    def _caught_up_voters(self, inbox: Iterable[tuple[str, Incoming]]) -> set[str]:
         """Return the other voters that have this node's whole log on disk."""
         raft = self._raft
         last = raft.journal.last_index

@@ -18,8 +18,8 @@ from collections.abc import Callable
 import structlog
 
 from raftq.replication.long_read import LongRead
+from raftq.replication.peer_messages import SourceFields
 from raftq.replication.raft.metadata_keys import decode_clocks
-from raftq.replication.raft.state import PeerMessage
 from raftq.storage import digest
 from raftq.storage.environment import Environment
 from raftq.storage.errors import StorageError
@@ -55,7 +55,7 @@ class Digests:
         #: Called with (error, log index) if the tables cannot be read.
         self.on_failure: Callable[[StorageError, int], None] = lambda _error, _index: None
         #: Returns further fields for the message that announces this node's digest.
-        self.extra_fields: Callable[[], PeerMessage] = dict
+        self.extra_fields: Callable[[], SourceFields] = SourceFields
         #: Digests up to this log index are not throttled.
         self.hurried = 0
         #: Log index of the last digest that a repair needs, and the event loop's time since which the repair waits.

@@ -17,7 +17,7 @@ import structlog
 from raftq.replication.extended_raft import ExtendedRaft
 from raftq.replication.members.members import Members
 from raftq.replication.network.wire import Hello, ReseedDecision, ReseedRequest
-from raftq.replication.raft.state import PeerMessage
+from raftq.replication.peer_messages import OutdatedRequest, OutdatedResponse
 from raftq.replication.registry import Registry
 from raftq.replication.replica import Reseed
 from raftq.replication.replica_config import ReplicaConfig
@@ -46,8 +46,8 @@ class OutdatedNode:
         self._reason = ""
 
     def register(self, registry: Registry) -> None:
-        registry.in_cycle(self._on_request, "outdated")
-        registry.in_cycle(self._on_answer, "outdated_answer")
+        registry.in_cycle(self._on_request, OutdatedRequest)
+        registry.in_cycle(self._on_answer, OutdatedResponse)
 
     def ask(self, request: ReseedRequest) -> None:
         """Send the request to the leader. Call this each second, for as long as the snapshot does not fit."""
@@ -71,7 +71,7 @@ class OutdatedNode:
         command = replace_command(config.node_id, config.peer_address)
         return [Reseed(config.node_id, "waiting", OUTDATED, now - self._since, command, _UNDECIDED)]
 
-    def _on_request(self, node: str, message: PeerMessage) -> None:
+    def _on_request(self, node: str, message: OutdatedRequest) -> None:
         hello = self._members.hello_of(node)
         if hello is None or node not in self._raft.snapshot_candidates():
             return
@@ -80,7 +80,7 @@ class OutdatedNode:
             request = msgspec.structs.replace(request, cause=OUTDATED, uuid=hello.node_uuid, boot=hello.boot)
             self._members.peers.send([node], {"type": "outdated_answer", "reason": self._decide(hello, request).reason})
 
-    def _on_answer(self, _node: str, message: PeerMessage) -> None:
+    def _on_answer(self, _node: str, message: OutdatedResponse) -> None:
         self._answered_at = self._raft.clock()
         self._report(message["reason"])
 

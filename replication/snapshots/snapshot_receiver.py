@@ -23,13 +23,13 @@ from raftq.replication.network.snapshot_transfer import (
     PAUSE_SECONDS,
     WINDOW,
     Interrupted,
-    PeerMessage,
     Send,
     ThreadTasks,
     check_room,
     checksum,
     delete_in_steps,
 )
+from raftq.replication.peer_messages import ChunkRequest, SnapshotChunk, SnapshotOffer, SnapshotSize
 from raftq.replication.replica import CopyProblem
 from raftq.replication.snapshots.load_failures import CopySize, LoadFailures
 from raftq.storage import hole_punching, snapshot
@@ -62,14 +62,14 @@ class _Offer(NamedTuple):
 class _Download:
     """The state of one snapshot download."""
 
-    def __init__(self, node: str, message: PeerMessage, now: float, chunk_bytes: int) -> None:
+    def __init__(self, node: str, message: SnapshotOffer, now: float, chunk_bytes: int) -> None:
         self._chunk_bytes = chunk_bytes
         self.node: str = node
-        self.term: int = message["term"]
-        self.id: str = message["id"]
+        self.term = message["term"]
+        self.id = message["id"]
         #: (index, term) of the last log entry that the snapshot includes.
-        self.log_position: tuple[int, int] = (message["index"], message["snapshot_term"])
-        self.bytes: int = message["bytes"]
+        self.log_position = (message["index"], message["snapshot_term"])
+        self.bytes = message["bytes"]
         self.size = CopySize(self.bytes, max(self.bytes, message.get("tables_bytes", 0), 1))
         self.is_size_stated = "tables_bytes" in message
         #: Bytes written to the file so far. None until the file has been checked for an earlier partial download.
@@ -162,7 +162,7 @@ class SnapshotReceiver:
         #: Since when the partial files of earlier downloads have been unused. None if there are no such files.
         self._unused_since: float | None = float("inf")
 
-    def on_offer(self, node: str, message: PeerMessage) -> bool:
+    def on_offer(self, node: str, message: SnapshotOffer) -> bool:
         """Handle the leader's offer of a snapshot. Return False if this node already has everything in it."""
         log_position = (message["index"], message["snapshot_term"])
         if self._is_obsolete(*log_position):
@@ -175,7 +175,7 @@ class SnapshotReceiver:
             self._begin(node, message)
         return True
 
-    def on_chunk(self, _node: str, message: PeerMessage) -> None:
+    def on_chunk(self, _node: str, message: SnapshotChunk) -> None:
         download = self._download
         offset = message["offset"]
         data = message["data"]
@@ -240,7 +240,7 @@ class SnapshotReceiver:
             return None
         return None if self._has_room(refused.size) else refused.size.tables_bytes
 
-    def on_size(self, _node: str, message: PeerMessage) -> None:
+    def on_size(self, _node: str, message: SnapshotSize) -> None:
         """Handle the leader's response to a refusal. The data may have shrunk or grown since the offer."""
         if (refused := self._refused) is not None:
             tables_bytes = max(message["tables_bytes"], 1)
@@ -276,7 +276,7 @@ class SnapshotReceiver:
         await self._threads.interrupt()
 
     @staticmethod
-    def _is_newer(message: PeerMessage, download: _Download) -> bool:
+    def _is_newer(message: SnapshotOffer, download: _Download) -> bool:
         """Return whether to switch from `download` to the offered snapshot.
 
         A download that is already complete is kept.
@@ -286,7 +286,7 @@ class SnapshotReceiver:
             download.log_position[0],
         )
 
-    def _begin(self, node: str, message: PeerMessage) -> None:
+    def _begin(self, node: str, message: SnapshotOffer) -> None:
         if self._now < max(self._paused_until, self._failures.retry_at) or not _ID.fullmatch(message["id"]):
             return
         download = _Download(node, message, self._now, self._chunk_bytes)
@@ -388,15 +388,19 @@ class SnapshotReceiver:
 
         If the download is complete, tell the leader, which then retains its log until the snapshot is loaded.
         """
-        message = {"type": "snapshot_ask", "term": self._term(), "id": download.id}
         missing = [offset for offset in download.window() if offset not in download.arrived]
         for offset in missing:
             if again or offset not in download.requested_at:
                 download.requested_at.setdefault(offset, self._now)
-                self._send([download.node], message | {"offset": offset})
+                self._send([download.node], self._chunk_request(download, offset))
         if download.written_bytes == download.bytes:
-            self._send([download.node], message | {"offset": download.bytes, "loaded": download.loaded_bytes})
+            report = self._chunk_request(download, download.bytes)
+            report["loaded"] = download.loaded_bytes
+            self._send([download.node], report)
         download.last_request = self._now
+
+    def _chunk_request(self, download: _Download, offset: int) -> ChunkRequest:
+        return {"type": "snapshot_ask", "term": self._term(), "id": download.id, "offset": offset}
 
     def _parts(self) -> Iterator[Path]:
         return self._environment.folder.glob(f"incoming.*{PART}")

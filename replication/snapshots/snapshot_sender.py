@@ -21,7 +21,6 @@ from raftq.replication.network.snapshot_transfer import (
     PAUSE_SECONDS,
     WINDOW,
     Interrupted,
-    PeerMessage,
     Send,
     ThreadTasks,
     check_room,
@@ -29,6 +28,7 @@ from raftq.replication.network.snapshot_transfer import (
     delete_in_steps,
     has_room,
 )
+from raftq.replication.peer_messages import ChunkRequest, SnapshotChunk, SnapshotOffer, SnapshotRefusal, SourceFields
 from raftq.replication.replica import CopyProblem, CopyStage
 from raftq.replication.snapshots.backup_stream import STOPPING, BackupStream
 from raftq.replication.snapshots.snapshot_receiver import PART_SECONDS
@@ -96,7 +96,7 @@ class SnapshotSender:
         term: Callable[[], int],
         on_failure: Callable[[BaseException], None],
         queued_bytes: Callable[[str], int] = lambda _node: 0,
-        offer_fields: Callable[[], PeerMessage] = dict,
+        offer_fields: Callable[[], SourceFields] = SourceFields,
         reserve_bytes: int = 0,
         chunk_bytes: int = CHUNK_BYTES,
     ) -> None:
@@ -203,7 +203,7 @@ class SnapshotSender:
         if self._snapshot is not None and not self._busy:
             self._discard()
 
-    def on_request(self, node: str, message: PeerMessage) -> None:
+    def on_request(self, node: str, message: ChunkRequest) -> None:
         current = self._snapshot
         offset = message["offset"]
         if current is None or message["id"] != current.id:
@@ -221,7 +221,7 @@ class SnapshotSender:
             self._reading.add(chunk)
             self._threads.start(self._send_chunk(current, *chunk))
 
-    def on_refused(self, node: str, message: PeerMessage) -> None:
+    def on_refused(self, node: str, message: SnapshotRefusal) -> None:
         """Make no snapshot for a follower that would refuse it. Send only the size, so that it notices a change."""
         problem = CopyProblem(message["missing_bytes"], message["error"])
         self._refusals[node] = _Refusal(self._now, problem, message["waits"])
@@ -335,10 +335,17 @@ class SnapshotSender:
     def _offer(self, current: _Snapshot, nodes: list[str]) -> None:
         if nodes:
             self._contacted_at |= dict.fromkeys(nodes, self._now)
-            message = {"type": "snapshot_offer", "term": self._term(), "id": current.id, "bytes": current.bytes}
-            message |= {"index": current.head.index, "snapshot_term": current.head.term}
-            message["tables_bytes"] = current.tables_bytes
-            self._send(nodes, message | self._offer_fields())
+            offer: SnapshotOffer = {
+                "type": "snapshot_offer",
+                "term": self._term(),
+                "id": current.id,
+                "bytes": current.bytes,
+                "index": current.head.index,
+                "snapshot_term": current.head.term,
+                "tables_bytes": current.tables_bytes,
+                **self._offer_fields(),
+            }
+            self._send(nodes, offer)
 
     async def _send_chunk(self, current: _Snapshot, node: str, offset: int) -> None:
         try:
@@ -349,8 +356,15 @@ class SnapshotSender:
         finally:
             self._reading.discard((node, offset))
         if self._snapshot is current:
-            message = {"type": "snapshot_chunk", "term": self._term(), "id": current.id, "offset": offset, "data": data}
-            if self._send([node], message | {"checksum": checksum(offset, data)}, lane="bulk"):
+            chunk: SnapshotChunk = {
+                "type": "snapshot_chunk",
+                "term": self._term(),
+                "id": current.id,
+                "offset": offset,
+                "data": data,
+                "checksum": checksum(offset, data),
+            }
+            if self._send([node], chunk, lane="bulk"):
                 self.sent_bytes += len(data)
 
     def _pause(self, reason: str) -> None:

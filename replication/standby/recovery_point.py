@@ -14,9 +14,9 @@ from typing import Final
 
 from raftq.replication import entries
 from raftq.replication.entries import Clocks
+from raftq.replication.peer_messages import AppendEntries
 from raftq.replication.raft import metadata_keys
 from raftq.replication.raft.journal import REGULAR
-from raftq.replication.raft.state import PeerMessage
 from raftq.replication.registry import StoredState
 from raftq.storage.database import from_u64, u64
 from raftq.storage.log_format import Record
@@ -39,7 +39,7 @@ class RecoveryPoint(StoredState):
         self._wall_ms = stored_ms(named, Clocks(0, 0)) or 0
         self._saved_at = float("-inf")
 
-    def on_append(self, message: PeerMessage) -> None:
+    def on_append(self, message: AppendEntries) -> None:
         """Called when the entries of an AppendEntries for a standby are in this node's log."""
         commit_index, wall_ms = message["acknowledged"]
         if message["prev_index"] + len(message["entries"]) < commit_index:

@@ -17,7 +17,7 @@ import structlog
 from raftq.replication.extended_raft import ExtendedRaft
 from raftq.replication.halts.halt_state import Halts
 from raftq.replication.members.members import Members
-from raftq.replication.raft.state import PeerMessage
+from raftq.replication.peer_messages import Connected, CorruptionReport, Disconnected
 from raftq.replication.registry import Registry
 from raftq.replication.verification_results import AGREEING_VOTERS_MIN, Verification
 from raftq.storage.errors import EnvironmentDamaged
@@ -55,9 +55,9 @@ class Corruption:
         self.find_obstacle: Callable[[], str] = str
 
     def register(self, registry: Registry) -> None:
-        registry.in_cycle(self._on_report, "corrupt")
-        registry.in_cycle(lambda node, _message: self._report_to([node]), "connected")
-        registry.in_cycle(self._on_disconnected, "disconnected")
+        registry.in_cycle(self._on_report, CorruptionReport)
+        registry.in_cycle(lambda node, _message: self._report_to([node]), Connected)
+        registry.in_cycle(self._on_disconnected, Disconnected)
 
     def on_scan_failed(self, error: BaseException, index: int) -> None:
         """Called when a scan of the tables at `index` has raised `error`."""
@@ -145,9 +145,9 @@ class Corruption:
             own = self.findings[self._raft.id]
             self._members.peers.send(nodes, {"type": "corrupt", "index": own.index, "obstacle": own.obstacle})
 
-    def _on_report(self, node: str, message: PeerMessage) -> None:
+    def _on_report(self, node: str, message: CorruptionReport) -> None:
         if node in self._raft.configuration.members:
             self._record(node, message["index"], message.get("obstacle", ""))
 
-    def _on_disconnected(self, node: str, _message: PeerMessage) -> None:
+    def _on_disconnected(self, node: str, _message: Disconnected) -> None:
         self.findings.pop(node, None)

@@ -15,8 +15,8 @@ import msgspec
 
 from raftq.replication.extended_raft import ExtendedRaft
 from raftq.replication.members.members import Members
+from raftq.replication.peer_messages import DigestReport, SnapshotOffer, SourceFields, SourcesReport
 from raftq.replication.raft import metadata_keys
-from raftq.replication.raft.state import PeerMessage
 from raftq.replication.registry import Registry, StoredState
 from raftq.replication.verification_results import Verification, witnesses
 from raftq.storage.log_format import Record
@@ -41,14 +41,16 @@ class Lineage(StoredState):
 
     def register(self, registry: Registry) -> None:
         """Call this before other handlers of these messages register, because they use `of`."""
-        registry.in_cycle(self._on_report, "digest", "snapshot_offer", "sources")
-        registry.in_cycle(self._on_offer, "snapshot_offer")
+        registry.in_cycle(self._on_report, DigestReport)
+        registry.in_cycle(self._on_report, SnapshotOffer)
+        registry.in_cycle(self._on_report, SourcesReport)
+        registry.in_cycle(self._on_offer, SnapshotOffer)
         registry.store(self)
 
     def add_to(self, record: Record) -> None:
         record.named[metadata_keys.LINEAGE] = msgspec.msgpack.encode(self._copy)
 
-    def fields(self) -> PeerMessage:
+    def fields(self) -> SourceFields:
         """Return the fields with which a message reports this node's sources."""
         return {"sources": list(self._copy.sources)} if self._copy.sources else {}
 
@@ -61,10 +63,10 @@ class Lineage(StoredState):
     def witnesses_among(self, nodes: list[str]) -> list[list[str]]:
         return witnesses({node: self.of(node) for node in nodes})
 
-    def _on_report(self, node: str, message: PeerMessage) -> None:
+    def _on_report(self, node: str, message: SourceFields) -> None:
         self._reported[node] = message.get("sources", [])
 
-    def _on_offer(self, node: str, message: PeerMessage) -> None:
+    def _on_offer(self, node: str, message: SnapshotOffer) -> None:
         offered = {index: each for index, each in self._offered.items() if index > self._raft.commit_index}
         self._offered = offered | {message["index"]: self.of(node).union(offered.get(message["index"], ()))}
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import struct
-import typing
 from collections.abc import Callable, Coroutine
 from types import SimpleNamespace
 from typing import Any
@@ -37,6 +36,7 @@ from raftq.queues.views.view import PeekedMessage
 from raftq.replication import entries
 from raftq.replication.commands import UnknownCommand
 from raftq.replication.network import wire
+from raftq.replication.peer_messages import MESSAGES
 from raftq.replication.raft import membership
 
 _LIMITS = Limits(batch_bytes=100_000, request_bytes=100_000, body_bytes=50_000)
@@ -75,9 +75,8 @@ def _message(payload: memoryview) -> None:
     with contextlib.suppress(wire.Malformed):
         found = wire.message(payload)
         if found is not None:
-            fields = wire.MESSAGES[found["type"]]
-            needed = {name for name, kind in fields.items() if typing.get_origin(kind) is not typing.NotRequired}
-            assert {"type", *needed} <= found.keys() <= {"type", *fields}
+            message_class = MESSAGES[found["type"]]
+            assert message_class.__required_keys__ <= found.keys() <= message_class.__annotations__.keys()
             assert wire.message(memoryview(wire.frame(found))[4:]) == found
 
 

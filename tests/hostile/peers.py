@@ -15,6 +15,7 @@ from raftq.node.local import http_probe
 from raftq.replication.network import wire
 from raftq.replication.network.links import UNIDENTIFIED_MAX
 from raftq.replication.network.wire import Hello
+from raftq.replication.peer_messages import MESSAGES
 from tests.hostile.attack import CLOSED, Attack, request
 from tests.hostile.target import Target, Wire
 
@@ -64,7 +65,7 @@ def attacks() -> Iterator[Attack]:
     for name, changes in _HELLOS.items():
         run = partial(_greet, changes=changes)
         yield Attack("hellos of others", name, run, frozenset({REFUSED_HELLO, CLOSED}))
-    for kind in wire.MESSAGES:
+    for kind in MESSAGES:
         run = partial(_crafted, kind=kind)
         yield Attack("crafted frames of every kind", kind, run, _CLOSED)
     yield Attack("crafted frames of every kind", "any other value", partial(_crafted, kind=None), _CLOSED)
@@ -159,7 +160,8 @@ def _crafted(target: Target, kind: str | None) -> list[str]:
     if kind is None:
         values: st.SearchStrategy[Any] = _VALUES
     else:
-        fields = st.fixed_dictionaries({}, optional=dict.fromkeys(wire.MESSAGES[kind], _NUMBERS | _VALUES))
+        names = [name for name in MESSAGES[kind].__annotations__ if name != "type"]
+        fields = st.fixed_dictionaries({}, optional=dict.fromkeys(names, _NUMBERS | _VALUES))
         values = fields.map(lambda given: {"type": kind, **given})
 
     @settings(

@@ -7,6 +7,7 @@ frame, but not remove any.
 
 from __future__ import annotations
 
+import re
 import secrets
 from typing import Any
 
@@ -217,3 +218,9 @@ def test_proofs_and_seals_have_the_released_format(monkeypatch: pytest.MonkeyPat
         writes.write(released(frame))
         assert to.taken() == sealed
         assert reads.frames(sealed) == [payload(frame)]
+
+
+@pytest.mark.parametrize("path", sorted(FRAMES.glob("*.py")), ids=lambda path: path.name)
+def test_the_decoders_of_a_release_import_no_current_code(path):
+    """A copy of `wire.py` that imports today's `peer_messages` would accept whatever today's nodes send."""
+    assert not re.search(r"^\s*(from|import) raftq\b", path.read_text(), re.MULTILINE)

@@ -20,9 +20,9 @@ from raftq.replication import health_checks, raft_replica
 from raftq.replication.applier import Applier
 from raftq.replication.commands import UnknownCommand
 from raftq.replication.members.peer_roster import Roster
+from raftq.replication.peer_messages import PeerMessage
 from raftq.replication.raft import proposal_batching, slow_disk_detector
 from raftq.replication.raft.progress import Timing
-from raftq.replication.raft.state import PeerMessage
 from raftq.replication.raft_replica import RaftReplica
 from raftq.replication.replica import ChangeRefused, DiskReserve, NotLeader, OutcomeUnknown, Overloaded, Stopping
 from raftq.storage import digest, snapshot

@@ -8,7 +8,7 @@ Invariants that need the whole log or all tables are checked at the end of the r
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 from raftq.chaos.simulation import batch_workload
 from raftq.chaos.simulation.checkers import table_digests
@@ -20,6 +20,7 @@ from raftq.chaos.simulation.checkers.members import MembershipChecker
 from raftq.chaos.simulation.checkers.raft import RaftChecker
 from raftq.chaos.simulation.checkers.standbys import StandbyChecker
 from raftq.chaos.simulation.history import History, NodeView, Op, Violation
+from raftq.replication.peer_messages import PeerMessage
 
 __all__ = ["Checkers", "RecoveryChecker", "StabilityChecker", "Violation"]
 
@@ -67,7 +68,7 @@ class Checkers:
             self._last_digest_interval[node.id] = node.applied_index // _DIGEST_EVERY
             self._digests.record(node.id, *node.digest())
 
-    def sent(self, node: str, target: str, message: dict[str, Any]) -> None:
+    def sent(self, node: str, target: str, message: PeerMessage) -> None:
         """Called when `node` sends a Raft message to `target`."""
         self._raft.sent(node, target, message)
         self._majorities.sent(node, target, message)

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from raftq.chaos.simulation.checkers.raft import RaftChecker
 from raftq.chaos.simulation.history import History, NodeView, Op, Violation
+from raftq.replication.peer_messages import PeerMessage
 
 
 class _DiskState:
@@ -105,22 +106,20 @@ class MajorityChecker:
             what = f"{leader}, leader of term {term}, believes that {node} has its log up to {match}"
             raise Violation("a leader's beliefs", f"{what}, but {wrong}")
 
-    def sent(self, node: str, target: str, message: dict[str, object]) -> None:
-        kind = message["type"]
-        if kind == "append":
+    def sent(self, node: str, target: str, message: PeerMessage) -> None:
+        if message["type"] == "append":
             self._check_sent_commit(self._raft.view(node))
-        if kind == "append_answer":  # Record the disk state now, because the node may crash before `stepped` is called.
+        elif message["type"] == "append_answer":
+            # Record the disk state now, because the node may crash before `stepped` is called.
             self._disks[node] = _DiskState(self._raft.view(node))
             self._lost_folders.discard(node)
             term = message["term"]
             match = message["match"]
-            assert isinstance(term, int)
-            assert isinstance(match, int)
             if message["ok"]:
                 self._reported_match[term, node] = max(self._reported_match.get((term, node), 0), match)
-        elif kind == "vote":
+        elif message["type"] == "vote":
             self._record_vote(message["term"], node, node)
-        elif kind == "vote_answer" and message.get("granted"):
+        elif message["type"] == "vote_answer" and message["granted"]:
             self._record_vote(message["asked"], target, node)
 
     def _check_sent_commit(self, view: NodeView) -> None:

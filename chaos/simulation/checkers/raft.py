@@ -13,6 +13,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from raftq.chaos.simulation.history import History, NodeView, Violation, describe_entry
+from raftq.replication.peer_messages import PeerMessage
 from raftq.replication.raft.journal import CONFIGURATION
 
 #: When the end of a node's log changes, this many entries before the change are compared again.
@@ -118,7 +119,7 @@ class RaftChecker:
         if view.role == "leader":
             self._check_leader(view)
 
-    def sent(self, node: str, target: str, message: dict[str, object]) -> None:
+    def sent(self, node: str, target: str, message: PeerMessage) -> None:
         """Record the term, vote or acknowledgement in an outgoing message.
 
         The node must honour it from now on, even after a crash.
@@ -126,7 +127,7 @@ class RaftChecker:
         state = self._nodes[node]
         kind = message["type"]
         term = message.get("term")
-        if kind == "snapshot_offer":
+        if message["type"] == "snapshot_offer":
             self._check_offer(state.view, message["index"], target)
         if kind not in ("vote", "vote_answer", "append", "append_answer") or not isinstance(term, int):
             return

@@ -5,10 +5,11 @@ recovery point claims. `History` checks that no node, standby or not, applies a 
 from __future__ import annotations
 
 from bisect import bisect_left
-from typing import Any, Final
+from typing import Final
 
 from raftq.chaos.simulation.checkers.raft import RaftChecker
 from raftq.chaos.simulation.history import History, NodeView, Violation
+from raftq.replication.peer_messages import PeerMessage
 from raftq.replication.raft import membership
 from raftq.replication.raft.journal import CONFIGURATION, REGULAR
 from raftq.replication.raft.membership import Configuration
@@ -40,7 +41,7 @@ class StandbyChecker:
             if newest <= view.commit_index:  # until then, its log may be needed to complete its own demotion
                 raise Violation("a standby never leads", f"the standby {view.id} is {view.role} in term {view.term}")
 
-    def sent(self, node: str, target: str, message: dict[str, Any]) -> None:
+    def sent(self, node: str, target: str, message: PeerMessage) -> None:
         view = self._raft.view(node)
         kind = message["type"]
         if kind in ("prevote", "vote", "timeout_now") and target in view.configuration.standbys:

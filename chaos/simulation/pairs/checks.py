@@ -11,12 +11,13 @@
 from __future__ import annotations
 
 import traceback
-from typing import Any, Final
+from typing import Final
 
 from raftq.chaos.simulation.containment_operator import ContainmentTarget
 from raftq.chaos.simulation.history import Violation
 from raftq.chaos.simulation.node import SimNode
 from raftq.chaos.simulation.pairs.bystander import LEASE_MS
+from raftq.replication.peer_messages import PeerMessage
 from raftq.storage import damage_record
 from raftq.storage.errors import EnvironmentDamaged, TablesDiffer
 
@@ -65,7 +66,7 @@ class PairChecks:
                 details = f"{node.id} claims a doubt about entry {halt.index}, which it got after its last start"
                 raise Violation("no halt waits for a false doubt", details)
 
-    def sent(self, node: SimNode, target: str, message: dict[str, Any]) -> None:
+    def sent(self, node: SimNode, target: str, message: PeerMessage) -> None:
         if message["type"] == "snapshot_offer" and node.has_found_corruption:
             raise Violation("a corrupt node sends no snapshot", f"{node.id} offers {target} a snapshot")
 

@@ -9,13 +9,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from random import Random
-from typing import Any, Final
+from typing import Final
 
 from raftq.chaos.simulation import containment_faults
 from raftq.chaos.simulation.containment_operator import ContainmentTarget
 from raftq.chaos.simulation.faults import Fault
 from raftq.chaos.simulation.node import SimNode
 from raftq.chaos.simulation.pairs.run import PairNemesis
+from raftq.replication.peer_messages import PeerMessage
 
 _POLL_SECONDS: Final = 0.5
 _VERIFY_SECONDS: Final = 3.0
@@ -53,7 +54,7 @@ class CopyNemesis(PairNemesis):
             leader.send_admin_request(lambda replica: replica.verify(), lambda _result: None)
         self._scheduler.after(_VERIFY_SECONDS, self._verify)
 
-    def sent(self, node: SimNode, target: str, message: dict[str, Any]) -> None:
+    def sent(self, node: SimNode, target: str, message: PeerMessage) -> None:
         receiver = self._target.nodes[target]
         if message["type"] != "snapshot_offer" or node not in self._damaged or not receiver.join:
             super().sent(node, target, message)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Any
 
 from raftq.chaos.simulation.containment_nemesis import ContainmentNemesis
 from raftq.chaos.simulation.containment_operator import ContainmentTarget
@@ -11,6 +10,7 @@ from raftq.chaos.simulation.node import SimNode
 from raftq.chaos.simulation.pairs.bystander import Bystander
 from raftq.chaos.simulation.pairs.checks import PairChecks
 from raftq.chaos.simulation.pairs.operator import PairOperator
+from raftq.replication.peer_messages import PeerMessage
 from raftq.storage.errors import TablesDiffer
 
 #: For how long an isolated leader takes writes before it crashes. Its followers start an election only later.
@@ -51,7 +51,7 @@ class PairNemesis(ContainmentNemesis):
         super().stepped(node)
         self._checks.stepped(node)
 
-    def sent(self, node: SimNode, target: str, message: dict[str, Any]) -> None:
+    def sent(self, node: SimNode, target: str, message: PeerMessage) -> None:
         self._checks.sent(node, target, message)
         super().sent(node, target, message)
 

@@ -16,6 +16,7 @@ from hypothesis import strategies as st
 
 import raftq.replication
 from raftq.replication.network import peers, wire
+from raftq.replication.peer_messages import MESSAGES
 from tests.replication.helpers import WIRES
 from tests.replication.network.wire_helpers import NUMBER_MAX, WHOLE
 from tests.replication.replicas import Replicas, enqueue, replicas
@@ -30,7 +31,7 @@ def payload(value: object) -> memoryview:
 
 
 def test_this_file_has_an_example_of_every_message() -> None:
-    assert WHOLE.keys() == wire.MESSAGES.keys()
+    assert WHOLE.keys() == MESSAGES.keys()
 
 
 @pytest.mark.parametrize("kind", WHOLE)
@@ -83,7 +84,7 @@ def test_a_message_without_a_type_is_malformed(value: object) -> None:
 async def test_all_messages_between_replicas_arrive_as_they_were_sent(
     tmp_path: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A field that `wire.MESSAGES` does not name would be dropped silently. Nodes of released versions end the
+    """A field that its class does not name would be dropped silently. Nodes of released versions end the
     connection if a message lacks a field, or has one of another type."""
     said: dict[str, int] = {}
     framing = wire.frame
