@@ -14,6 +14,11 @@ concurrency:
 
 jobs:
   ci:
+    name: ${{ matrix.stage }}
+    strategy:
+      fail-fast: false # one run shows all failures
+      matrix:
+        stage: [check, audit, stories, celery-5.7, simulate, quick, slow]
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     container:
@@ -27,8 +32,8 @@ jobs:
           apt-get update -q
           apt-get install -y -q --no-install-recommends ca-certificates curl gcc git iproute2 libc6-dev openssl procps python3-dev
           git config --system --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           fetch-depth: 0 # the upgrade tests run earlier releases
           persist-credentials: false
-      - run: bash .ci/run
+      - run: bash .ci/run ${{ matrix.stage }}
