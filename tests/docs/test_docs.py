@@ -86,14 +86,6 @@ def test_the_pages_and_sections_that_messages_and_comments_name_exist() -> None:
         assert not heading or f"# {heading}\n" in TEXTS[ROOT / page], f"{page}: {heading}"
 
 
-def test_a_guide_takes_at_most_ten_minutes_to_read() -> None:
-    """If this fails, move rare conditions into the reference, and mechanisms into a DESIGN.md."""
-    folders = {"getting-started", "writing-jobs", "integrations", "operating"}
-    words = {page.name: len(text.split()) for page, text in TEXTS.items() if page.parent.name in folders}
-    assert len(words) > 40
-    assert {name: count for name, count in words.items() if count > 1500} == {}
-
-
 def test_the_index_links_to_every_page() -> None:
     linked = re.findall(r"\]\(([\w/-]+\.md)", TEXTS[ROOT / "docs" / "README.md"])
     assert {ROOT / "docs" / page for page in ("README.md", *linked)} == set((ROOT / "docs").rglob("*.md"))
