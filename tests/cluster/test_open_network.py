@@ -16,7 +16,7 @@ from tests.docs.blocks import ROOT, of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
-[ONE_MACHINE] = (block.text for block in of(ROOT / "docs/operating/security.md") if block.text.startswith("raftq up"))
+START, SEND, *_ = (block.text for block in of(ROOT / "docs/operating/security.md"))
 
 
 @pytest.mark.usefixtures("lasting_leader")
@@ -24,9 +24,8 @@ def test_one_command_makes_a_secure_cluster_on_this_machine(up: Callable[..., Up
     running = up("--secure")
     running.wait_for(READY)
     [token] = re.findall(r"RAFTQ_TOKEN=(rq_\S+)", running.text)
-    start, _, others = ONE_MACHINE.partition("\n")
-    assert start.startswith("raftq up --secure ")
-    others = others.replace("rq_...", token).replace("https://127.0.0.1:7702", running.node("n2").api_url)
+    assert START == "raftq up --secure\n"
+    others = SEND.replace("rq_...", token).replace("https://127.0.0.1:7702", running.node("n2").api_url)
     environment = {name: value for name, value in os.environ.items() if not name.startswith("RAFTQ_")}
     environment["PATH"] = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
     command = ["bash", "-euo", "pipefail", "-c", others.replace("curl ", "curl -sS --fail-with-body ")]

@@ -112,7 +112,9 @@ NOT_RUN = {
     "CONTRIBUTING.md: git tag --annotate v0.10.0 --m": "publishes a release",
     "README.md: docker compose -f cluster.yml": "tests/docker/test_cluster_yml.py",
     "README.md: raftq chaos run": "make chaos, and tests/chaos/test_run.py",
-    "CONTRIBUTING.md: make check                   #": "this test suite",
+    "CONTRIBUTING.md: make check": "this test suite",
+    "CONTRIBUTING.md: .venv/bin/pytest tests/storage": "this test suite",
+    "CONTRIBUTING.md: make cost FUNCTIONS=1 SOURCE=.": "takes minutes, and needs another checkout",
     "CONTRIBUTING.md: make cost ONLY='client enqueue": "takes minutes, and needs valgrind",
     "docs/integrations/celery.md: celery --app shop migrate redi": "needs Redis",
     "docs/writing-jobs/worker-monitoring.md: raftq worker tasks:worker --he": (
@@ -157,8 +159,8 @@ NOT_RUN = {
     "docs/getting-started/tutorial.md: [Unit]": "needs systemd. It is a part of deploy/workers/worker.service",
     "docs/getting-started/tutorial.md: sudo systemctl enable --now wo": "needs systemd",
     "chaos/DESIGN.md: raftq simulate --seed 17": "make simulate",
-    "chaos/DESIGN.md: make explore MINUTES=60    # a": "tests/replication/explorer searches a fixed number of states",
+    "chaos/DESIGN.md: make explore MINUTES=60": "tests/replication/explorer searches a fixed number of states",
     "chaos/DESIGN.md: raftq chaos run": "make chaos, and tests/chaos/test_run.py",
-    "queues/DESIGN.md: make swarm MINUTES=20    # new": "tests/queues/swarm runs fixed seeds",
+    "queues/DESIGN.md: make swarm MINUTES=20": "tests/queues/swarm runs fixed seeds",
     "replication/DESIGN.md: class Counter(StateMachine[int": "a part of the example: tests/cluster/test_counter.py",
 }
