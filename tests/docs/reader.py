@@ -23,7 +23,9 @@ from tests.docs.programs import Program, is_continuation, module_name, programs_
 
 #: The headings under which jobs fail on purpose. Anywhere else, a warning in the log fails the test.
 FAILING = {
-    "Retries, dead letters and outages",
+    "Messages and jobs",
+    "Retries and dead letters",
+    "Poison messages",
     "Fail single messages",
     "When a step fails",
     "Long jobs and checkpoints",

@@ -293,7 +293,7 @@ class Safety:
             check(self._may_die(message, retries), "good-message-dead", message)
 
     def _may_die(self, message, retries):
-        """The only ways in which a good message becomes a dead letter, according to docs/writing-jobs/retries.md."""
+        """The only ways in which a good message becomes a dead letter, according to docs/writing-jobs/outages.md."""
         features = self._features
         if any(verb is None and receipt in self._lone for receipt, verb in message.leases.items()):
             return True  # the lease of its lone attempt has expired
