@@ -37,9 +37,11 @@ PROGRAM_PAGES = (
     "docs/integrations/celery-equivalents.md",
     "docs/writing-jobs/checkpoints.md",
     "docs/writing-jobs/client.md",
+    "docs/getting-started/concepts.md",
     "docs/writing-jobs/encryption.md",
     "docs/writing-jobs/groups.md",
     "docs/writing-jobs/idempotency.md",
+    "docs/writing-jobs/outages.md",
     "docs/integrations/outbox.md",
     "docs/writing-jobs/queues.md",
     "docs/integrations/rabbitmq.md",
@@ -82,6 +84,7 @@ RUN_BY = {
 #: Pages whose commands need an incident, Docker or systemd. tests/docs/test_runbooks.py parses them instead.
 PARSED = (
     "docs/operating/archive.md",
+    "docs/reference/backup-rules.md",
     "docs/operating/backups.md",
     "docs/getting-started/concepts.md",
     "docs/writing-jobs/deploy.md",
