@@ -67,7 +67,7 @@ def test_a_trap_is_noticed(language: str, text: str) -> None:
     ("language", "text"),
     [
         ("sh", "#!/bin/sh\n# a saved script\n"),
-        ("sh", 'body=${leased#*  }; echo "a # b" \'raftq[server]\' URL#main\n'),
+        ("sh", "body=${leased#*  }; echo \"a # b\" 'raftq[server]' URL#main\n"),
         ("sh", "cat > raftq.toml <<'EOF'\n# a setting\nEOF\n"),
         ("console", "$ curl localhost:7701/metrics\n# HELP raftq_up\n"),
         ("python", "print()  # no shell\n"),
