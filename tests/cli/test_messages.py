@@ -31,6 +31,14 @@ async def test_nothing_to_lease(raftq: Raftq) -> None:
     )
 
 
+async def test_a_lease_that_has_waited_does_not_advise_to_wait(raftq: Raftq) -> None:
+    await raftq("enqueue", "jobs", "one")
+    await raftq("lease", "jobs")
+    code, _, error = await raftq("lease", "jobs", "--wait", "50ms")
+    assert code == Exit.NOT_ALL
+    assert error == "raftq: no message of jobs became ready within 0.05 s\n"
+
+
 async def test_a_lease_without_messages_names_the_cause(raftq: Raftq) -> None:
     await raftq("enqueue", "jobs", "one")
     await raftq("queues", "pause", "jobs")
