@@ -170,7 +170,8 @@ def _describe_wait(waiting: int, wait_ms: int, flow: _Flow | None) -> str:
         return f"If they take as long as the latest jobs, the last one waits at least another {length}"
     rate = format_rate(flow.acked * 1000 / flow.ms)
     end = _describe_end(waiting, flow.acked - flow.enqueued, flow.ms)
-    return f"At {rate} acks a second, the last one starts in about {length}. {end}"
+    period = format_duration(flow.ms)  # `slow-consumers` reports another rate, because it averages over a longer time
+    return f"At {rate} acks a second, measured over {period}, the last one starts in about {length}. {end}"
 
 
 def _describe_backlog(reads: BacklogOrderReads, key: str, *, is_fair: bool) -> tuple[str, str]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import sys
 import tempfile
 import threading
+import time
 from pathlib import Path
 from unittest.mock import patch
 
@@ -43,6 +44,8 @@ VIEWS = (
     "tokens",
     "cluster",
 )
+#: The busy hour ends with a restart of all nodes. The rates of the last minute must not include that downtime.
+RESTART_SECONDS = 75
 SIZES = {"wide": (1280, 900), "narrow": (390, 800)}
 
 
@@ -50,10 +53,12 @@ def keep_busy(cluster: PastCluster, ended: threading.Event) -> None:
     with patch("socket.gethostname", return_value="worker"):  # the pictures show the client's host name
         client = Client(cluster.url(cluster.wait_ready()), token=cluster.token)
     with client:
-        while not ended.wait(0.5):
+        due = time.monotonic()
+        while not ended.wait(due - time.monotonic()):
+            due += 1.5  # the rates of the busy hour: 8 messages a second, of which `search` acks a third
             try:
                 for name in QUEUES:
-                    work(client, name, 12 if name == "search" else 4, 4)
+                    work(client, name, 12, 4 if name == "search" else 12)
             except RaftqError:
                 return
 
@@ -80,6 +85,7 @@ def main() -> None:
                     client.define_queue(f"tenant-{number:04}")
             worker = threading.Thread(target=keep_busy, args=(cluster, ended))
             worker.start()
+            time.sleep(RESTART_SECONDS)
             browser = playwright.chromium.launch(executable_path=CHROMIUM, args=["--no-sandbox"])
             for theme in ("light", "dark") if folder else ("light",):
                 for size, (width, height) in SIZES.items() if folder else [("wide", SIZES["wide"])]:

@@ -110,8 +110,8 @@ async def test_a_long_wait_names_its_end_and_what_is_ahead(client: Client) -> No
             assert await causes(client) == {}
     await lease(client)
     assert (await causes(client))["long-wait"]["text"] == (
-        "947 messages wait in `jobs`, the oldest for 2 min 10 s. At 0.5 acks a second, the last one starts in about "
-        "32 min. The backlog will be gone in about 39 min. In a sample, 100 % are for `Import`. "
+        "947 messages wait in `jobs`, the oldest for 2 min 10 s. At 0.5 acks a second, measured over 1 min, the last "
+        "one starts in about 32 min. The backlog will be gone in about 39 min. In a sample, 100 % are for `Import`. "
         "About 100 % are in the group `acme`."
     )
     text = await redacted(client, "long-wait")
