@@ -27,8 +27,8 @@ SHARED_MS_MAX: Final = 600_000
 #: Maximum number of replies that are stored together in one record. Each retry decodes the whole record to find its
 #: reply, and after the loss of a leader many retries arrive at once, so the record must stay small.
 _SHARED_MAX: Final = 32
-#: A record of several cached replies (`SharedReplies`) is deleted at its expiry time, rounded up to this interval. So
-#: these records are deleted in bulk, once a second.
+#: A record of several cached replies (`SharedReplies`) is due for deletion at its expiry time, rounded up to this
+#: interval. So these records are deleted in bulk.
 _CLEANUP_INTERVAL_MS: Final = 1000
 _SHARED: Final = keys.shared_replies(0, 0), keys.shared_replies(keys.NUMBER_MAX, keys.NUMBER_MAX)
 #: The in-memory index groups requests into buckets of 2**16 ms by expiry time, and drops whole buckets.

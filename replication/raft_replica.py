@@ -334,12 +334,14 @@ class RaftReplica(Cycle[View]):
 
     def _on_tick(self, late_seconds: float) -> None:
         now = self._monotonic()
+
+        # Set the timer first, so that the next tick is late if this one blocks the event loop.
         self._tick_at = now + self._tick_interval()
-        try:
-            self._tick(now, late_seconds)
-        finally:
-            self._ticked_at = now
-            self._set_ticker()
+        self._ticker.wake_by(self._tick_at)
+
+        self._tick(now, late_seconds)
+        self._ticked_at = now
+        self._set_ticker()
 
     def _tick_interval(self) -> float:
         """Return the longest time until the next tick.
@@ -358,7 +360,7 @@ class RaftReplica(Cycle[View]):
         if self._members.failure_detector.due(now) and not self._is_write_stalled(now):
             self._members.failure_detector.update(now)
 
-        was_stalled = late_seconds > self.config.timing.heartbeat / 2
+        was_stalled = self.config.tick + late_seconds > self.config.timing.heartbeat
         if self._write_started_at is not None:
             # After a stall of the whole process, the log write may only seem slow, with its completion still queued in
             # the event loop. So do not step down because of it yet.

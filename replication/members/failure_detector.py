@@ -18,7 +18,8 @@ from raftq.replication.raft.raft import Raft
 
 #: A member that sends nothing for this long counts as unreachable. A busy machine may pause for a second or two.
 SILENT_SECONDS: Final = 3.0
-UPDATE_SECONDS: Final = 0.25
+#: Minimum interval between updates. An update waits for the node's next tick, which adds up to 0.1 s.
+UPDATE_SECONDS: Final = 0.1
 #: A longer gap between two updates means that this process was stalled. The excess does not count as a peer's silence.
 _PAUSE_SECONDS_MAX: Final = 0.5
 

@@ -8,6 +8,7 @@ import structlog.testing
 from raftq.chaos.simulation.run_results import Options
 from raftq.chaos.simulation.simulation import Simulation
 from raftq.queues.commands import VERSION_MAX, Enqueue, EnqueuePart
+from raftq.replication.members.failure_detector import SILENT_SECONDS
 from raftq.replication.raft.progress import Timing
 from tests.queues.conftest import QUEUE, blob
 
@@ -109,3 +110,34 @@ def test_a_deadline_that_passes_during_a_log_write_causes_no_busy_loop(cluster):
 
     assert leader.durable_index < leader.last_index
     assert 15 <= ticks(leader) - before <= 0.25 / TICK + 1
+
+
+@pytest.mark.parametrize("offset_seconds", [0.0, 0.07, 0.14, 0.21])
+def test_an_idle_leader_finds_a_silent_follower_within_a_quarter_of_a_second_after_the_limit(cluster, offset_seconds):
+    failure_detector = cluster.leader.replica._members.failure_detector
+    follower = next(node for node in cluster.nodes if node is not cluster.leader)
+    cluster.run(offset_seconds)
+    follower.pause()
+
+    cluster.run(SILENT_SECONDS - 2 * HEARTBEAT)
+    assert failure_detector.reachable(follower.id)
+
+    cluster.run(2 * HEARTBEAT + 0.25)
+    assert not failure_detector.reachable(follower.id)
+
+
+def test_a_stall_inside_a_tick_counts_as_lag_of_the_event_loop(cluster, monkeypatch):
+    leader = cluster.leader
+    check_health = leader.replica._check_health
+
+    def block_once():
+        monkeypatch.undo()
+        check_health()
+        leader.clock._monotonic += 0.2
+
+    monkeypatch.setattr(leader.replica, "_check_health", block_once)
+    before = leader.replica.stages.lag.sum
+
+    cluster.run(2)
+
+    assert leader.replica.stages.lag.sum - before >= 0.2 - 2 * HEARTBEAT
