@@ -31,7 +31,7 @@ def send(peers: Peers) -> None:
     complete: Echo = {"type": "echo", "term": 1, "round": 2}
     incomplete: Echo = {"type": "echo", "term": 1}  # typeddict-item
     peers.send(["n2"], {"type": "echo", "term": 1, "round": 2})
-    peers.send(["n2"], {"type": "echo", "term": 1})  # arg-type
+    peers.send(["n2"], {"type": "echo", "term": 1})  # typeddict-item
     peers.send(["n2"], {"type": "echo", "term": 1, "ruond": 2})  # arg-type
 
 def register(registry: Registry, node: Node) -> None:
