@@ -42,12 +42,17 @@ class ClockJump:
         """Return the cluster time for a reading of the clocks, even before a leader has seen that they jumped."""
         if self._offset_ms is None:
             return clocks_ms - self.ms
+
         expected_ms = self._monotonic() * 1000 + self._offset_ms
-        return int(expected_ms) if clocks_ms - expected_ms > FOLLOWED_MS_MAX else clocks_ms
+        if clocks_ms - expected_ms > FOLLOWED_MS_MAX:
+            return int(expected_ms)
+        return clocks_ms
 
     def hint(self) -> OptionalResponseFields:
         """Follower: return the fields that tell a new leader the cluster time, if this node knows it."""
-        return {} if self._offset_ms is None else {"steady": int(self._monotonic() * 1000 + self._offset_ms)}
+        if self._offset_ms is None:
+            return {}
+        return {"steady": int(self._monotonic() * 1000 + self._offset_ms)}
 
     def on_hint(self, steady_ms: int) -> None:
         if self._offset_ms is None:
@@ -56,7 +61,9 @@ class ClockJump:
     def decide(self, clocks_ms: int, earliest_ms: int) -> None:
         """Leader: decide whether cluster time follows the clocks. No entry may get a time before `earliest_ms`."""
         jump_ms = clocks_ms - max(self.steady_ms(clocks_ms), earliest_ms)
-        self._decide(jump_ms if jump_ms > FOLLOWED_MS_MAX else 0, clocks_ms)
+        if jump_ms <= FOLLOWED_MS_MAX:
+            jump_ms = 0
+        self._decide(jump_ms, clocks_ms)
 
     def accept(self, clocks_ms: int) -> None:
         """Leader: let cluster time follow the clocks."""

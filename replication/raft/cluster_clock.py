@@ -58,6 +58,7 @@ class ClusterClock:
         #: Follower: False while the leader does not know the clocks of a majority yet.
         self.has_leader_time = False
         self._gap_max = max(_GAP_MAX, 1.5 * heartbeat)
+
         #: Leader: the timestamps of the last log entry.
         self._last = Clocks(0, 0)
         #: Leader: the readings of the lease clock (the cluster-wide clock that measures lease durations) and of this
@@ -67,6 +68,7 @@ class ClusterClock:
         self._ms_per_second = 1000
         #: Number of clocks that make a majority. None while this node is not the leader.
         self._quorum: int | None = None
+
         #: `_leader_lease_ms` is the latest reading of the lease clock (which measures lease durations) received from a
         #: leader. `_compared_at` is when this node last compared its wall clock with the cluster's.
         self._leader_lease_ms = 0
@@ -77,6 +79,7 @@ class ClusterClock:
         #: clock, in milliseconds. The key numbers periods of `_SAMPLE_AGE_MAX / 2` seconds. Each period keeps the
         #: sample nearest to this node's wall clock, and only the last two periods count.
         self._leader_samples: dict[int, float] = {}
+
         #: Leader: follower id -> the follower's wall clock minus this node's monotonic clock, in milliseconds. Using
         #: the monotonic clock keeps the value valid if this node's wall clock jumps.
         self._follower_offsets: dict[str, float] = {}
@@ -95,6 +98,7 @@ class ClusterClock:
         self._last = last
         self._led_from_ms = max(last.lease_ms, self._leader_lease_ms)
         self._since = self._monotonic()
+
         self._quorum = quorum
         self._decided_ms = float("inf")
         self._follower_offsets.clear()
@@ -124,10 +128,13 @@ class ClusterClock:
         if received_at - sent_at <= _ROUND_TRIP_MAX:
             self._follower_offsets[node] = wall_ms - (sent_at + received_at) / 2 * 1000
             return
+
         # The follower read its clock at some time during the slow round trip. Keep the previous estimate, clamped to
         # that interval.
         known = self._follower_offsets.get(node, (self._wall() - self._monotonic()) * 1000)
-        self._follower_offsets[node] = min(max(known, wall_ms - received_at * 1000), wall_ms - sent_at * 1000)
+        lowest = wall_ms - received_at * 1000
+        highest = wall_ms - sent_at * 1000
+        self._follower_offsets[node] = min(max(known, lowest), highest)
 
     def exclude(self, standbys: Iterable[str], quorum: int) -> None:
         """Leader: stop counting the clocks of voters that were demoted. `quorum` is a majority of the other voters."""
@@ -149,21 +156,30 @@ class ClusterClock:
             self.jump.store(jump_ms)
         if lease_ms > self._leader_lease_ms:
             self._leader_lease_ms = lease_ms
+
         now = self._monotonic()
         if wall_ms and now - self._leader_contact[1] >= _COMPARE_INTERVAL:
-            since, last = self._leader_contact
-            self._leader_contact = (since if now - last <= self._gap_max else now, now)
-            self._compared_at = now
-            if self.jump.knows_time or abs(self._wall() * 1000 - wall_ms) <= FOLLOWED_MS_MAX:
-                self.jump.on_clocks(wall_ms)
-            own = (self._wall() - now) * 1000
-            sample = wall_ms - now * 1000
-            half = int(now / (_SAMPLE_AGE_MAX / 2))
-            fresh = {number: known for number, known in self._leader_samples.items() if number >= half - 1}
-            self._leader_samples = fresh | {
-                half: min(sample, fresh.get(half, sample), key=lambda known: abs(own - known))
-            }
-            self.offset_ms = min((own - known for known in self._leader_samples.values()), key=abs)
+            self._compare_with_leader(wall_ms, now)
+
+    def _compare_with_leader(self, wall_ms: int, now: float) -> None:
+        """Follower: update `offset_ms` with the leader's reading `wall_ms`, received at the monotonic time `now`."""
+        contact_since, last_contact = self._leader_contact
+        if now - last_contact > self._gap_max:
+            contact_since = now
+        self._leader_contact = (contact_since, now)
+        self._compared_at = now
+
+        if self.jump.knows_time or abs(self._wall() * 1000 - wall_ms) <= FOLLOWED_MS_MAX:
+            self.jump.on_clocks(wall_ms)
+
+        own = (self._wall() - now) * 1000
+        sample = wall_ms - now * 1000
+        period = int(now / (_SAMPLE_AGE_MAX / 2))
+        samples = {number: known for number, known in self._leader_samples.items() if number >= period - 1}
+        samples[period] = min(sample, samples.get(period, sample), key=lambda known: abs(own - known))
+        self._leader_samples = samples
+
+        self.offset_ms = min((own - known for known in samples.values()), key=abs)
 
     def now(self) -> Clocks | None:
         """Leader: return the timestamps for a new entry, or None until the clocks of a majority are known."""
@@ -178,9 +194,15 @@ class ClusterClock:
         `wall_ms` is the median of the nodes' wall clocks. It is 0 while messages are so delayed that a follower would
         mistake the delay for skew. Both timestamps are 0 until the clocks of a majority are known.
         """
-        clocks = self._compare() if self._knows_quorum() else (0, 0)
+        if not self._knows_quorum():
+            return 0, 0
+
+        clocks = self._compare()
         is_delayed = self._monotonic() - self._delayed_at < _DELAYED_SECONDS
-        return (clocks[0], 0) if is_delayed else clocks
+        if is_delayed:
+            lease_ms, _ = clocks
+            return lease_ms, 0
+        return clocks
 
     def _compare(self) -> tuple[int, int]:
         """Leader: return the current time on the clock that measures lease durations, and the median of the wall
@@ -191,6 +213,7 @@ class ClusterClock:
         """
         monotonic = self._monotonic()
         own = self._wall() * 1000 - monotonic * 1000
+
         # Of an even number of clocks take the lower median: a clock that is behind only delays timers, but one that is
         # ahead fires them too soon.
         offsets = [own, *self._follower_offsets.values()]
@@ -198,8 +221,10 @@ class ClusterClock:
         median = offsets[(len(offsets) - 1) // 2]
         self.offset_ms = own - median
         self._compared_at = monotonic
+
         lease_ms = self._led_from_ms + int((monotonic - self._since) * self._ms_per_second)
         median_ms = int(monotonic * 1000 + median)
+
         if not -OFFSET_MS_MAX < median - self._decided_ms < OFFSET_MS_MAX:
             self._decided_ms = median
             self.jump.decide(median_ms, _half_speed(self._last, lease_ms))
@@ -207,12 +232,14 @@ class ClusterClock:
             agreeing = sum(abs(offset - median) <= FOLLOWED_MS_MAX for offset in offsets)
             if agreeing >= (self._quorum or 1):
                 self.jump.on_clocks(median_ms)
+
         return lease_ms, median_ms
 
     def accept_jump(self) -> int | None:
         """Leader: let cluster time follow the clocks. Return how far it moves, or None until the clocks are known."""
         if not self._knows_quorum():
             return None
+
         _, median_ms = self._compare()
         jump_ms = self.jump.ms
         self.jump.accept(median_ms)
@@ -241,6 +268,7 @@ class ClusterClock:
         now = self._monotonic()
         if len(self._follower_offsets) + 1 >= 2 * quorum - 1 or now - self._since >= _OTHER_VOTERS_SECONDS:
             return False
+
         latest_ms = max([self._wall() * 1000, *(now * 1000 + offset for offset in self._follower_offsets.values())])
         return self._last.wall_ms > 0 and latest_ms - self.jump.ms - self._last.wall_ms > FOLLOWED_MS_MAX
 
@@ -268,8 +296,10 @@ class ClusterClock:
     def ahead_ms(self, last: Clocks) -> int:
         """Return by how much the wall time of entries is ahead of the nodes' clocks, after those were set back."""
         lease_ms = self._lease_ms()
-        ahead_ms = (_half_speed(last, lease_ms) if lease_ms > last.lease_ms else last.wall_ms) - self.estimate_ms()
-        return max(0, ahead_ms)
+        earliest_ms = last.wall_ms
+        if lease_ms > last.lease_ms:
+            earliest_ms = _half_speed(last, lease_ms)
+        return max(0, earliest_ms - self.estimate_ms())
 
     def offset_of(self, node: str) -> float | None:
         """Leader: return the milliseconds by which the clock of `node` is ahead of the cluster's, or
@@ -285,8 +315,10 @@ class ClusterClock:
 
         The clock was read at some time between the monotonic time `sent_at` and now.
         """
-        if not (now_ms := self.median_ms()):
+        now_ms = self.median_ms()
+        if not now_ms:
             return False
+
         earliest_ms = now_ms - (self._monotonic() - sent_at) * 1000
         return not earliest_ms - OFFSET_MS_MAX <= wall_ms <= now_ms + OFFSET_MS_MAX
 

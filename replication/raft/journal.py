@@ -41,18 +41,21 @@ class Journal:
     def __init__(self, log: Log, *, tail_bytes: int = TAIL_BYTES) -> None:
         self._log = log
         self._tail_bytes = tail_bytes
+
         self.term = from_u64(log.named.get("term") or u64(0))
         #: The candidate that this node voted for in `term`.
         self.vote = log.named.get("vote", b"").decode() or None
         self._vote_dirty = self._truncated = False
         #: Last log index in the record that is being written. None while no write is running.
         self._writing_index: int | None = None
+
         #: The commit index as it was last written to disk. It never exceeds the last index.
         self.committed = log.committed
         self.first_index = log.first
         self.durable_index = log.last
         #: An earlier process of this node may have applied the entries up to this index, but no later one.
         self.inherited_index = log.last
+
         self._tail: list[Entry] = []
         self.bytes_in_memory = 0
         if self.durable_index:
@@ -85,11 +88,14 @@ class Journal:
         """Remove the entries from `index` on, after a conflict with the leader's log."""
         assert self._writing_index is None, _WRITE_IN_PROGRESS
         assert self.first_index < index <= self.last_index, f"truncation from {index} in a log to {self.last_index}"
+
         if index <= self.durable_index:
             assert index > self.committed, f"truncation from {index} would undo what is committed"
             self._truncated = True
+            # The entries that will replace these are not on disk, and must not count as if they were.
             self.durable_index = index - 1
         self.inherited_index = min(self.inherited_index, index - 1)
+
         self._drop_tail(max(index - self._tail_first, 0))
         if not self._tail:
             self._reload_tail()
@@ -99,8 +105,12 @@ class Journal:
         """Return the term of an entry, or None if the log does not hold it."""
         if self._tail_first <= index <= self.last_index:
             return self._tail[index - self._tail_first][2]
-        entries = self.entries(index, 0, 1)
-        return entries[0][2] if entries else None
+
+        entries = self.entries(index, bytes_max=0, count_max=1)
+        if not entries:
+            return None
+        _, _, term = entries[0]
+        return term
 
     def entries(self, first: int, bytes_max: int, count_max: int) -> list[Entry]:
         """Return the entries from index `first` on, within both limits, but at least one if the log has it.
@@ -111,10 +121,12 @@ class Journal:
             return []
         if first < self._tail_first:
             return self._log.entries(first, bytes_max, min(count_max, self._tail_first - first))
+
         start = first - self._tail_first
         entries = self._tail[start : start + count_max]
         if len(entries) == 1:
             return entries
+
         for at, entry in enumerate(entries):
             bytes_max -= len(entry[0])
             if bytes_max < 0:
@@ -153,17 +165,20 @@ class Journal:
     def take_unstable(self, committed: int) -> Record:
         """Return the unwritten changes and the commit index as one log record.
 
-        Until `mark_stable` is called, the log may be read but not changed.
+        A record is written atomically, so a crash never separates an entry or a vote from its term. Until `mark_stable`
+        is called, the log may be read but not changed.
         """
         assert self._writing_index is None, _WRITE_IN_PROGRESS
         self._writing_index = self.last_index
         if committed > self.committed:
             self.committed = committed
+
         start = self.durable_index + 1 - self._tail_first
         entries = [(term, command) for command, _, term in self._tail[start:]]
-        record = Record(self.durable_index + 1, entries, {}, self.committed)
+        record = Record(first=self.durable_index + 1, entries=entries, named={}, committed=self.committed)
         if self._vote_dirty:
             record.named = {"term": u64(self.term), "vote": (self.vote or "").encode()}
+
         self._vote_dirty = self._truncated = False
         return record
 
@@ -172,6 +187,7 @@ class Journal:
         assert self._writing_index is not None
         self.durable_index = self._writing_index
         self._writing_index = None
+
         if self.first_index > self._tail_first or self.bytes_in_memory > self._tail_bytes:
             self._trim()
 
@@ -196,6 +212,7 @@ class Journal:
         drop = max(self.first_index - self._tail_first, 0)
         if self.bytes_in_memory > self._tail_bytes:
             drop = max(drop, self._excess_entries())
+
         if drop:
             self.bytes_in_memory -= _size(self._tail[:drop])
             del self._tail[:drop]
@@ -208,6 +225,7 @@ class Journal:
         """
         excess = self.bytes_in_memory - self._tail_bytes * 3 // 4
         durable = min(self.durable_index + 1, self.last_index) - self._tail_first
+
         drop = 0
         while drop < durable and excess > 0:
             excess -= len(self._tail[drop][0]) + _ENTRY_BYTES

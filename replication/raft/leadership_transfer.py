@@ -43,20 +43,25 @@ class LeadershipTransfer:
             raise ChangeRefused(f"{target} does not vote, so it cannot lead: the voters are {', '.join(raft.voters)}")
         if target is not None and not raft.has_valid_clock(target):
             raise ChangeRefused(f"{target} cannot lead, since its clock is wrong: set it")
+
         chosen = target or raft.most_advanced()
         if chosen is None:
             raise OutcomeUnknown("no follower is connected that can lead")
         if not self._reachable(chosen):  # the transfer would block proposals in vain
             raise OutcomeUnknown(f"{chosen} does not answer")
+
         deadline = self._clock() + within
         while self._clock() < deadline and not self.closed:
             if raft.leader is not None and not raft.is_leader:
                 return raft.leader
             if not any(self._reachable(node) for node in raft.voters if node != raft.id):
                 raise OutcomeUnknown("no other node answers any more")
+
+            # Raft gives up a transfer after an election timeout. Start it again, with a better target if there is one.
             chosen = target or raft.most_advanced() or chosen
             self._start_transfer(chosen)
             await asyncio.sleep(_POLL_SECONDS)
+
         raise OutcomeUnknown(f"{chosen} has not taken over within {within:.1f} s")
 
     async def wait_for_leader(self, node: str, within: float) -> bool:

@@ -43,5 +43,6 @@ class ProposalBatcher:
             self._seen = count
             asyncio.get_running_loop().call_soon(self._poll)
             return
+
         self.active = False
         self._on_done()

@@ -1,7 +1,10 @@
 """The leader's queue of linearizable reads that wait for confirmation (ReadIndex: Ongaro's thesis, section 6.4).
 
 A read may be served when a majority has acknowledged a heartbeat round that started after the read arrived, and this
-node has applied the commit index as of that round. Every future passed in is completed exactly once.
+node has applied the commit index as of that round. The round shows that no later leader had committed anything when the
+read arrived, so that index covers every write that was acknowledged before the read.
+
+Invariant: every future passed in is completed exactly once.
 """
 
 from __future__ import annotations
@@ -44,17 +47,22 @@ class PendingReads:
 
     def complete(self, confirmed_round: int, applied_index: int, view: Callable[[], Any]) -> None:
         """Serve the reads whose heartbeat round a majority has acknowledged, and whose read index is applied."""
-        while self.in_flight and self.in_flight[0][1] <= confirmed_round and self.in_flight[0][0] <= applied_index:
-            index, _, future = self.in_flight.popleft()
-            if isinstance(future, ReadIndexRequest):
-                future.respond(future.node, future.number, index)
-            elif not future.done():
-                future.set_result(view())
+        while self.in_flight:
+            read_index, round_number, read = self.in_flight[0]
+            if round_number > confirmed_round or read_index > applied_index:
+                return
+
+            self.in_flight.popleft()
+            if isinstance(read, ReadIndexRequest):
+                read.respond(read.node, read.number, read_index)
+            elif not read.done():
+                read.set_result(view())
 
     def refuse_pending(self, leader: str | None) -> None:
         futures = [future for _, _, future in self.in_flight] + self.waiting
         self.in_flight.clear()
         self.waiting = []
+
         for future in futures:
             # A follower's request gets no error response, because the follower notices the leader change itself.
             if not isinstance(future, ReadIndexRequest) and not future.done():

@@ -63,21 +63,29 @@ class SlowDiskDetector:
         is_late = self._since is not None and now - self._since > _HAND_OVER * self._limit
         if elapsed <= _SLOW * self._limit and not is_late:
             return False, None
+
         caught_up = self._caught_up_voters(inbox)
         if elapsed > _SLOW * self._limit:
             self._slow_at |= {node: now for node in raft.voters if node != raft.id and node not in caught_up}
+
         if elapsed > self._limit:
             return True, self._successor(caught_up)
         if not is_late:
             return False, None
+
+        # Before the limit, step down only for a successor that is known to be fast.
         since = now - _MEMORY_SECONDS
         fast = {node for node in caught_up if max(self._slow_at.get(node, 0.0), self._elected_at) < since}
-        successor = self._successor(fast) if raft.journal.durable_index < raft.journal.last_index else None
+        successor = None
+        if raft.journal.durable_index < raft.journal.last_index:
+            successor = self._successor(fast)
         return successor is not None, successor
 
     def _successor(self, nodes: set[str]) -> str | None:
         """Return one of `nodes` as the next leader if they form a majority without this node, else None."""
-        return max(nodes) if len(nodes) >= self._raft.majority() else None
+        if len(nodes) < self._raft.majority():
+            return None
+        return max(nodes)
 
     def _caught_up_voters(self, inbox: Iterable[tuple[str, Incoming]]) -> set[str]:
         """Return the other voters that have this node's whole log on disk."""
@@ -88,7 +96,9 @@ class SlowDiskDetector:
             node
             for node, message in inbox
             if message["type"] == "append_answer"
-            and (message["term"], message["ok"]) == (raft.term, True)
+            and message["term"] == raft.term
+            and message["ok"]
             and message["match"] >= last
         }
-        return others & (acknowledged | {node for node in others if (raft.match_index(node) or 0) >= last})
+        matched = {node for node in others if (raft.match_index(node) or 0) >= last}
+        return others & (acknowledged | matched)

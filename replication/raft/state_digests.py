@@ -48,6 +48,7 @@ class Digests:
     def __init__(self, environment: Environment, reserve_bytes: int) -> None:
         self._environment = environment
         self._reserve_bytes = reserve_bytes
+
         #: Called with (log index, cluster time of that entry) when this node has opened the tables for a digest.
         self.on_begin: Callable[[int, int], None] = lambda _index, _wall_ms: None
         #: Called with (node, log index, digest) for each digest, including this node's.
@@ -56,12 +57,14 @@ class Digests:
         self.on_failure: Callable[[StorageError, int], None] = lambda _error, _index: None
         #: Returns further fields for the message that announces this node's digest.
         self.extra_fields: Callable[[], SourceFields] = SourceFields
+
         #: Digests up to this log index are not throttled.
         self.hurried = 0
         #: Log index of the last digest that a repair needs, and the event loop's time since which the repair waits.
         self.required = 0
         self._required_at = 0.0
         self._is_draining = False
+
         #: Log index of a requested digest. Applying pauses until a checkpoint has reached this index and `begin` was
         #: called.
         self.due: int | None = None
@@ -98,9 +101,11 @@ class Digests:
         requested = self.due
         self.due = None
         assert requested is not None
+
         state = digest.TablesState(self._environment)
         assert state.applied == requested, f"the digest at {requested} would be of {state.applied}"
         self.on_begin(requested, decode_clocks(self._environment.value("clocks")).wall_ms)
+
         self._waiting.append((state, LongRead(self._environment, self._reserve_bytes)))
         if len(self._waiting) > _WAITING_MAX:
             self._waiting.popleft()[0].close()
@@ -130,6 +135,7 @@ class Digests:
                     _log.warning("the verification of the data was stopped", reason=repr(error))
                     result = None
                 state.close()  # not `finally`: after a cancellation, the thread may still use the transaction
+
                 if self.newest == state.applied:
                     self.newest = None
                 if result is not None:
@@ -143,20 +149,25 @@ class Digests:
         first_room = self._room_bytes()
         # A disk that is below its reserve already takes only leases and acks, and still gets a chance.
         growth_max = max(first_room // 2, self._reserve_bytes // 8)
+
         while not self._is_draining:
             growth = first_room - self._room_bytes()
             is_low = growth > growth_max or read.should_yield()
             if read.exhausts_disk() or (is_low and state.applied != self.required):
                 _log.warning("the verification of the data was stopped, because it would fill the disk")
                 break
+
             began = loop.time()
             is_fast = (
                 state.applied <= self.hurried
                 or max(growth, read.kept_bytes) > min(growth_max // 4, _THROTTLED_GROWTH_BYTES_MAX)
                 or (state.applied <= self.required and began - self._required_at >= _REPAIR_WAIT_SECONDS)
             )
-            if (result := await asyncio.to_thread(state.step, _FAST_CHUNKS if is_fast else 1)) is not None:
+            chunks = _FAST_CHUNKS if is_fast else 1
+            result = await asyncio.to_thread(state.step, chunks)
+            if result is not None:
                 return result
+
             if not is_fast:
                 pause = _PAUSE_FACTOR * (loop.time() - began)
                 await asyncio.sleep(min(max(pause, _PAUSE_SECONDS_MIN), _PAUSE_SECONDS_MAX))
@@ -170,6 +181,7 @@ class Digests:
         self._results.setdefault(index, {})[node] = hexadecimal
         while len(self._results) > _INDEXES_MAX:
             del self._results[min(self._results)]
+
         for event in self._changed:
             event.set()
         self.on_digest(node, index, hexadecimal)
@@ -187,5 +199,6 @@ class Digests:
             pass
         finally:
             self._changed.remove(event)
+
         result = self._results.get(index, {})
         return {node: result.get(node) for node in nodes}
