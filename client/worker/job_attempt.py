@@ -12,7 +12,7 @@ import math
 from collections.abc import Awaitable, Callable
 from contextlib import closing
 from functools import partial
-from typing import Any
+from typing import Any, Literal
 
 from raftq.client.consuming.current_delivery import current_delivery
 from raftq.client.consuming.delivery import Delivery
@@ -40,6 +40,9 @@ from raftq.client.worker.threads.thread_pool import (
     wait,
 )
 
+#: Why the wait for the function's task has ended.
+_WaitEnd = Literal["done", "timed out", "lease lost", "shutdown"]
+
 _log = Log("raftq.worker")
 
 
@@ -49,12 +52,6 @@ class JobAttempt:
     on_work_done: frees the job's slot. It is called before the settlement, so that the next job waits for no ack.
     """
 
-    #: The retry policy, and the name and timeout, that the handler has chosen for this message.
-    _retries: Retries
-    _work: WorkSpec
-    #: The view of the delivery that the function and the middlewares get. It is revoked if the attempt fails.
-    _handler_delivery: HandlerDelivery
-
     def __init__(
         self, handler: Handler, delivery: Delivery, context: HandlerContext, on_work_done: Callable[[], Awaitable[None]]
     ) -> None:
@@ -62,6 +59,13 @@ class JobAttempt:
         self._delivery = delivery
         self._context = context
         self._on_work_done = on_work_done
+
+        #: The retry policy, and the job's name and timeout. In `run`, the handler may choose others for this message.
+        self._retries: Retries = handler.retries
+        self._work: WorkSpec = handler.work
+
+        #: The cancellation with which the stopping worker has ended the wait for the function.
+        self._shutdown: asyncio.CancelledError | None = None
         #: True once the worker has cancelled the function's task: after a timeout, a lost lease or a shutdown.
         self._is_interrupted = False
         #: None until the function has ended. The task cannot return the outcome, since a task that the function has
@@ -96,6 +100,7 @@ class JobAttempt:
             outcome = await handler.around_call(self._call_in_task, delivery, context, self._retries)
             if span is not None:
                 span.failure = failure_of(delivery, outcome.error)
+
             if isinstance(outcome.error, JobNotStarted):
                 await self._on_work_done()
                 await delivery.release()
@@ -136,98 +141,135 @@ class JobAttempt:
         delivery = self._delivery
         context = self._context
         work = self._work
-        self._handler_delivery = HandlerDelivery(delivery, context.loop)
         short_wait = context.timer.future()
         loop = short_wait.get_loop()
+
+        # The function and the middlewares get their own view of the delivery, which is revoked if the attempt fails.
+        handler_delivery = HandlerDelivery(delivery, context.loop)
         if work is not handler.work:  # the lease was taken with the handler's default name and timeout
             delivery.take(work)
-        handler.settler.before_call(self._handler_delivery, delivery, self._retries, context)
-        task = loop.create_task(self._task_main(short_wait), name=handler.name)
+        handler.settler.before_call(handler_delivery, delivery, self._retries, context)
 
-        in_process = handler.runs_in_process(context)
-        run_times = handler.run_times[work.name]
-        timeout_seconds = math.inf if work.timeout_seconds is None else work.timeout_seconds
+        task = loop.create_task(self._task_main(handler_delivery, short_wait), name=handler.name)
         started_at = loop.time()
-        deadline = started_at + timeout_seconds
-        if in_process:
-            deadline += CLEAN_UP_SECONDS
-        has_timed_out = False
-        shutdown: asyncio.CancelledError | None = None
-        try:
-            if timeout_seconds > SHORT_WAIT_SECONDS and not delivery.lost:
-                await short_wait  # a short job needs no timer of its own
-            if not task.done():
-                with closing(HangWatch(run_times, work, task, [self._handler_delivery])):
-                    has_timed_out = await _wait_or_time_out(task, delivery, deadline)
-        except asyncio.CancelledError as error:
-            shutdown = error
+        wait_end = await self._wait(task, handler_delivery, short_wait, started_at)
 
         try:
             if not task.done():
-                await self._interrupt(task, in_process)
+                await self._interrupt(task, handler_delivery)
         finally:
+            # Take the message back even if the worker cancels the interruption, since the function may still run.
             delivery.work_in(asyncio.current_task(loop))
             outcome = self._outcome or Outcome(error=asyncio.CancelledError())
             if outcome.error is not None:
-                self._handler_delivery.revoke()
+                handler_delivery.revoke()
 
+        run_seconds = loop.time() - started_at
         if outcome.error is not None:
-            delivery._has_timed_out = has_timed_out or loop.time() - started_at >= timeout_seconds
-            return Outcome(error=self._cause_of_failure(outcome.error, shutdown, has_timed_out))
-        run_times.add_success(loop.time() - started_at)
-        if self._handler_delivery.was_called and not delivery.settling:
+            is_overdue = work.timeout_seconds is not None and run_seconds >= work.timeout_seconds
+            delivery._has_timed_out = wait_end == "timed out" or is_overdue
+            return Outcome(error=self._cause_of_failure(outcome.error, wait_end))
+
+        handler.run_times[work.name].add_success(run_seconds)
+        if handler_delivery.was_called and not delivery.settling:
             await asyncio.sleep(0)  # yield once: a task that the function started may be about to settle the message
         return outcome
 
-    async def _interrupt(self, task: asyncio.Task[None], in_process: bool) -> None:
+    async def _wait(
+        self,
+        task: asyncio.Task[None],
+        handler_delivery: HandlerDelivery,
+        short_wait: asyncio.Future[None],
+        started_at: float,
+    ) -> _WaitEnd:
+        """Wait for the function's task, and return why the wait has ended. This never cancels the task."""
+        delivery = self._delivery
+        work = self._work
+        timeout_seconds = math.inf if work.timeout_seconds is None else work.timeout_seconds
+
+        try:
+            # Most jobs end within the short wait, and need neither a timer of their own nor a `HangWatch`.
+            if timeout_seconds > SHORT_WAIT_SECONDS and not delivery.lost:
+                await short_wait
+            if task.done():
+                return "done"
+
+            deadline = started_at + timeout_seconds
+            if self._handler.runs_in_process(self._context):
+                deadline += CLEAN_UP_SECONDS
+
+            run_times = self._handler.run_times[work.name]
+            with closing(HangWatch(run_times, work, task, [handler_delivery])):
+                while not task.done():
+                    if delivery.lost:
+                        return "lease lost"
+                    seconds_left = deadline - task.get_loop().time()
+                    if seconds_left <= 0:
+                        return "timed out"
+                    await wait(task, min(seconds_left, delivery.lease_seconds))
+            return "done"
+        except asyncio.CancelledError as shutdown:
+            self._shutdown = shutdown
+            return "shutdown"
+
+    async def _interrupt(self, task: asyncio.Task[None], handler_delivery: HandlerDelivery) -> None:
+        """Cancel the function's task, and give it time to clean up."""
         self._is_interrupted = True
-        self._handler_delivery._is_interrupted = True
+        handler_delivery._is_interrupted = True
         self._handler.track_task(task)
+
         # Never abandon a job in a child process. Cancelling it kills that process, so the wait always ends.
+        in_process = self._handler.runs_in_process(self._context)
         await cancel_and_wait(task, self._handler.name, always=in_process)
 
-    def _cause_of_failure(
-        self, error: BaseException, shutdown: asyncio.CancelledError | None, has_timed_out: bool
-    ) -> BaseException:
+    def _cause_of_failure(self, error: BaseException, wait_end: _WaitEnd) -> BaseException:
         """Return the function's error or, if the worker has cancelled the function, the reason for that.
 
-        Raises `shutdown` if the shutdown has ended the job, so that the message is released without a failure.
+        Raises CancelledError if the shutdown has ended the job, so that the message is released without a failure.
         """
         delivery = self._delivery
-        if shutdown is not None and self._is_interrupted and _is_cleanup_error(error, delivery):
-            _log.warning("%s is released, although it failed while it was stopped: %r", label(delivery), error)
-            raise shutdown
-        if not isinstance(error, asyncio.CancelledError):
+        was_cancelled = isinstance(error, asyncio.CancelledError)
+
+        if self._shutdown is not None:
+            if was_cancelled:
+                raise self._shutdown
+            if self._is_interrupted and not _has_decided(error, delivery):
+                _log.warning("%s is released, although it failed while it was stopped: %r", label(delivery), error)
+                raise self._shutdown
+
+        if not was_cancelled:
             return error
-        if shutdown is not None:
-            raise shutdown
-        if delivery.lost:
+        if delivery.lost:  # the lease may also have been lost after the wait, while the function cleaned up
             return LeaseLost("the work was cancelled")
-        if has_timed_out:
+        if wait_end == "timed out":
             timeout_error = self._work.timeout_error()
             timeout_error.__cause__ = error
             return timeout_error
         return error
 
-    async def _task_main(self, short_wait: asyncio.Future[None]) -> None:
+    async def _task_main(self, handler_delivery: HandlerDelivery, short_wait: asyncio.Future[None]) -> None:
         """The body of the function's task: make the call, store its outcome, and end `short_wait`."""
         delivery = self._delivery
         delivery.work_in(asyncio.current_task(short_wait.get_loop()))
-        current_delivery.set(self._handler_delivery)
-        outcome = await self._capture_outcome()
+        current_delivery.set(handler_delivery)
+
+        outcome = await self._capture_outcome(handler_delivery)
+
+        # A function that has swallowed its cancellation may have skipped work, so its return must not ack the message.
         was_cancelled = self._is_interrupted or delivery.lost
         if was_cancelled and outcome.error is None and not delivery.settling:
             outcome = Outcome(error=self._handler.swallowed_cancellation([delivery]))
+
         self._outcome = outcome
         if self._work.timeout_seconds is not None:
-            self._handler_delivery.finish()
+            handler_delivery.finish()
         wake(short_wait)
 
-    async def _capture_outcome(self) -> Outcome:
+    async def _capture_outcome(self, delivery: HandlerDelivery) -> Outcome:
         """Call the function in the message's trace, and return its result or its exception."""
-        delivery = self._handler_delivery
         context = self._context
         trace = tracing.consumer_span(delivery.queue, delivery.id, delivery.attributes)
+
         try:
             starts_in_loop = self._handler.is_async or context.middlewares
             with (
@@ -236,14 +278,13 @@ class JobAttempt:
                 unawaited_coroutines.raise_if_unawaited(),
             ):
                 if context.middlewares:
-                    return Outcome(await self._call_through_middlewares())
+                    return Outcome(await self._call_through_middlewares(delivery))
                 return Outcome(await self._handler.start_call(delivery, context, self._work))
         except BaseException as error:
             return Outcome(error=own_error(error))
 
-    async def _call_through_middlewares(self) -> Any:
+    async def _call_through_middlewares(self, delivery: HandlerDelivery) -> Any:
         """Return the function's result. The first middleware is outermost, and the function is innermost."""
-        delivery = self._handler_delivery
         context = self._context
         has_ended = False
         result = None
@@ -254,8 +295,9 @@ class JobAttempt:
             try:
                 result = await self._handler.start_call(delivery, context, self._work)
             except JobNotStarted as error:
-                # A middleware may call again after a crash, which a release would hide.
-                not_started = JobCrashed("no process was left for another call") if has_ended else error
+                not_started = error
+                if has_ended:  # a middleware has called again after a crash, which a release would hide
+                    not_started = JobCrashed("no process was left for another call")
                 raise not_started from None
             finally:
                 has_ended = True
@@ -263,8 +305,10 @@ class JobAttempt:
         proceed: Callable[[], Awaitable[None]] = call
         for middleware in reversed(context.middlewares):
             proceed = partial(_call_middleware, middleware, delivery, proceed)
+
         with NO_CONTEXT if context.processes is None else context.processes.reserve(delivery):
             await proceed()
+
         if not_started is not None:  # a middleware has swallowed the exception
             raise not_started
         if not has_ended and not delivery.settling:
@@ -274,20 +318,9 @@ class JobAttempt:
         return result
 
 
-def _is_cleanup_error(error: BaseException, delivery: Delivery) -> bool:
-    """Return whether a cancelled job has raised another error, with which it has not decided about its message."""
-    has_decided = delivery.settling or is_rejection(error) or requested_pause_seconds(error)
-    return not has_decided and not isinstance(error, asyncio.CancelledError)
-
-
-async def _wait_or_time_out(task: asyncio.Task[None], delivery: Delivery, until: float) -> bool:
-    """Wait until the task is done or its lease is lost. Return True if the event loop time `until` comes first."""
-    now = asyncio.get_running_loop().time
-    while not task.done() and not delivery.lost:
-        if (left := until - now()) <= 0:
-            return True
-        await wait(task, min(left, delivery.lease_seconds))
-    return False
+def _has_decided(error: BaseException, delivery: Delivery) -> bool:
+    """Return whether the function has decided about its message: by settling it, or with the `error` that it raised."""
+    return delivery.settling or is_rejection(error) or bool(requested_pause_seconds(error))
 
 
 async def _call_middleware(middleware: Middleware, delivery: Delivery, proceed: Callable[[], Awaitable[None]]) -> None:
