@@ -33,8 +33,8 @@ from raftq.client.models import Transacted
 #: less than EXTEND_AT sixths of its duration remain, and counts as lost when less than one sixth remains.
 CHECKS_PER_LEASE = 6
 EXTEND_AT = 4.5
-#: While this process is blocked, a helper process extends its leases. For a prefetched message that no task has
-#: started, the helper process gives up after this many lease durations.
+#: While this process is blocked, the lease guard extends its leases. For a prefetched message that no task has
+#: started, the guard gives up after this many lease durations.
 PREFETCHED_LEASES_MAX = 10
 #: Suffix of the error message about a lost lease.
 LOST_LEASE_SUFFIX = "; another program may have it"
@@ -70,8 +70,7 @@ class LeaseHolder(Protocol):
     lease_seconds: float
     #: The earliest event loop time at which the lease may expire.
     until: float
-    #: The lease's record in the memory shared with the helper process that extends leases while this process is
-    #: blocked, or None if the lease has no record there.
+    #: The lease's record in the memory shared with the lease guard, or None if the lease has no record there.
     place: GuardSlot | None
 
     @property
@@ -91,8 +90,7 @@ class Leases:
     settle: sends one bulk request for `Settlements`.
     transact: `AsyncClient.transact`, for deliveries that are acked in a transaction.
     results: reads the results of a batch.
-    start_guard: starts the helper process that extends leases while this process is blocked. Called before the program
-    gets its first message.
+    start_guard: starts the lease guard. Called before the program gets its first message.
     coding: the client's payload codec.
     """
 
@@ -126,14 +124,12 @@ class Leases:
         self._process = os.getpid()
         self._start_guard: Callable[[], LeaseGuard | None] | None = start_guard
         self._guard: LeaseGuard | None = None
-        #: Add this to event loop time to get `time.monotonic()`, the clock of the helper process that extends leases
-        #: while this process is blocked.
+        #: Add this to event loop time to get `time.monotonic()`, the clock of the lease guard.
         self._clock_offset_seconds = 0.0
         #: Name and timeout of the job that is working on each lease, keyed by the lease's record in the memory shared
-        #: with the lease-extending helper process. Used to log which jobs blocked this process.
+        #: with the lease guard. Used to log which jobs blocked this process.
         self._work: dict[GuardSlot, WorkSpec] = {}
-        #: Number of lease requests in flight that `guard_request` has registered with the lease-extending helper
-        #: process.
+        #: Number of lease requests in flight that `guard_request` has registered with the lease guard.
         self._pending_requests = 0
         #: The progress reports that have no response yet.
         self._reports: dict[LeaseHolder, asyncio.Future[str]] = {}
@@ -205,7 +201,7 @@ class Leases:
     def finish(self, delivery: LeaseHolder) -> None:
         """Keep the lease alive past the job's timeout, now that the job has returned. May be called in any thread.
 
-        While this process is blocked, a helper process extends the lease, but normally only until the job's timeout.
+        While this process is blocked, the lease guard extends the lease, but normally only until the job's timeout.
         This method clears that limit (0.0), because other work may block this process before the finished job is acked.
         """
         if (slot := delivery.place) is not None and self._guard is not None:
@@ -213,9 +209,9 @@ class Leases:
 
     @contextmanager
     def guard_request(self, queue: str, sent_at: float, request: Mapping[str, Any]) -> Iterator[None]:
-        """Register a pending lease request with the helper process that watches leases while this process is blocked.
+        """Register a pending lease request with the lease guard.
 
-        If this process is blocked and cannot read the response, the helper process releases the leased messages.
+        If this process is blocked and cannot read the response, the guard releases the leased messages.
         """
         if self._guard is None:
             yield
@@ -240,7 +236,7 @@ class Leases:
             delivery.place = None
 
     def abandon(self, slot: GuardSlot) -> None:
-        """Tell the lease-extending helper process to forget the lease of a delivery that was garbage collected.
+        """Tell the lease guard to forget the lease of a delivery that was garbage collected.
 
         May be called in any thread. Does nothing in a forked child, which would otherwise change its parent's shared
         memory.
@@ -249,9 +245,7 @@ class Leases:
             self._free_slot(slot)
 
     def _free_slot(self, slot: GuardSlot) -> None:
-        """Remove a lease from the memory shared with the helper process that extends leases while this process is
-        blocked.
-        """
+        """Remove a lease from the memory shared with the lease guard."""
         self._work.pop(slot, None)
         if self._guard is not None:
             self._guard.leases.remove(slot)
@@ -396,7 +390,7 @@ class Leases:
     async def _renewal_loop(self, shortest_seconds: float) -> None:
         """Check all leases periodically, while any are held or requested.
 
-        If these checks stop, a helper process (the lease guard) extends the leases.
+        If these checks stop, the lease guard extends the leases.
         """
         pause = shortest_seconds / CHECKS_PER_LEASE
         now = asyncio.get_running_loop().time
@@ -409,7 +403,7 @@ class Leases:
                 self._check()
         except asyncio.CancelledError:
             if self._renewal_task is asyncio.current_task() and self._guard is not None:
-                # The event loop is shutting down, so nothing will process the messages. Stop the helper process that
+                # The event loop is shutting down, so nothing will process the messages. Stop the lease guard, which
                 # would keep extending their leases.
                 self._guard.close()
             raise
@@ -440,7 +434,7 @@ class Leases:
         asyncio.get_running_loop().call_at(when, self.settle_after_outage, *release)
 
     def _sync_with_guard(self) -> None:
-        """Synchronize with the helper process that extends leases while this process is blocked.
+        """Synchronize with the lease guard.
 
         Adopt the deadlines of the leases that it has extended, log which jobs blocked this process, and send it a
         heartbeat.
@@ -452,7 +446,7 @@ class Leases:
         for delivery in list(self._held):
             if delivery.place is not None:
                 until = self._guard.leases.extended_until(delivery.place) - self._clock_offset_seconds
-                # An extension from before a suspension ends earlier than the helper process has noted.
+                # An extension from before a suspension ends earlier than the lease guard has noted.
                 if until > delivery.until and until - delivery.lease_seconds >= self._resumed_at:
                     delivery.until = until
                     if delivery.place in self._work:

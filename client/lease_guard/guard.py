@@ -42,8 +42,8 @@ _LIMIT_AT = 16
 
 
 class GuardSlot(NamedTuple):
-    """A lease's record in the memory shared with the helper process that extends leases: its byte offset, and the
-    unique number of the lease that occupies it.
+    """A lease's record in the memory shared with the lease guard: its byte offset, and the unique number of the lease
+    that occupies it.
     """
 
     offset: int
@@ -51,8 +51,7 @@ class GuardSlot(NamedTuple):
 
 
 class SharedLeases:
-    """The shared memory in which the client lists its leases for the lease guard, the helper process that extends them
-    while the client is blocked.
+    """The shared memory in which the client lists its leases for the lease guard.
 
     Adding a delivery needs no system call. Each process writes only its own fields, which `process.py` defines.
 
@@ -71,7 +70,7 @@ class SharedLeases:
         text: the queue name, a space and the receipt. For a pending lease request, the request's JSON replaces the
         receipt.
         until: the monotonic time at which the lease expires.
-        limit: the monotonic time after which the helper process stops extending the lease, or 0 for no limit.
+        limit: the monotonic time after which the guard stops extending the lease, or 0 for no limit.
         """
         encoded = text.encode()
         if not self._free or len(encoded) > TEXT_BYTES:
@@ -90,11 +89,11 @@ class SharedLeases:
         _TIME.pack_into(self._memory, slot.offset + _UNTIL_AT, until)
 
     def set_limit(self, slot: GuardSlot, limit: float) -> None:
-        """Set the monotonic time after which the helper process stops extending the lease."""
+        """Set the monotonic time after which the guard stops extending the lease."""
         _TIME.pack_into(self._memory, slot.offset + _LIMIT_AT, limit)
 
     def extended_until(self, slot: GuardSlot) -> float:
-        """Return the monotonic time until which the helper process has extended the lease, or 0 if it has not."""
+        """Return the monotonic time until which the guard has extended the lease, or 0 if it has not."""
         number, until = EXTENDED.unpack_from(self._memory, slot.offset + EXTENDED_AT)
         return float(until) if number == slot.number else 0.0
 
@@ -126,7 +125,7 @@ def shared_file(size_bytes: int = MEMORY_BYTES) -> IO[bytes]:
 
 
 _log = Log("raftq.client")
-#: The helper process cannot call the log handlers of a blocked program, so it writes its warning to stderr. These are
+#: The lease guard cannot call the log handlers of a blocked program, so it writes its warning to stderr. These are
 #: the formats of that line for `strftime`, in UTC.
 _WARNING_FORMATS = {
     "text": "%Y-%m-%d %H:%M:%S.000 UTC WARNING raftq.client: MESSAGE",
@@ -137,7 +136,7 @@ log_format = "text"
 
 
 class ClusterAccess(NamedTuple):
-    """What the lease-extending helper process needs to send requests to the cluster."""
+    """What the lease guard needs to send requests to the cluster."""
 
     #: Node URLs, in the order in which to try them.
     nodes: list[str]
@@ -146,8 +145,7 @@ class ClusterAccess(NamedTuple):
 
 
 class LeaseGuard:
-    """Starts and controls the helper process that extends leases while this process is blocked. Raises OSError if the
-    process cannot start.
+    """Starts and controls the lease guard's process. Raises OSError if that process cannot start.
 
     access: returns the current node URLs, headers and CA file.
     """
@@ -155,7 +153,7 @@ class LeaseGuard:
     def __init__(self, access: Callable[[], ClusterAccess]) -> None:
         self._access = access
         self._shortest_seconds = math.inf
-        #: The last line of JSON configuration that was sent to the helper process that extends leases.
+        #: The last line of JSON configuration that was sent to the guard.
         self._last_config = b""
         from raftq.common.systemd_journal import as_warning  # imported lazily: producers have no guard
 
@@ -165,12 +163,11 @@ class LeaseGuard:
             self._process = _spawn(file.fileno())
         assert self._process.stdin is not None
         os.set_blocking(self._process.stdin.fileno(), False)
-        #: Kills the helper process that extends leases. Also runs when this object is garbage collected or the program
-        #: exits.
+        #: Kills the guard. Also runs when this object is garbage collected or the program exits.
         self.close = weakref.finalize(self, _kill, self._process, os.getpid())
 
     def add(self, text: str, lease_seconds: float, until: float, limit: float) -> GuardSlot | None:
-        """Have the helper process extend a lease while this process is blocked. Return None if there is no room.
+        """Have the guard extend a lease while this process is blocked. Return None if there is no room.
 
         text: the queue name, a space and the receipt; or the JSON of a pending lease request instead of the receipt.
         until: the monotonic time at which the lease expires.
@@ -182,7 +179,7 @@ class LeaseGuard:
         return self.leases.add(text, lease_seconds, until, limit)
 
     def heartbeat(self) -> None:
-        """Record that this process is not blocked, and send the helper process its configuration if that changed."""
+        """Record that this process is not blocked, and send the guard its configuration if that changed."""
         self.leases.heartbeat()
         config = {"process": os.getpid(), "lease_seconds": self._shortest_seconds, **self._access()._asdict()}
         # If the program was started without stderr, that file descriptor may belong to one of its own files.
@@ -200,7 +197,7 @@ class LeaseGuard:
 
 
 def start(access: Callable[[], ClusterAccess]) -> LeaseGuard | None:
-    """Start the helper process that extends leases while this process is blocked.
+    """Start the lease guard.
 
     Return None if this platform cannot start it. Leases then expire while the program is blocked.
     """
@@ -222,8 +219,7 @@ def _spawn(file: int) -> subprocess.Popen[bytes] | _NativeProcess:
     command = [_interpreter(), "-I", "-S", *([process.__file__] if is_file else ["-c", inspect.getsource(process)])]
     monkey: Any = sys.modules.get("gevent.monkey")
     # These signals may be sent to all processes of a terminal or service while the program is still finishing its work,
-    # and the helper process that extends its leases must survive them. A child process inherits the signal mask of the
-    # thread that starts it.
+    # and the lease guard must survive them. A child process inherits the signal mask of the thread that starts it.
     blocked = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
     try:
         if monkey is not None and monkey.is_module_patched("subprocess"):
@@ -287,6 +283,6 @@ def _interpreter() -> str:
 
 
 def _kill(guard: subprocess.Popen[bytes] | _NativeProcess, owner: int) -> None:
-    if owner == os.getpid():  # a forked child must not kill the helper process, which belongs to its parent
+    if owner == os.getpid():  # a forked child must not kill the guard, which belongs to its parent
         guard.kill()
         guard.communicate()

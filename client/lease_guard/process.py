@@ -1,4 +1,4 @@
-"""The main program of the lease guard, a helper process that extends leases while its parent, the client, is blocked.
+"""The main program of the lease guard. Its parent process is the client.
 
 `guard.py` starts this program. It imports only the standard library, and little of that until it has to extend a lease.
 The two processes share memory with one record for each message that the parent holds. Each process writes only its own
