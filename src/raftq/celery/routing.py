@@ -40,7 +40,7 @@ _CONCURRENT_READS_MAX: Final = 4
 _hashed_keys: dict[str, tuple[str, str]] = {}
 
 
-class NoRoute(OperationalError):
+class NoRoute(OperationalError):  # type: ignore[misc]
     """No queue is bound for a task's routing key."""
 
 

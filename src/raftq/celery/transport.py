@@ -9,11 +9,11 @@ import time
 from typing import Any, Final
 
 from kombu import Connection
-from kombu.transport import base
 
 from raftq.celery.broker import CONNECTION_ERRORS, broker_for
 from raftq.celery.channel import EXCHANGE_TYPES, Channel, Declarations
 from raftq.celery.inbox import Inbox
+from raftq.celery.kombu_bases import BaseTransport
 from raftq.celery.settings import DEFAULT_PORT, read_settings
 from raftq.client.errors import OutcomeUnknown, Unavailable
 
@@ -24,11 +24,11 @@ _DELIVERY_SECONDS_MAX: Final = 0.01
 _DEFAULT_CONNECT_SECONDS: Final = (4, 5)
 
 
-class Transport(base.Transport):
+class Transport(BaseTransport):
     driver_type = driver_name = "raftq"
     default_port = DEFAULT_PORT
-    connection_errors = recoverable_connection_errors = (*base.Transport.connection_errors, *CONNECTION_ERRORS)
-    implements = base.Transport.implements.extend(asynchronous=True, exchange_type=EXCHANGE_TYPES)
+    connection_errors = recoverable_connection_errors = (*BaseTransport.connection_errors, *CONNECTION_ERRORS)
+    implements = BaseTransport.implements.extend(asynchronous=True, exchange_type=EXCHANGE_TYPES)
 
     def __init__(self, client: Connection, **options: Any) -> None:
         super().__init__(client, **options)

@@ -6,7 +6,7 @@ from django.core import checks
 from raftq.django.system_checks import check_sqlite
 
 
-class RaftqConfig(AppConfig):
+class RaftqConfig(AppConfig):  # type: ignore[misc]
     name = "raftq.django"
     label = "raftq"  # by default it would be "django"
     default_auto_field = "django.db.models.BigAutoField"

@@ -7,7 +7,7 @@ import uuid
 from django.db import models
 
 
-class OutboxTask(models.Model):
+class OutboxTask(models.Model):  # type: ignore[misc]
     """A task in the outbox. A row without `expires_at` is pending: the relay (`raftq.django.relay`) will send it."""
 
     #: Tasks are sent in the order of this number.

@@ -18,7 +18,7 @@ _NAMES = ("retries", "backoff_seconds", "timeout_seconds", "circuit_breaker_seco
 
 
 @dataclass(frozen=True, kw_only=True, repr=False)
-class RaftqTask(Task):
+class RaftqTask(Task):  # type: ignore[misc]
     """A task that takes the arguments of `task_options`. Django 6.1 and django-tasks 0.12 pass them on from `@task`."""
 
     retries: int | None = None

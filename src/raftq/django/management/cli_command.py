@@ -3,13 +3,21 @@
 from __future__ import annotations
 
 from argparse import ArgumentParser
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
-from django.core.management.base import BaseCommand, CommandError
+from django.core.management.base import CommandError
 
 from raftq.cli.main import run
 from raftq.node.exit_codes import Fatal, meaning
+
+if TYPE_CHECKING:
+
+    class BaseCommand:
+        """Django has no types, and mypy accepts any attribute of a class with an untyped base."""
+
+else:
+    from django.core.management.base import BaseCommand
 
 
 class CliCommand(BaseCommand):

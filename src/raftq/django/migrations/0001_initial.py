@@ -5,7 +5,7 @@ import uuid
 from django.db import migrations, models
 
 
-class Migration(migrations.Migration):
+class Migration(migrations.Migration):  # type: ignore[misc]
     initial = True
     operations = [
         migrations.CreateModel(

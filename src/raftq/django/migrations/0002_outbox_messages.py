@@ -17,6 +17,6 @@ def remove(_apps: Any, editor: Any) -> None:
     editor.execute(f"DROP TABLE IF EXISTS {TABLE}")
 
 
-class Migration(migrations.Migration):
+class Migration(migrations.Migration):  # type: ignore[misc]
     dependencies = [("raftq", "0001_initial")]
     operations = [migrations.RunPython(create, remove)]
