@@ -218,9 +218,13 @@ class _Loader:
             self._faults.pop(line.id).ended = line.at
 
     def _add_operation(self, number: int, invocation: Invoke, response: Complete | None) -> None:
-        ended, index, error, got = (
-            (response.at, response.index, response.error, response.got) if response else (None, None, None, {})
-        )
+        ended = index = error = None
+        got = {}
+        if response:
+            ended = response.at
+            index = response.index
+            error = response.error
+            got = response.got
         outcome = response.outcome if response else "unknown"
         request = invocation.given.get("request_id")
         payloads = [

@@ -97,7 +97,7 @@ def weight_of_parts(state: State, key: str, parts: list[EnqueuePart]) -> int:
     weight_per_message = max(0.0 if queue is None else state.hooks.weight_per_message(queue), 0.02)
     if key in state.partitioned:
         minimum = 2
-        weight_per_message = weight_per_message + 0.25
+        weight_per_message += 0.25
     found = 0
     for part in parts:
         found += (

@@ -69,6 +69,10 @@ class ReplyHashes:
             return False
         self._compared[node] = theirs
         is_continued = previous is not None and previous[0] == first and previous[1] < last
-        since, their_base = previous[1:] if previous and is_continued else (first, 0)
+        if previous and is_continued:
+            since, their_base = previous[1:]
+        else:
+            since = first
+            their_base = 0
         base = self._sums.get(since) or self._older_sums.get(since)
         return base is not None and (own[1] - base[is_continued] - total + their_base) & _MASK != 0

@@ -31,7 +31,12 @@ class Format1Log:
             cursor = txn.cursor(database.old_log)
             first = neighbours("log", cursor, BEFORE_ALL)[1]
             last = neighbours("log", cursor, AFTER_ALL)[0]
-            self.first, self.last = (from_u64(first), from_u64(last)) if last else (1, 0)
+            if last:
+                self.first = from_u64(first)
+                self.last = from_u64(last)
+            else:
+                self.first = 1
+                self.last = 0
             self.committed = min(database.applied(txn), self.last)
 
     def entries(self, first: int, bytes_max: int, count_max: int) -> list[tuple[bytes, int, int]]:

@@ -54,7 +54,7 @@ def _record_bytes(key_bytes: int, value_bytes: int) -> int:
     """A value is split into pages (see `records`). A rest of more than half a page takes a whole page too."""
     pages, rest = divmod(value_bytes + CHECKSUM_BYTES, _PAGE_BYTES - HEADER_BYTES)
     if NODE_BYTES + key_bytes + rest > _PAGE_BYTES // 2:
-        pages = pages + 1
+        pages += 1
         rest = 0
     return NODE_BYTES + key_bytes + pages * _PAGE_BYTES + rest
 

@@ -188,7 +188,7 @@ class LogReader:
             if stored.number != number:
                 break
             segment.add_offset(stored.record.first, stored.offset)
-            number = number + 1
+            number += 1
             end = stored.end
         if number != newer.number:
             raise damaged(segment.path, end, f"record {number} is not readable")

@@ -112,7 +112,10 @@ def _query(ctx: RequestContext, key: str, partition: int | None) -> Query:
     high = (_number(ctx, "until_index", _NUMBER_MAX) + 1, 0)
     if "cursor" in parameters:
         cursor = parse_position(parameters["cursor"])
-        low, high = (low, min(high, cursor)) if order == "newest" else (max(low, cursor), high)
+        if order == "newest":
+            high = min(high, cursor)
+        else:
+            low = max(low, cursor)
     return Query(
         key,
         tuple({PURGED if outcome in PURGE_OUTCOMES else FINISHED for outcome in outcomes or OUTCOMES}),

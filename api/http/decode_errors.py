@@ -107,7 +107,11 @@ def as_utf8(text: bytes) -> bytes | None:
 
 def _explain_invalid_json(text: str, data: bytes) -> str:
     match = _ERROR_OFFSET.match(text)
-    error_text, offset = (match[1], int(match[2])) if match else ("", len(data))
+    error_text = ""
+    offset = len(data)
+    if match:
+        error_text = match[1]
+        offset = int(match[2])
     if not match and not data[:_CONTEXT_BYTES].strip():
         return 'The body is empty: send JSON, as {"body": "hello"}.'
     if half := _LONE_SURROGATE.search(data[max(offset - _CONTEXT_BYTES, 0) : offset + _CONTEXT_BYTES]):

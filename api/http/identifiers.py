@@ -222,7 +222,10 @@ def _add_lease(queues: dict[int, list[LeaseSlots]], lease: str, version: int) ->
     Return the lease's empty list of message indexes (slots), for the caller to fill.
     """
     match = _LEASE(lease)
-    queue_number, lease_id = (int(match[1]), int(match[2])) if match is not None else (_U63, _U63)
+    if match is None:
+        raise ValueError(lease)
+    queue_number = int(match[1])
+    lease_id = int(match[2])
     if queue_number >= _U63 or lease_id >= _U63:
         raise ValueError(lease)
     slots: LeaseSlots

@@ -178,7 +178,7 @@ async def _scan_leases(ctx: RequestContext, groups: set[str] | None) -> _Leases:
                     oldest.setdefault(message.group, message)
                     counts[message.group] += 1
             after = (page[-1].lease_id, page[-1].slot)
-            scanned = scanned + len(page)
+            scanned += len(page)
     return _Leases(oldest, counts)
 
 

@@ -186,7 +186,12 @@ def _node_action(mark: HistoryMark) -> Action | None:
     """
     if mark.node is None:
         return None
-    did, changes = ("became leader", {"before": mark.before}) if mark.kind == "leader" else ("started", {})
+    if mark.kind == "leader":
+        did = "became leader"
+        changes = {"before": mark.before}
+    else:
+        did = "started"
+        changes = {}
     return Action(mark.at_ms, "-", None, did, "node", None, mark.node, changes)
 
 

@@ -422,7 +422,7 @@ class Connection(asyncio.Protocol):
     def _count_frame_bytes(self, size: int) -> None:
         """Charge incoming frame bytes to the client's memory budget, once the unconsumed bytes exceed SMALL_BYTES."""
         before = self._frame_bytes
-        self._frame_bytes = self._frame_bytes + size
+        self._frame_bytes += size
         if self._frame_bytes > SMALL_BYTES:
             budget = self._registry.shared.admission.held_bytes
             budget.force_acquire(self.client, size if before > SMALL_BYTES else self._frame_bytes)

@@ -207,7 +207,8 @@ def _attribute_error(name: str, value: MessageAttributeValue) -> str | None:
         detail = "an invalid message attribute type, the set of supported type prefixes is Binary, Number, and String."
         return f"The message attribute '{name}' has {detail}"
     is_binary = match[1] == "Binary"
-    expected, other = (value.BinaryValue, value.StringValue) if is_binary else (value.StringValue, value.BinaryValue)
+    expected = value.BinaryValue if is_binary else value.StringValue
+    other = value.StringValue if is_binary else value.BinaryValue
     if not expected or other is not None:
         return f"Message (user) attribute '{name}' must contain a non-empty value of type '{match[1]}'."
     if match[1] == "Number" and not _NUMBER.fullmatch(value.StringValue or ""):

@@ -371,7 +371,7 @@ class Waiters:
             if wait_queue.waiting and self._ready(name) > wait_queue.awake:
                 self._wake_on_all_nodes(name, wait_queue.awake + 1)
                 wait_queue.turn = next(_tickets)
-                free = free - 1
+                free -= 1
                 turns.append(name)
 
     def on_peer_message(self, node: str, message: Notification) -> None:

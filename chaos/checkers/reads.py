@@ -80,7 +80,7 @@ def _find_outdated_reads(db: HistoryDb, queue: str, findings: Findings) -> None:
         next_at = next(acknowledged, None)
         for read in _reads(db, queue, stale=False):
             while next_at is not None and next_at < read.began:
-                known = known + 1
+                known += 1
                 next_at = next(acknowledged, None)
             if read.totals[total] < known:
                 text = f"{read.totals[total]:,} {total} were read when {known:,} were acknowledged"

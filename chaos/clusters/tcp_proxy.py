@@ -102,7 +102,11 @@ class PortProxy:
         self._network.connections.add(task)
         try:
             async with _closing(writer):
-                first_frame, source = await _read_hello(reader) if self._peers else (b"", CLIENTS)
+                if self._peers:
+                    first_frame, source = await _read_hello(reader)
+                else:
+                    first_frame = b""
+                    source = CLIENTS
                 await self._network.forward(source, self._node, self._target, first_frame, reader, writer)
         except* (OSError, EOFError, asyncio.CancelledError):
             pass  # the connection broke, or was cancelled

@@ -81,7 +81,7 @@ def _accepted_options(root: click.Context, words: Sequence[str]) -> tuple[int, s
             if not isinstance(command, click.Group) or (member := command.get_command(root, word)) is None:
                 break
             command = member
-            length = length + 1
+            length += 1
     except ModuleNotFoundError:  # a command for a node's machine, and only the client is installed here
         return 0, set()
     # Connection options are not exposed. The --namespace of `raftq tokens create` is, and has another meaning.

@@ -92,7 +92,11 @@ class LiveCluster:
                 # A dead member may still list the URL that its replacement has taken over.
                 self._shared_urls |= shared_urls(node.api_url for node in view.nodes if node.reachable)
                 with suppress(Fatal):
-                    url, found = self._ask_leader(leader) if leader.api_url else ("", view)
+                    if leader.api_url:
+                        url, found = self._ask_leader(leader)
+                    else:
+                        url = ""
+                        found = view
                     if not any(node.api_url for node in found.nodes):
                         self.errors[name] = self._replaced_error(cluster_id)
                     elif leader.api_url and (found.cluster_id, found.leader) == (cluster_id, leader.id):

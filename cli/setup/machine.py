@@ -57,7 +57,9 @@ class Machine:
 
     def run(self, *command: str, as_service: bool = False) -> subprocess.CompletedProcess[str]:
         """Run a command without the caller's environment. A program that cannot be started has exit code 127."""
-        user, group = (self.service_user() or _NOBODY) if as_service else (None, None)
+        user = group = None
+        if as_service:
+            user, group = self.service_user() or _NOBODY
         groups = None if group is None else os.getgrouplist(USER, group)
         try:
             return subprocess.run(  # noqa: S603 - system programs, and raftq itself

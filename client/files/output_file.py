@@ -88,7 +88,7 @@ def check_spool(lines: SpooledLines, spool: Path) -> None:
         with spool.open("rb") as file:
             while block := file.read(_BLOCK_BYTES):
                 crc = zlib.crc32(block, crc)
-                length = length + len(block)
+                length += len(block)
     if (crc, length) != (lines.crc, sum(lines.lengths)):
         count = f"{len(lines.lengths):,} leased lines"
         raise FileRefused(f"{spool} has changed or is missing: restore it, since it contains {count}")
@@ -190,8 +190,8 @@ async def _parts(client: AsyncClient, pointer: Pointer) -> AsyncIterator[bytes]:
         except NotFound as error:
             raise _PartsMissing from error
         for message in page.messages:
-            count = count + 1
-            line_bytes = line_bytes + len(message.body)
+            count += 1
+            line_bytes += len(message.body)
             yield message.body
         cursor = page.cursor
         if cursor is None:

@@ -260,8 +260,8 @@ class ReplayOperations(ArchiveOperations):
             page = await self._step(path, body | fixed, ReplayProgress)
             if page.done:  # another program has finished the replay
                 return page
-            total.left = total.left + page.left
-            total.skipped = total.skipped + page.skipped
+            total.left += page.left
+            total.skipped += page.skipped
             total.cursor = page.cursor
             total.warnings = list(dict.fromkeys(total.warnings + page.warnings))
             for kind in page.left_out.keys() & {"body", "copy"}:

@@ -489,7 +489,7 @@ class SimulatedWorker:
         reason = failure_text(error)
         dead_queue = self._dead_queue(job)
         if not self._follow_failures:
-            job.failures = job.failures + 1
+            job.failures += 1
             job.nack_reason = reason
             if handler.retries.rejects(error, delivery):
                 self._jobs.mark_dead(job, _rejected(reason))
@@ -510,7 +510,7 @@ class SimulatedWorker:
         job.due_seconds = self._jobs.now_seconds + (
             self._backoff_seconds(job) if delay_seconds is None else delay_seconds
         )
-        job.failures = job.failures + 1
+        job.failures += 1
         job.nack_reason = reason
         max_failures = self._settings(job).get("max_failures")
         if max_failures is None and dead_queue is not None:

@@ -137,7 +137,12 @@ def _target(state: State, key: str, part: EnqueuePart) -> QueueRecord | None:
 
 def _check_limits(target: QueueRecord, size: int, replaced: PeekedMessage | None) -> Refused | None:
     """Return a refusal if the copy does not fit. `replaced` is the original, if it makes room in the same queue."""
-    new_count, new_bytes = (1, size) if replaced is None else (0, size - message_format.plain_size(replaced.data))
+    if replaced is None:
+        new_count = 1
+        new_bytes = size
+    else:
+        new_count = 0
+        new_bytes = size - message_format.plain_size(replaced.data)
     for name, current, new, maximum in (
         ("max_messages", target.ready + target.leased + target.delayed, new_count, target.settings.max_messages),
         ("max_bytes", target.bytes, new_bytes, target.settings.max_bytes),

@@ -272,7 +272,9 @@ class CopyReads(Reads):
         dedup_id, dedup_expires_ms = dedup_ids.get(message.number, (None, None))
         until = unique_jobs.until_of(dedup_id)
         stored_key = txn.get(keys.position_key(REPLACE_KEY, *position)) if queue.with_replace_key else None
-        replace_key, first = decode_key(stored_key) if stored_key else (None, None)
+        replace_key = first = None
+        if stored_key:
+            replace_key, first = decode_key(stored_key)
         value = txn.get(keys.position_key(JOB, *position))
         job = JobRecord() if value is None else decode_job(value)
         expires_ms = self._expires_ms(queue, message)

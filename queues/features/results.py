@@ -595,7 +595,12 @@ class ResultReads(Reads):
             return None
         low, _ = keys.priority_bounds(OUTCOME, number, priority)
         found = next(iter(self._state.txn.scan(low, keys.position_key(OUTCOME, *position) + b"\0", reverse=True)), None)
-        first, outcome = (0, None) if found is None else (keys.position_of(found[0])[1], decode_outcome(found[1]))
+        if found is None:
+            first = 0
+            outcome = None
+        else:
+            first = keys.position_of(found[0])[1]
+            outcome = decode_outcome(found[1])
         if outcome is None or message_number >= first + outcome.count:
             return None
         is_live = outcome.position is not None and self._state.component(Results).find(outcome.position) is not None

@@ -458,8 +458,8 @@ class Signals(Feature):
                     self._txn.put(key, records.encode(SignalRecord(signal.value, signal.namespace, now_ms)))
                     self._state.wall_timers.add(now_ms, key)
                     break
-                count = count + 1
-                size = size + self._wake(queue, position, signal.value)
+                count += 1
+                size += self._wake(queue, position, signal.value)
         return count > 0
 
     def on_waking_due(self, step: ExpiryStep, queue: QueueRecord, key: bytes) -> None:

@@ -43,7 +43,10 @@ class Roster(StoredState):
         self.needs_broadcast = True  # the node that connects may have missed the last roster broadcast
         known = self._entries.get(hello.node_id)
         if known is None or (known.uuid, known.boot, known.boot_id) != (hello.node_uuid, hello.boot, hello.boot_id):
-            match, term = (known.match, known.term) if known and known.uuid == hello.node_uuid else (0, 0)
+            match = term = 0
+            if known and known.uuid == hello.node_uuid:
+                match = known.match
+                term = known.term
             self._entries[hello.node_id] = RosterEntry(hello.node_uuid, hello.boot, match, hello.boot_id, term)
             self.save(now=True)
 

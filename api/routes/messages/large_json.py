@@ -192,7 +192,12 @@ def _convert(text: bytes, offset: int, output: list[bytes]) -> Steps[int]:
 
 def _header(count: int, *, is_object: bool) -> bytes:
     """Return the msgpack header of an array or map with `count` children."""
-    small, large = (0x80, 0xDE) if is_object else (0x90, 0xDC)
+    if is_object:
+        small = 0x80
+        large = 0xDE
+    else:
+        small = 0x90
+        large = 0xDC
     if count < 16:
         return bytes([small | count])
     if count < 1 << 16:

@@ -270,7 +270,7 @@ class ProcessPool:
                 failure = f"{type(error).__name__}: {error}"
             if timeout.expired():
                 failure = f"it was not ready after {start_seconds:.0f} s"
-                start_seconds = start_seconds * 2
+                start_seconds *= 2
             self._has_start_failed = True
             self._changed.set()
             effect = "" if self._ready else ". Until one starts, the worker takes no messages for them"

@@ -124,10 +124,10 @@ class PartReads(Reads):
                         return found, keys.position_key(PARTS, *position)
                     if is_new_block:
                         block_key = (queue_number, block.first)
-                        bytes_left = bytes_left - block.bytes
+                        bytes_left -= block.bytes
                     if number >= first + parts.count:
                         break
-                    limit = limit - 1
+                    limit -= 1
                     cost = 0
                     job = jobs.find(position)
                     if job is None or not job.cancelled:

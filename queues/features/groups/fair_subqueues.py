@@ -74,8 +74,8 @@ class Subqueues:
             return
         self.queues.add(queue.number)
         leading_zeros = (bits & -bits).bit_length() - 1
-        first = first + leading_zeros
-        bits = bits >> leading_zeros
+        first += leading_zeros
+        bits >>= leading_zeros
         stored = b"" if bits & (bits + 1) == 0 else records.encode_bits(bits)
         entry_key = keys.position_key(SUBQUEUE_ENTRY, queue.number, message_range.priority, first)
         entry = (

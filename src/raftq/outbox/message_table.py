@@ -111,7 +111,10 @@ class MessageTable(Table):
             f"SELECT number, {age_seconds(self._connection.dialect)} FROM {self._table} "
             f"WHERE number = (SELECT min(number) FROM {self._table} WHERE refusal IS NULL)"
         )
-        number, seconds = oldest[0] if oldest else (None, 0)
+        number = None
+        seconds = 0
+        if oldest:
+            number, seconds = oldest[0]
         return Backlog(number, float(seconds or 0), refused)
 
     @contextmanager

@@ -112,7 +112,7 @@ def pack(backend: str, job: dict[str, Any], instructions: RelayInstructions) -> 
     if has_nul or len(kwargs) > 1 or any(isinstance(each, dict | list | float) for each in (*args, *kwargs.values())):
         instructions = msgspec.structs.replace(instructions, arguments=text)
     if has_nul:
-        backend = backend + ESCAPED
+        backend += ESCAPED
         job = {key: job[key] for key in job if key not in ("args", "kwargs")}
     return backend, job | {"relay": json.loads(msgspec.json.encode(instructions))}
 
