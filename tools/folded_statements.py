@@ -13,20 +13,26 @@ from pathlib import Path
 
 PACKED = "packed assignment: give each value its own line"
 NESTED = "nested conditional expression: use `if`, or name the inner value"
+ACCUMULATED = "repeated target: write `x += y` or `x -= y`, but copy a shared list with `x = [*x, *y]`"
 
 
 def findings(source: str) -> list[tuple[int, str]]:
     """Return the line number and the message of each folded statement."""
     found = set()
     for node in ast.walk(ast.parse(source)):
-        if isinstance(node, ast.Assign) and any(_is_packed(target, node.value) for target in node.targets):
-            found.add((node.lineno, PACKED))
+        if isinstance(node, ast.Assign):
+            if any(_is_packed(target, node.value) for target in node.targets):
+                found.add((node.lineno, PACKED))
+            if _is_accumulation(node):
+                found.add((node.lineno, ACCUMULATED))
         elif isinstance(node, ast.IfExp) and _has_inner_conditional(node):
             found.add((node.lineno, NESTED))
     return sorted(found)
 
 
 def _is_packed(targets: ast.expr, values: ast.expr) -> bool:
+    if isinstance(values, ast.IfExp):
+        return _is_packed(targets, values.body) or _is_packed(targets, values.orelse)
     if not isinstance(targets, ast.Tuple) or not isinstance(values, ast.Tuple):
         return False
     if any(isinstance(part, ast.Starred) for part in targets.elts + values.elts):
@@ -42,6 +48,17 @@ def _is_simultaneous(targets: list[ast.expr], values: list[ast.expr]) -> bool:
             return True
         earlier_targets.add(ast.unparse(target))
     return False
+
+
+def _is_accumulation(assignment: ast.Assign) -> bool:
+    """Return whether the statement is `x = x + y` or `x = x - y`.
+
+    Other operators are left alone: `x = x | y` copies a set or a dictionary, which `x |= y` would change in place.
+    """
+    value = assignment.value
+    if len(assignment.targets) > 1 or not isinstance(value, ast.BinOp):
+        return False
+    return isinstance(value.op, ast.Add | ast.Sub) and ast.unparse(value.left) == ast.unparse(assignment.targets[0])
 
 
 def _has_inner_conditional(outer: ast.IfExp) -> bool:

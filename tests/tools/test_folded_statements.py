@@ -1,10 +1,10 @@
-"""`make check` refuses packed assignments and nested conditional expressions."""
+"""`make check` refuses packed assignments, nested conditional expressions and `x = x + y`."""
 
 from __future__ import annotations
 
 import pytest
 
-from tools.folded_statements import NESTED, PACKED, findings, main
+from tools.folded_statements import ACCUMULATED, NESTED, PACKED, findings, main
 
 
 @pytest.mark.parametrize(
@@ -14,6 +14,12 @@ from tools.folded_statements import NESTED, PACKED, findings, main
         ("self.a, self.b = a, b", PACKED),
         ("old, self.items = self.items, []", PACKED),
         ("(a, b), c = pair, 1", PACKED),
+        ("a, b = (1, 2) if x else (3, 4)", PACKED),
+        ("a, b = f() if x else (3, 4)", PACKED),
+        ("a, b = (1, 2) if x else f()", PACKED),
+        ("a = a + 1", ACCUMULATED),
+        ("self.a = self.a - f(b)", ACCUMULATED),
+        ("a[key] = a[key] + 1", ACCUMULATED),
         ("a = 1 if x else 2 if y else 3", NESTED),
         ("a = f(1 if x else 2) if y else 3", NESTED),
         ("a = f'{1 if x else 2}' if y else ''", NESTED),
@@ -28,6 +34,13 @@ def test_a_folded_statement_is_found(source, message):
     [
         "a, b = b, a",
         "self.a, b = b, self.a + 1",
+        "a, b = (b, a) if x else pair",
+        "a, b = f() if x else g()",
+        "a += 1",
+        "a = b + a",
+        "a = b = a + 1",
+        "a = [*a, *b]",
+        "a = a | b",
         "a, b = pair",
         "pair = a, b",
         "a, b, c = *pair, 1",
