@@ -430,7 +430,11 @@ def _clean_up_deleted_queues(step: ExpiryStep) -> None:
         for key, value in _leftover_records(state, deleted):
             _before_leftover_delete(state, key)
             timer_lookup = TIMER_LOOKUPS.get(key[:1])
-            timer_ms, timers = (None, state.wall_timers) if timer_lookup is None else timer_lookup(state, value)
+            if timer_lookup is None:
+                timer_ms = None
+                timers = state.wall_timers
+            else:
+                timer_ms, timers = timer_lookup(state, value)
             if timer_ms is None:
                 state.txn.delete(key)
                 step.budget -= 1

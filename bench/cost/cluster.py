@@ -127,7 +127,12 @@ class CountedCluster:
         for pid in self._pids:
             text = (self._folder / f"count-{pid}.{self._clock[_PHASE] // 2}").read_text()
             counts = json.loads(text) if self._by_function else {"total": re.findall(r"(?m)^totals: (\d+)", text)[0]}
-            role, nodes = ("leader", 1) if pid == self._leader_pid else ("follower", 2)
+            if pid == self._leader_pid:
+                role = "leader"
+                nodes = 1
+            else:
+                role = "follower"
+                nodes = 2
             for key, count in counts.items():
                 by_role[role][key] += int(count) / nodes
         return by_role

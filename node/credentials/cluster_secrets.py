@@ -68,7 +68,12 @@ class ClusterSecrets:
         """Return the content of the file."""
         if self.stage == "single":
             return self.accepted[0] + b"\n"
-        use, (old, new) = ("old", self.accepted) if self.stage == "added" else ("new", self.accepted[::-1])
+        if self.stage == "added":
+            use = "old"
+            old, new = self.accepted
+        else:
+            use = "new"
+            new, old = self.accepted
         return f"{_HEADER}\nold: {old.hex()}\nnew: {new.hex()}\nuse: {use}\n".encode()
 
 
