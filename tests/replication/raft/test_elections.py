@@ -68,8 +68,12 @@ def fail_elections(network, name, count, sync_seconds=0):
         network[name].raft._campaign(transfer=False)
         network.now += sync_seconds
         network[name].commit()
-        waits.append(network[name].raft.election_in)
+        waits.append(election_in(network[name].raft))
     return waits
+
+
+def election_in(raft):
+    return raft.due_at - raft.clock()
 
 
 def test_the_backoff_has_a_limit(network):
@@ -85,7 +89,7 @@ def test_the_backoff_ends_at_the_first_contact_with_a_leader(network):
     fail_elections(network, name, 5)
     heartbeat = network[leader].raft._append_message(raft.journal.last_index + 1, 0)
     raft.step(leader, heartbeat | {"term": raft.term})
-    assert raft.election_in <= Timing().election_max
+    assert election_in(raft) <= Timing().election_max
     assert fail_elections(network, name, 1)[0] <= Timing().election_max
 
 
@@ -93,4 +97,4 @@ def test_a_node_that_is_cut_off_keeps_asking_at_the_normal_pace(network):
     name, _ = followers(network)
     network.isolate(name)
     network.tick(fail_elections(network, name, 5)[-1] + 0.01, [name])
-    assert 0 < network[name].raft.election_in <= Timing().election_max
+    assert 0 < election_in(network[name].raft) <= Timing().election_max

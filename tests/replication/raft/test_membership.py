@@ -223,7 +223,7 @@ def test_a_leader_that_removed_itself_leads_until_that_is_committed(network: Mak
     assert not raft.is_leader
     assert cluster.leader in others
     assert cluster[cluster.leader].raft.commit_index > index
-    assert raft.election_in < 1  # it lets time pass
+    assert raft.due_at - raft.clock() < 1  # it lets time pass
     cluster.settle(2)
     assert cluster.leader in others
 
