@@ -360,7 +360,9 @@ class RaftReplica(Cycle[View]):
         if self._members.failure_detector.due(now) and not self._is_write_stalled(now):
             self._members.failure_detector.update(now)
 
-        was_stalled = self.config.tick + late_seconds > self.config.timing.heartbeat
+        # A stall stretches a tick beyond a heartbeat interval. The second limit is for very short heartbeats.
+        heartbeat = self.config.timing.heartbeat
+        was_stalled = late_seconds > max(heartbeat - self.config.tick, heartbeat / 2)
         if self._write_started_at is not None:
             # After a stall of the whole process, the log write may only seem slow, with its completion still queued in
             # the event loop. So do not step down because of it yet.

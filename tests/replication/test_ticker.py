@@ -19,14 +19,14 @@ TICK = 0.01
 class QuietCluster:
     """Three nodes with the product's timing, and without clients or faults."""
 
-    def __init__(self, folder):
+    def __init__(self, folder, heartbeat):
         self.simulation = Simulation(1, Options(nodes=3), folder, None)
-        self.simulation._limits |= {"timing": Timing(), "tick": TICK}
+        self.simulation._limits |= {"timing": Timing(heartbeat=heartbeat), "tick": TICK}
         self.nodes = [self.simulation.nodes[name] for name in ("n1", "n2", "n3")]
         for node in self.nodes:
             node.version = VERSION_MAX
             node.start()
-        self.run(10)
+        self.run(3)
 
     @property
     def now(self):
@@ -52,9 +52,9 @@ class QuietCluster:
 
 
 @pytest.fixture
-def cluster(tmp_path):
+def cluster(request, tmp_path):
     with structlog.testing.capture_logs():
-        cluster = QuietCluster(tmp_path)
+        cluster = QuietCluster(tmp_path, getattr(request, "param", HEARTBEAT))
         yield cluster
         cluster.simulation.close()
 
@@ -141,3 +141,14 @@ def test_a_stall_inside_a_tick_counts_as_lag_of_the_event_loop(cluster, monkeypa
     cluster.run(2)
 
     assert leader.replica.stages.lag.sum - before >= 0.2 - 2 * HEARTBEAT
+
+
+@pytest.mark.parametrize("cluster", [0.005, HEARTBEAT], indirect=True)
+def test_a_leader_whose_disk_hangs_steps_down_with_any_heartbeat(cluster):
+    leader = cluster.leader
+    leader.device.seconds_min = 60
+    cluster.propose(leader, Enqueue(QUEUE, [EnqueuePart(0, None, blob(b"1"))]))
+
+    cluster.run(leader.replica.config.slow_commit + 0.1)
+
+    assert leader.replica._applier.leading_term is None

@@ -8,11 +8,12 @@ import re
 import pytest
 
 from raftq.replication import peer_messages, raft
+from raftq.replication.applier import Applier
 from raftq.replication.raft import membership, read_index
 from raftq.replication.raft.progress import Progress
 from raftq.replication.raft.raft import Raft, Ready
 
-OWNERS = {owner.__name__.rpartition(".")[2]: owner for owner in (*Raft.__mro__, Ready, Progress)}
+OWNERS = {owner.__name__.rpartition(".")[2]: owner for owner in (*Raft.__mro__, Ready, Progress, Applier)}
 OWNERS |= {"peer_messages": peer_messages, "membership": membership, "read_index": read_index}
 NAMES = sorted(set(re.findall(r"(?<![`\w])[A-Za-z_]+\.\w+", raft.__doc__)))
 
@@ -21,4 +22,5 @@ NAMES = sorted(set(re.findall(r"(?<![`\w])[A-Za-z_]+\.\w+", raft.__doc__)))
 def test_a_name_in_the_map_exists(name):
     owner_name, attribute = name.split(".")
     owner = OWNERS[owner_name]
-    assert attribute in vars(owner) or re.search(rf"self\.{attribute} = ", inspect.getsource(owner))
+    is_declared = attribute in vars(owner) or attribute in inspect.get_annotations(owner)
+    assert is_declared or re.search(rf"self\.{attribute} = ", inspect.getsource(owner))
