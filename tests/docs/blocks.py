@@ -66,6 +66,7 @@ RUN_BY = {
     "docs/reference/cli.md": "tests/cluster/test_cli.py",
     "docs/writing-jobs/deploy.md": "tests/docs/test_deploy.py",
     "docs/integrations/django.md": "tests/django/test_documented.py",
+    "docs/getting-started/install.md": "tests/docs/test_install.py",
     "docs/operating/erasure.md": "tests/docs/test_erasure.py",
     "docs/operating/growth.md": "tests/docs/test_growth.py",
     "docs/operating/kubernetes.md": "tests/drill/kubernetes/test_kubernetes_drill.py",
@@ -105,10 +106,8 @@ NOT_RUN = {
     "README.md: make test": "this test suite",
     "README.md: pip install '/path/to/raftq[se": "tests/release",
     "docs/getting-started/install.md: pip install '/path/to/raftq[se": "tests/release",
-    "docs/getting-started/install.md: pip install 'raftq[server] @ g": "needs a remote repository",
-    "docs/getting-started/install.md: git clone /path/to/raftq raftq": (
-        "tests/released/test_upgrade.py runs the commit of each release"
-    ),
+    'docs/getting-started/install.md: pip install "raftq[server] @ g': "needs a remote repository",
+    "docs/getting-started/proof.md: .venv/bin/pip install --editab": "needs Docker: tests/docker/test_under_faults.py",
     "CONTRIBUTING.md: git tag --annotate v0.10.0 --m": "publishes a release",
     "README.md: docker compose -f cluster.yml": "tests/docker/test_cluster_yml.py",
     "README.md: raftq chaos run": "make chaos, and tests/chaos/test_run.py",
