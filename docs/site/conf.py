@@ -64,6 +64,7 @@ MENU = {
         "docs/operating/one-node",
         "docs/operating/machines",
         "docs/operating/docker",
+        "docs/operating/docker-machines",
         "docs/operating/kubernetes",
         "docs/operating/kubernetes-recovery",
         "docs/operating/by-hand",

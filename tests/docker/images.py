@@ -27,14 +27,19 @@ def build(context: Path, image: str) -> None:
     subprocess.run(command, cwd=context, check=True)
 
 
-def build_release(context: Path) -> str:
-    """Put the sources of the release into `context`, and return the name of its image. Raises Missing."""
+def unpack_release(context: Path) -> None:
+    """Put the sources of the release into `context`. Raises Missing."""
     command = ["git", "archive", RELEASES[RELEASE], "--", ".", ":!tests", ":!docs"]
     archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
     if archive.returncode != 0:
         raise Missing(f"this clone lacks the release {RELEASE}: git fetch --unshallow")
     context.mkdir()
     subprocess.run(["tar", "-x"], cwd=context, input=archive.stdout, check=True)
+
+
+def build_release(context: Path) -> str:
+    """Put the sources of the release into `context`, and return the name of its image. Raises Missing."""
+    unpack_release(context)
     image = f"raftq-test:{RELEASE}"
     if not base.has_image(image):
         build(context, image)

@@ -94,6 +94,7 @@ def calls(page: str) -> Iterator[tuple[str, bool]]:
     [
         *PARSED,
         "docs/operating/by-hand.md",
+        "docs/operating/docker-machines.md",
         "docs/operating/kubernetes.md",
         "docs/operating/machines.md",
         "docs/operating/monitoring.md",

@@ -78,3 +78,16 @@ class ComposeStep(ManualBlock):
     COPY_VOLUME = "operating/docker.md", "--entrypoint tar"
     RECOVER = "operating/docker.md", "recover --data"
     DELETE = "operating/docker.md", "down --volumes"
+
+
+class NodeStep(ManualBlock):
+    CREATE = "operating/docker-machines.md", "raftq setup create"
+    START = "operating/docker-machines.md", "node.yml"
+    CHECK = "operating/docker-machines.md", "raftq setup sync"
+    SHOW_CONTAINER = "operating/docker-machines.md", "docker compose ps"
+    BUILD = "operating/docker-machines.md", "raftq:2"
+    UPGRADE_ONE = "operating/docker-machines.md", "upgrade n3"
+    UPGRADE_ALL = "operating/docker-machines.md", "upgrade n2"
+    EMPTY_FOLDER = "operating/docker-machines.md", "--force-recreate"
+    REPLACE = "operating/docker-machines.md", "raftq cluster replace"
+    RENEW = "operating/docker-machines.md", "raftq setup renew"

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.docs.blocks import ROOT
-from tests.drill.steps import ComposeStep, KubernetesStep, ManualBlock, Step
+from tests.drill.steps import ComposeStep, KubernetesStep, ManualBlock, NodeStep, Step
 
 
 @pytest.mark.parametrize("step", Step, ids=lambda step: step.name)
@@ -23,7 +23,7 @@ def test_the_pasted_restore_starts_the_cluster_only_if_every_node_has_the_data(f
     assert ("setup deploy orders-2" in done.stdout.splitlines()) == (failing == "none")
 
 
-@pytest.mark.parametrize("step", [*KubernetesStep, *ComposeStep], ids=str)
+@pytest.mark.parametrize("step", [*KubernetesStep, *ComposeStep, *NodeStep], ids=str)
 def test_the_manual_has_valid_commands_for_containers(step: ManualBlock) -> None:
     subprocess.run(["bash", "-n"], input=step.script, text=True, check=True)
 
