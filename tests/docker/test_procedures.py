@@ -6,7 +6,6 @@ import json
 import os
 import re
 import shutil
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -15,26 +14,21 @@ import pytest
 from raftq import __version__
 from raftq.common import defects
 from tests.docker import images
-from tests.docker.composed import IMAGE, Composed, compose
+from tests.docker.composed import IMAGE, Composed
+from tests.docker.helpers import operator_environment
+from tests.docs.blocks import ROOT, of
 from tests.drill.shell import Shell
 from tests.drill.steps import ComposeStep as Step
 
 pytestmark = pytest.mark.timeout(1200)
 
-#: Makes `docker compose` run Debian's docker-compose.
-DOCKER_WITHOUT_PLUGIN = '#!/bin/sh\n[ "$1" = compose ] || exec {docker} "$@"\nshift\nexec docker-compose "$@"\n'
 #: The user's own table stays as it is.
 CRONTAB = 'crontab() { test "$1" = -l || cat > ~/crontab; }\n'
 
 
 @pytest.fixture
 def shell(built: Composed, tmp_path: Path) -> Iterator[Shell]:
-    environment = {name: value for name, value in os.environ.items() if not name.startswith(("RAFTQ_", "COMPOSE_"))}
-    environment.setdefault("DOCKER_CONFIG", str(Path.home() / ".docker"))
-    environment["PATH"] = f"{tmp_path}:{Path(sys.executable).parent}:{environment['PATH']}"
-    if compose() == ["docker-compose"]:
-        (tmp_path / "docker").write_text(DOCKER_WITHOUT_PLUGIN.format(docker=shutil.which("docker")))
-        (tmp_path / "docker").chmod(0o755)
+    environment = operator_environment(tmp_path)
     shell = Shell(tmp_path, environment | {"COMPOSE_PROJECT_NAME": "raftq-test", "BASE_IMAGE": built.base_image})
     shutil.copytree(built.context, shell.clone, symlinks=True)
     shell.run(f"git init --quiet && git add . && echo RAFTQ_IMAGE={IMAGE} > .env")
@@ -57,6 +51,16 @@ def check_health(shell: Shell, voters: int = 3) -> list[str]:
 
 def lose_volumes(shell: Shell, *nodes: str) -> None:
     shell.run(f"compose rm -sf {' '.join(nodes)} && docker volume rm {' '.join(f'raftq-test_{n}' for n in nodes)}")
+
+
+def test_the_worker_of_the_readme_gets_the_first_message_of_its_docker_commands(shell: Shell) -> None:
+    blocks = of(ROOT / "README.md")
+    [commands] = (block.text for block in blocks if "docker compose" in block.text)
+    [program] = (block.text for block in blocks if block.language == "python")
+    (shell.home / "tasks.py").write_text(program)
+    shell.run(commands)
+    printed = shell.run("cd && python tasks.py && raftq worker tasks:worker --until-empty")
+    assert sorted(re.findall(r"a mail to (ada|bob)", printed)) == ["ada", "bob"]
 
 
 def test_the_first_start_builds_the_image_and_serves_the_demo_consumers(shell: Shell) -> None:
