@@ -19,13 +19,12 @@ services:
       RAFTQ_WAIT_FOR_ADDRESS: "true"
       # Do not restart a node whose fault only a person can fix. The container is then unhealthy.
       STAY_DOWN: "true"
-    # In this long form, a missing folder is an error. The short form would create the folder for root.
     volumes:
-      - {type: bind, source: /var/lib/raftq, target: /data}
+      - /var/lib/raftq:/data
       # The whole folder is mounted, so that the node sees a certificate or secret that is replaced.
-      - {type: bind, source: /etc/raftq, target: /etc/raftq, read_only: true}
+      - /etc/raftq:/etc/raftq:ro
       # The node records its cluster here, so that it never creates a second one after it has lost its data.
-      - {type: bind, source: /etc/raftq/bootstrap-record, target: /etc/raftq/bootstrap-record}
+      - /etc/raftq/bootstrap-record:/etc/raftq/bootstrap-record
     restart: unless-stopped
     # Longer than stop_seconds_max, in which the node completes its requests and transfers leadership.
     stop_grace_period: 20s

@@ -123,8 +123,8 @@ def node_yml(sources: Path, folder: Path, network_holder: str) -> str:
     """Return node.yml with the folders and the network stack of one machine, and without Docker's name service."""
     text = (sources / "deploy/compose/node.yml").read_text()
     for old, new in {
-        "source: /etc/raftq": f"source: {folder}/etc",
-        "source: /var/lib/raftq": f"source: {folder}/data",
+        "- /etc/raftq": f"- {folder}/etc",
+        "- /var/lib/raftq": f"- {folder}/data",
         "network_mode: host": f"network_mode: container:{network_holder}",
         "    volumes:\n": "    volumes:\n      - /dev/null:/etc/resolv.conf:ro\n",
     }.items():
@@ -222,13 +222,10 @@ def test_a_node_on_other_ports_gets_a_new_certificate_and_waits_for_an_operator_
     address = (machines.addresses["n1"], 7712)
     wait_until(lambda: ssl.get_server_certificate(address) == renewed, _WAIT_SECONDS, "the new certificate")
 
-    data = machines.folder("n3") / "data"
     with machines.shell.load("lose the data of a node"):
         machines.compose("n3", "down")
-        shutil.rmtree(data)
-        machines.on("n3", "cd raftq-node && ! docker compose up -d")
-        data.mkdir()  # the mount point of a new disk belongs to root
-        machines.compose("n3", "up -d")
+        shutil.rmtree(machines.folder("n3") / "data")
+        machines.compose("n3", "up -d")  # creates the folder for root
         machines.wait_for_log("n3", f"stays down with exit code {Exit.CONFIG:d}")
         machines.wait_for_health("n3", "unhealthy")
         assert machines.container("n3")["RestartCount"] == 0
