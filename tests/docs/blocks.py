@@ -112,7 +112,7 @@ NOT_RUN = {
     "docs/getting-started/install.md: pip install '/path/to/raftq[se": "tests/release",
     'docs/getting-started/install.md: pip install "raftq[server] @ g': "needs a remote repository",
     "docs/getting-started/proof.md: .venv/bin/pip install --editab": "needs Docker: tests/docker/test_under_faults.py",
-    "CONTRIBUTING.md: git tag --annotate v0.10.0 --m": "publishes a release",
+    "CONTRIBUTING.md: git tag --annotate vVERSION --": "publishes a release",
     "README.md: docker compose -f cluster.yml": "tests/docker/test_procedures.py",
     "README.md: raftq chaos run": "make chaos, and tests/chaos/test_run.py",
     "CONTRIBUTING.md: make check": "this test suite",
