@@ -110,7 +110,9 @@ async def test_a_replaced_standby_stays_a_standby(tmp_path: Path) -> None:
 
 
 async def test_a_move_to_another_site_and_back_loses_nothing_and_fails_no_command(tmp_path: Path) -> None:
-    async with cluster_with_standby(tmp_path) as cluster:
+    # Without checkpoints, the tiny segments are not compacted. If the leader has just dropped entries that a standby
+    # has not applied yet, it does not know their age, and asks the operator to try again.
+    async with cluster_with_standby(tmp_path, checkpoint_pause=3600) as cluster:
         await cluster.add_standby("dr2")
         written, is_moving = ["first"], True
 
