@@ -13,7 +13,10 @@ from tests.changed import own_tests, related
         ("queues/DESIGN.md", {"tests/docs"}),
         ("api/sqs/query_protocol.py", {"tests/api/sqs"}),
         ("client/deleted.py", {"tests/client"}),
-        ("src/raftq/common/units.py", {"tests/common", "tests/release/test_worker_services.py"}),
+        (
+            "src/raftq/common/units.py",
+            {"tests/common", "tests/release/test_node_compose_file.py", "tests/release/test_worker_services.py"},
+        ),
         ("pyproject.toml", {"tests"}),
     ],
 )
