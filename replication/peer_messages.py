@@ -97,7 +97,7 @@ class AppendResponse(ResponseExtras):
 
     type: Literal["append_answer"]
     term: Number
-    #: `round` and `prev_index` are those of the request.
+    #: `round` and `prev_index` are copied from the request.
     round: Number
     prev_index: Number
     #: "success" in figure 2.
@@ -500,9 +500,9 @@ class NotificationsMissed(TypedDict):
     type: Literal["missed"]
 
 
-#: What the replication loop receives.
+#: The messages and events that the replication loop receives.
 Incoming = PeerMessage | Connected | Disconnected | WorkLaneLost
-#: What the API layer receives.
+#: The messages and events that the API layer receives.
 Notification = WaitingPolls | WakePolls | Disconnected | NotificationsMissed
 
 
