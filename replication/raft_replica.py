@@ -388,7 +388,7 @@ class RaftReplica(Cycle[View]):
 
         Checkpoints need no check of their own, because the maintenance timer runs the loop regularly.
         """
-        return now >= min(self._maintenance_at, self._applier.leader_tasks.next_poll_at, self._raft.due_at)
+        return now >= min(self._maintenance.due_at, self._applier.leader_tasks.next_poll_at, self._raft.due_at)
 
     # Slow log writes
 

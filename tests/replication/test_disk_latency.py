@@ -97,7 +97,7 @@ async def test_a_leader_whose_disk_is_slow_during_a_copy_keeps_leading(tmp_path,
             patched.setattr(leader.disk_latency, "slow_voters", lambda: {raft.id: (90, list(raft.others))})
             patched.setattr(leader._snapshots, "is_loaded_by", bool)
             patched.setattr(type(raft), "transfer", lambda _raft, target: attempts.append(target))
-            leader._check_health()
+            leader._maintenance._check_health()
             assert attempts == []
             leader.disk_latency.transfer_if_slow(raft.clock() + 60, ())
             assert len(attempts) == 1

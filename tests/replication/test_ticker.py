@@ -128,14 +128,14 @@ def test_an_idle_leader_finds_a_silent_follower_within_a_quarter_of_a_second_aft
 
 def test_a_stall_inside_a_tick_counts_as_lag_of_the_event_loop(cluster, monkeypatch):
     leader = cluster.leader
-    check_health = leader.replica._check_health
+    check_health = leader.replica._maintenance._check_health
 
     def block_once():
         monkeypatch.undo()
         check_health()
         leader.clock._monotonic += 0.2
 
-    monkeypatch.setattr(leader.replica, "_check_health", block_once)
+    monkeypatch.setattr(leader.replica._maintenance, "_check_health", block_once)
     before = leader.replica.stages.lag.sum
 
     cluster.run(2)

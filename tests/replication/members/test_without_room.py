@@ -19,7 +19,7 @@ async def test_a_learner_with_a_full_disk_stops_no_enqueue_and_replaces_no_node_
         cluster.voters["n4"] = free_addresses(1)[0]
         learner = await cluster.start("n4", join=True)
         learner._disks._reserve_bytes = learner.environment.free_bytes() * 3 // 2  # low, but it still gets entries
-        learner._poll_disk()
+        learner._maintenance.poll_disk()
         await until(lambda: not leader._raft.awaits_first_responses)
         await leader.add("n4", cluster.voters["n4"], replaces="n3")
         await until(lambda: peer(leader, "n4").disk_low and leader._raft.memberships.base.members["n4"].uuid)
@@ -36,7 +36,7 @@ async def test_a_learner_with_a_full_disk_does_not_log_that_the_cluster_refuses_
         cluster.voters["n4"] = free_addresses(1)[0]
         learner = await cluster.start("n4", join=True)
         learner._disks._reserve_bytes = learner.environment.free_bytes() * 2
-        learner._poll_disk()
+        learner._maintenance.poll_disk()
         with capture_logs() as logs:
             learner._health.check(0, learner._raft, 0)
         assert [line["event"].partition(":")[0] for line in logs] == ["this node cannot become a voter"]
