@@ -10,7 +10,7 @@ from itertools import combinations, product
 import pytest
 
 from raftq.replication.raft.journal import NO_OP, REGULAR
-from raftq.replication.raft.progress import Flow
+from raftq.replication.raft.progress import Flow, Timing
 from raftq.storage.database import u64
 from tests.replication.explorer.engine import install, snapshot_of
 from tests.replication.explorer.scripted_cluster import LOGS, ScriptedCluster, all_appends, append, vote_request
@@ -109,6 +109,35 @@ def test_timeouts_are_spread_so_that_the_first_election_usually_succeeds():
         cluster.run(0.8)
     assert len({cluster.leaders for cluster in clusters}) > 3
     assert sum(cluster[cluster.leaders].term == 1 for cluster in clusters) >= 14
+
+
+def test_a_node_that_grants_a_pre_vote_at_its_own_timeout_does_not_split_the_vote():
+    cluster = ScriptedCluster(logs=dict.fromkeys("abc", "1"))
+    cluster.connect_only("ab")
+    cluster.now += 1
+
+    cluster["a"].tick()
+    [(_, request)] = cluster["a"].ready().messages
+    cluster["b"].step("a", request)
+    cluster["b"].tick()
+    cluster.flush()
+
+    assert cluster.leaders == "a"
+    assert [sender for sender, _, message in cluster.seen if message["type"] == "prevote"] == []
+
+
+@pytest.mark.parametrize("election_min", [0.015, 0.3])
+def test_pre_votes_of_nodes_that_receive_nothing_do_not_prevent_an_election(election_min):
+    cluster = ScriptedCluster("abcde", logs=dict.fromkeys("abcde", "1"))
+    cluster.cut = set(product("abcde", "de"))
+    for raft in cluster.nodes.values():
+        raft.timing = Timing(election_min=election_min, election_max=2 * election_min, heartbeat=election_min / 3)
+    cluster["d"].election_at = cluster.now
+    cluster["e"].election_at = cluster.now
+
+    cluster.run(1)
+
+    assert cluster.leaders in ("a", "b", "c")
 
 
 def test_two_survivors_elect_whatever_their_terms_and_logs():
