@@ -90,11 +90,13 @@ class Discovery:
         """
         self._is_start_running = True
         # `refresh` cancels its probes at the first useful response. These keep the leader's probe running.
-        probes = [asyncio.ensure_future(probe(node)) for node in self.nodes()]
+        probes: list[asyncio.Future[Cluster | None]] = []
         lookup = asyncio.ensure_future(self._reach_leader(probe))
         try:
             async with asyncio.timeout(None if seconds == math.inf else seconds):
                 while not lookup.done():
+                    # Probe in each round: a node that has refused may be back while the lookup awaits a silent one.
+                    probes += [asyncio.ensure_future(probe(node)) for node in self.nodes()]
                     await asyncio.wait([lookup], timeout=min(_START_SECONDS, seconds / 4))
                     if self._reached:
                         break

@@ -94,6 +94,20 @@ async def test_a_silent_seed_is_not_awaited_although_no_node_names_a_leader(node
     assert nodes.writes[0][0] != B
 
 
+@pytest.mark.parametrize("seeds", [(A, B), (B, A)])
+@virtual
+async def test_a_start_finds_a_restarting_seed_while_the_other_is_silent(nodes, seeds):
+    nodes.routes[A] = NotSent("connection refused")
+    nodes.routes[B] = math.inf
+    asyncio.get_running_loop().call_later(0.4, nodes.routes.update, {A: 0})
+    began = now()
+
+    await AsyncClient(seeds, transport=nodes).enqueue("jobs", HELLO)
+
+    assert [url for url, _ in nodes.writes] == [A]
+    assert now() - began < 1
+
+
 @virtual
 async def test_a_start_ends_with_the_timeout_of_its_operation(nodes):
     nodes.routes = dict.fromkeys(NODES, math.inf)
