@@ -123,6 +123,9 @@ class _Parts(NamedTuple):
             base.__init__(error, *arguments)
             for name, value in self.attributes.items():
                 object.__setattr__(error, name, safe_unpickle(value))
+
+            # A method such as `__len__` may need an attribute that could not be pickled, and would break the log.
+            traceback.format_exception(error)
             return error
         return None
 

@@ -6,6 +6,7 @@ import asyncio
 import dataclasses
 import pickle
 import threading
+import traceback
 from urllib.error import HTTPError
 
 import pytest
@@ -218,3 +219,18 @@ def test_an_error_whose_class_only_the_child_can_import_keeps_its_bases_and_attr
     assert isinstance(copy, LookupError)
     assert isinstance(copy, UnknownErrorClass)
     assert copy.status == 404
+
+
+class RowErrors(ValueError):
+    def __init__(self, rows):
+        super().__init__("bad rows")
+        self.rows = rows
+
+    def __len__(self):
+        return len(self.rows)
+
+
+def test_a_copy_can_be_logged_although_its_methods_need_an_attribute_that_was_not_sent():
+    copy = RemoteError.of(RowErrors([threading.Lock()])).error()
+    assert isinstance(copy, ValueError)
+    assert traceback.format_exception(copy)[-1].endswith("RowErrors: bad rows\n")
