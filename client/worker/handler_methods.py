@@ -109,7 +109,9 @@ def accepting_attributes(function: Callable[..., Any]) -> Callable[..., Any]:
         setattr(function, _PROBE, None)
     except AttributeError:
         return update_wrapper(_Proxy(function), function, updated=())
-    delattr(function, _PROBE)
+
+    with suppress(AttributeError):  # a wrapper may forward `setattr`, but not `delattr`
+        delattr(function, _PROBE)
     return function
 
 

@@ -191,6 +191,25 @@ def test_a_registered_bound_method_is_pickled_and_compared_like_the_method():
     assert hash(handler) == hash(report.send)
 
 
+def test_a_wrapper_that_forwards_attributes_but_not_their_deletion_can_be_a_handler():
+    def double(number: int) -> int:
+        return 2 * number
+
+    class Wrapper:
+        def __getattr__(self, name):
+            return getattr(double, name)
+
+        def __setattr__(self, name, value):
+            setattr(double, name, value)
+
+        def __call__(self, number: int) -> int:
+            return double(number)
+
+    handler = Worker().handler("numbers")(Wrapper())
+    assert handler(2) == 4
+    assert handler.message(1).queue == "numbers"
+
+
 def test_a_callable_object_keeps_its_own_list_of_results():
     class Collector:
         def __init__(self):
