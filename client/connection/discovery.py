@@ -90,19 +90,22 @@ class Discovery:
         """
         self._is_start_running = True
         # `refresh` cancels its probes at the first useful response. These keep the leader's probe running.
-        probes: list[asyncio.Future[Cluster | None]] = []
+        probes: dict[str, asyncio.Future[Cluster | None]] = {}
         lookup = asyncio.ensure_future(self._reach_leader(probe))
         try:
             async with asyncio.timeout(None if seconds == math.inf else seconds):
                 while not lookup.done():
-                    # Probe in each round: a node that has refused may be back while the lookup awaits a silent one.
-                    probes += [asyncio.ensure_future(probe(node)) for node in self.nodes()]
+                    # Repeat failed probes: a node that has refused may be back while the lookup awaits a silent one.
+                    for node in self.nodes():
+                        if node not in probes or probes[node].done():
+                            probes[node] = asyncio.ensure_future(probe(node))
+
                     await asyncio.wait([lookup], timeout=min(_START_SECONDS, seconds / 4))
                     if self._reached:
                         break
         finally:
             self._is_start_running = False
-            for pending in (lookup, *probes):
+            for pending in (lookup, *probes.values()):
                 pending.cancel()
             if self.leader is not None and not self.has_responded(self.leader):
                 self.record_failure(self.leader, connected=False)

@@ -109,6 +109,20 @@ async def test_a_start_finds_a_restarting_seed_while_the_other_is_silent(nodes, 
 
 
 @virtual
+async def test_no_tasks_pile_up_while_all_seeds_are_silent(nodes):
+    nodes.routes = dict.fromkeys(NODES, 3)
+    enqueue = asyncio.create_task(AsyncClient(NODES, transport=nodes).enqueue("jobs", HELLO))
+    await asyncio.sleep(0.1)
+    tasks = len(asyncio.all_tasks())
+
+    await asyncio.sleep(1.5)
+
+    assert len(asyncio.all_tasks()) == tasks
+    nodes.routes = {}
+    await enqueue
+
+
+@virtual
 async def test_a_start_ends_with_the_timeout_of_its_operation(nodes):
     nodes.routes = dict.fromkeys(NODES, math.inf)
     client = AsyncClient(NODES, transport=nodes, patience=Patience(timeout_seconds=0.4, look_seconds=10))
