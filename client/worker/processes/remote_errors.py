@@ -56,13 +56,13 @@ class RemoteError(NamedTuple):
 
     def _copy(self) -> BaseException:
         found = safe_unpickle(self.pickled)
-        unpickled = found if isinstance(found, BaseException) else None
+        unpickled = found if isinstance(found, BaseException) and _can_be_logged(found) else None
         if unpickled is not None and one_line(unpickled) == self.line:
             return unpickled
 
         classes = self.parts.known_classes()
         rebuilt = self.parts.rebuild(classes[0])
-        if rebuilt is not None and one_line(rebuilt) == self.line:
+        if rebuilt is not None and one_line(rebuilt) == self.line and _can_be_logged(rebuilt):
             return rebuilt
 
         # The text of a good copy can differ too, as with the address of an object.
@@ -123,17 +123,18 @@ class _Parts(NamedTuple):
             base.__init__(error, *arguments)
             for name, value in self.attributes.items():
                 object.__setattr__(error, name, safe_unpickle(value))
-
-            # A method such as `__len__` may need an attribute that could not be pickled, and would break the log.
-            traceback.format_exception(error)
             return error
         return None
 
     def substitute(self, classes: list[type[BaseException]]) -> BaseException:
         """Return an exception of a new class with the same name and text, which derives from the known classes."""
         namespace: dict[str, Any] = {"__module__": self.module, "__qualname__": self.qualified_name}
+        # Without these two, formatting a traceback would call the class's own `__len__` and `__getattr__`.
+        namespace["__bool__"] = lambda _: True
+        namespace["__notes__"] = []
         if not self.is_plain_group:  # `one_line` would no longer name the members
             namespace["__str__"] = lambda _: self.text
+
         own_class = safe_unpickle(self.classes[0])
         for start in range(len(classes)):
             bases = classes[start:]
@@ -156,6 +157,15 @@ class RemoteTraceback(RemoteCause):
 
     def __str__(self) -> str:
         return f'\n"""\n{self.args[0]}"""'
+
+
+def _can_be_logged(copy: BaseException) -> bool:
+    """A method such as `__len__` may need an attribute that has not been pickled."""
+    try:
+        traceback.format_exception(copy)
+    except Exception:
+        return False
+    return True
 
 
 def _built_in_base(kind: type[BaseException]) -> type[BaseException]:

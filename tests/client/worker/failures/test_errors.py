@@ -230,7 +230,25 @@ class RowErrors(ValueError):
         return len(self.rows)
 
 
-def test_a_copy_can_be_logged_although_its_methods_need_an_attribute_that_was_not_sent():
-    copy = RemoteError.of(RowErrors([threading.Lock()])).error()
-    assert isinstance(copy, ValueError)
-    assert traceback.format_exception(copy)[-1].endswith("RowErrors: bad rows\n")
+class SlimRowErrors(RowErrors):
+    def __reduce__(self):
+        return SlimRowErrors, (None,)
+
+
+class FieldErrors(ValueError):
+    def __init__(self, fields):
+        super().__init__("bad rows")
+        self.fields = fields
+
+    def __getattr__(self, name):
+        try:
+            return self.fields[name]
+        except KeyError:
+            raise AttributeError(name) from None
+
+
+@pytest.mark.parametrize("kind", [RowErrors, SlimRowErrors, FieldErrors])
+def test_a_copy_can_be_logged_although_its_methods_need_an_attribute_that_was_not_sent(kind):
+    copy = RemoteError.of(kind({"lock": threading.Lock()})).error()
+    assert isinstance(copy, kind)
+    assert f"{kind.__name__}: bad rows" in "".join(traceback.format_exception(copy, chain=False))
