@@ -105,7 +105,8 @@ class Discovery:
                         break
         finally:
             self._is_start_running = False
-            for pending in (lookup, *probes.values()):
+            lookup.cancel()
+            for pending in probes.values():
                 pending.cancel()
             if self.leader is not None and not self.has_responded(self.leader):
                 self.record_failure(self.leader, connected=False)
