@@ -31,8 +31,11 @@ from raftq.node.local.local_credentials import LocalCredentials, ca_file_path
 
 #: Each count lasts this long on the nodes' clock: a short load, and a pause in which one checkpoint is written.
 COUNT_MS: Final = 520
-#: The clock advances in steps that are shorter than a heartbeat interval.
+#: The clock advances in steps of the default heartbeat interval.
 STEP_MS: Final = 40
+#: The interval of the nodes' heartbeats and other frequent work. Together with the margin of their timer, it fits into
+#: a step, so this work runs once in each step. With a longer interval, some counts would have more of it than others.
+PERIOD_MS: Final = 38
 CONNECTIONS_MAX: Final = 32
 CALLGRIND: Final = "valgrind -q --tool=callgrind --instr-atstart=no --vgdb=no --callgrind-out-file=count-%p"
 #: Positions of numbers in the file that `clock.c` reads.
@@ -163,7 +166,7 @@ class CountedCluster:
             [
                 *("raftq", "node", f"--node-id=n{port}", "--cluster-id=cost", f"--data=n{port}"),
                 *(f"--members={members}", f"--api-listen=127.0.0.1:{port}", f"--peer-listen=127.0.0.1:{port + 3}"),
-                *("--archive-seconds=1d", *node_flags),
+                *("--archive-seconds=1d", f"--heartbeat-ms={PERIOD_MS}", *node_flags),
                 *(self._credentials.flags(f"n{port}") if self._credentials else ()),
             ]
             for port in self._ports
@@ -173,7 +176,7 @@ class CountedCluster:
         if checkout:
             env["PYTHONPATH"] = str(checkout.resolve() / "src")
         script = Path(__file__).resolve().with_name("nodes.py")
-        command = [sys.executable, "-P", str(script), json.dumps([commands, self._by_function, COUNT_MS])]
+        command = [sys.executable, "-P", str(script), json.dumps([commands, self._by_function, COUNT_MS, PERIOD_MS])]
         with (folder / "log").open("wb") as log:
             self._parent = subprocess.Popen(
                 command if self._by_function else [*CALLGRIND.split(), *command],

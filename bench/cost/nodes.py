@@ -6,7 +6,6 @@ because the nodes may come from another checkout.
 
 from __future__ import annotations
 
-import asyncio
 import gc
 import importlib
 import itertools
@@ -18,19 +17,23 @@ import sys
 import threading
 import time
 from collections import Counter
+from functools import partial
 from pathlib import Path
 from types import CodeType, FrameType
 from typing import Any
 
+#: Longer timers never fire. The limit is below a second, because uvloop derives some delays from rounded deadlines.
+_TIMER_SECONDS_MAX = 0.9
 
-def run_nodes(commands: list[list[str]], by_function: bool, count_ms: int) -> None:
+
+def run_nodes(commands: list[list[str]], by_function: bool, count_ms: int, period_ms: int) -> None:
     lmdb: Any = importlib.import_module("lmdb")
     importlib.import_module("raftq.node.main")
     cli = importlib.import_module("raftq.cli.main")
     gc.disable()  # a collection would fall into one count or another
     lmdb_open = lmdb.open  # valgrind cannot map a terabyte
     lmdb.open = lambda *path, **options: lmdb_open(*path, **options | {"map_size": 1 << 30})
-    even_out_periodic_work()
+    even_out_periodic_work(period_ms / 1000)
     pin_checkpoints(importlib.import_module("raftq.replication.checkpoints").Checkpoints, count_ms)
     pids = []
     for command in commands:
@@ -46,18 +49,27 @@ def run_nodes(commands: list[list[str]], by_function: bool, count_ms: int) -> No
     os.wait()
 
 
-def even_out_periodic_work() -> None:
+def even_out_periodic_work(period_seconds: float) -> None:
     """Give each count the same periodic work, so that subtracting an idle count removes it.
 
     Background tasks that poll every few seconds would fall into some counts only, so they never wake up. The health
-    check of the replica runs once in each count.
+    check of the replica runs once in each count, and its maintenance and failure detector run with each heartbeat.
     """
+    loop_class: Any = importlib.import_module("uvloop").Loop
+    call_later = loop_class.call_later
 
-    def postponed(wait: Any) -> Any:
-        return lambda seconds, *rest: wait(seconds + 86_400 if seconds and seconds >= 1 else seconds, *rest)
+    def call_soon_or_tomorrow(loop: Any, seconds: float, *arguments: Any, context: Any = None) -> Any:
+        if seconds > _TIMER_SECONDS_MAX:
+            seconds += 86_400
+        return call_later(loop, seconds, *arguments, context=context)
 
-    vars(asyncio).update(sleep=postponed(asyncio.sleep), timeout=postponed(asyncio.timeout))
+    loop_class.call_later = call_soon_or_tomorrow  # uvloop sets all timers through this method
+
     vars(importlib.import_module("raftq.replication.health_checks"))["_CHECK_SECONDS"] = 0.5
+    vars(importlib.import_module("raftq.replication.members.failure_detector"))["UPDATE_SECONDS"] = period_seconds
+
+    settings = vars(importlib.import_module("raftq.node.replica_settings"))
+    settings["ReplicaConfig"] = partial(settings["ReplicaConfig"], members_pause=period_seconds)
 
 
 def pin_checkpoints(checkpoints: Any, count_ms: int) -> None:

@@ -1,8 +1,9 @@
-"""The parts of `make cost` that need no valgrind."""
+"""`make cost`, without running valgrind."""
 
 import json
 import shutil
 import sys
+from contextlib import closing
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -12,6 +13,7 @@ from raftq.bench.connection import BenchmarkError
 from raftq.bench.cost import baseline, nodes
 from raftq.bench.cost.cluster import COUNT_MS, STEP_MS, CountedCluster
 from raftq.bench.cost.loads import LOADS
+from raftq.common.free_ports import free_port_range
 from raftq.replication.checkpoints import Checkpoints
 
 
@@ -62,3 +64,17 @@ def test_a_missing_tool_is_named(program: str, named: str, tmp_path: Path, monke
     monkeypatch.setattr(shutil, "which", lambda name: None if name == program else sys.executable)
     with pytest.raises(BenchmarkError, match=f"needs {named},"):
         CountedCluster(tmp_path, 0, by_function=False)
+
+
+@pytest.mark.cluster
+@pytest.mark.extended
+@pytest.mark.skipif(not (shutil.which("valgrind") and shutil.which("cc")), reason="needs cc and valgrind's headers")
+def test_every_count_of_an_idle_cluster_has_the_same_periodic_work(tmp_path: Path) -> None:
+    with closing(CountedCluster(tmp_path, free_port_range(3, 3), by_function=True)) as cluster:
+        cluster.start(None, [])
+        cluster.end_warm_up()
+        _first, *idle_counts = [cluster.count(lambda _: None) for _ in range(11)]
+
+    for role in ("leader", "follower"):
+        totals = [sum(idle[role].values()) for idle in idle_counts]
+        assert max(totals) < 1.02 * min(totals)
