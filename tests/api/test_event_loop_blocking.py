@@ -376,6 +376,10 @@ async def _prepare(node: LocalNode, route: Route, folder: Path) -> Archive | Non
         replica.apply(Void(1, "queue default/jobs", "KeyError", "leases.py:1"))
     if "/archive/" not in route.pattern:
         return None
+
+    # Otherwise the speed of the archive's thread decides whether a step of this scan shares an iteration with a page.
+    await node.api.shared.history._sample_task
+
     budget = Budget(86_400, 1 << 30, 1 << 30, 1 << 20)
     archive = node.api.shared.archive = Archive(folder, budget, lambda: 1 << 40, lambda: replica.clock_ms / 1000)
     replica.machine = QueueMachine(replica.machine._state.txn, archive=archive)
