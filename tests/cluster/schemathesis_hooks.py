@@ -100,6 +100,10 @@ def _complete(case: Any) -> None:
             case.query.pop("wait", None)
         elif "wait" in case.query:
             case.query["state"] = "any"
+
+        allows_newest = "wait" not in case.query and case.query.get("state", "ready") in ("ready", "any")
+        if not allows_newest:
+            case.query.pop("newest", None)
     elif case.operation.label == "POST /v1/tokens" and isinstance(case.body, dict):
         for grant in case.body["grants"]:
             if grant["scope"] == "backup":
