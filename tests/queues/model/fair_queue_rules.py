@@ -63,7 +63,8 @@ class TurnRules(RuleBasedStateMachine):
             }
             for priority, ring in found.items() if not isinstance(command, DefineQueue | Expire | Lease) else ():
                 stay = [group for group in before.get(queue.number, {}).get(priority, []) if group in ring]
-                if [group for group in expected[priority] if group in stay] == stay:
+                has_rejoined_group = expected[priority][: len(stay)] != stay
+                if not has_rejoined_group:
                     assert ring[: len(stay)] == stay
             queue.round_robin.rings = found
 
