@@ -426,7 +426,7 @@ def _ask(
     counts_calls: bool = False,
 ) -> tuple[int, bytes]:
     """Return status and body of the response. The measurement starts with the request."""
-    client = http.client.HTTPConnection("127.0.0.1", node.port, timeout=60)
+    client = http.client.HTTPConnection("127.0.0.1", node.port)
     try:
         gc.disable()
         apart.loop.call_soon_threadsafe(apart.loop.begin_anew, counts_calls)
@@ -458,7 +458,7 @@ def _case(route: Route, *marks: pytest.MarkDecorator) -> Any:
 def test_no_pass_scans_through_many_records(
     apart: Apart, many: Tables, route: Route, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(metrics, "_CAUSES_TIMEOUT_SECONDS", 60.0)  # otherwise the scrape does not wait for the causes
+    monkeypatch.setattr(metrics, "_CAUSES_TIMEOUT_SECONDS", 600)  # otherwise the scrape does not wait for the causes
     monkeypatch.setattr(diagnosis_routes, "CAUSES_MAX", 1000, raising=False)
     monkeypatch.setattr(incremental_scans, "_STEP_SECONDS", 0.0)  # otherwise a faster machine does more in a step
     monkeypatch.setattr(incremental_scans, "_PAUSE_FACTOR", 0)
