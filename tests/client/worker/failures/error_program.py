@@ -58,7 +58,9 @@ def local_error():
 
 
 def http_error():
-    return HTTPError("http://shop", 404, "Not Found", {}, io.BufferedReader(io.BytesIO()))
+    error = HTTPError("http://shop", 404, "Not Found", {}, io.BufferedReader(io.BytesIO()))
+    error.close()  # Python 3.14 warns of an open response. A closed one cannot be pickled either.
+    return error
 
 
 def fail(make_error):
