@@ -71,6 +71,16 @@ class MajorityChecker:
             self._check_commit(view, disk.voters, before)
         self._leading[view.id] = (term, commit)
         self._check_match_indexes(view, disk.voters)
+        for node in before:
+            if node in self._lost_folders and node not in disk.voters:
+                self._check_forgotten(view, node)
+
+    @staticmethod
+    def _check_forgotten(view: NodeView, node: str) -> None:
+        """Check that a voter that has lost its data folder begins as a learner without the old folder's match index."""
+        match = view.match(node)
+        if match and view.configuration.members[node].is_learner:
+            raise Violation("a leader's beliefs", f"{view.id} believes that the new folder of {node} has entry {match}")
 
     def _check_commit(self, view: NodeView, voters: tuple[str, ...], before: tuple[str, ...]) -> None:
         commit = view.commit_index

@@ -115,6 +115,7 @@ class RaftChecker:
         if commit > state.compared:
             self._compare_committed(view, state, commit)
         self._check_applied(view, state)
+        self._check_applied_on_disk(view)
         state.first = view.first_index
         if view.role == "leader":
             self._check_leader(view)
@@ -183,6 +184,16 @@ class RaftChecker:
             raise Violation(
                 "acknowledged entries stay",
                 f"{view.id} acknowledged entry {index} in term {term}, but its log ends at {view.last_index}",
+            )
+
+    @staticmethod
+    def _check_applied_on_disk(view: NodeView) -> None:
+        """Otherwise a checkpoint could get ahead of the log, which only a crash at just that moment would show."""
+        # A new log begins with a placeholder, which counts as applied before the first write.
+        if view.applied_index > max(view.durable_index, view.first_index):
+            raise Violation(
+                "applied entries are on disk",
+                f"{view.id} has applied entry {view.applied_index}, but its log is synced up to {view.durable_index}",
             )
 
     def view(self, node: str) -> NodeView:

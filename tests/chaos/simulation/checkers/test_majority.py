@@ -10,6 +10,7 @@ from raftq.chaos.simulation.checkers.majority import MajorityChecker
 from raftq.chaos.simulation.checkers.raft import RaftChecker
 from raftq.chaos.simulation.history import History, Op, ReadResult, Violation
 from raftq.replication.commands import TakeDigest
+from raftq.replication.raft.membership import Member
 from tests.chaos.simulation.fakes import FakeNode, entry
 
 A = entry(TakeDigest())
@@ -125,6 +126,29 @@ def test_a_commit_of_what_is_not_on_the_disks(run: Run) -> None:
     run.led()
     run.one.lost, run.one.commit_index = 1, 2
     run.breaks("committed on a majority", lambda: run.step(run.one))
+
+
+def test_an_entry_may_be_applied_only_when_it_is_on_the_own_disk(run: Run) -> None:
+    run.led()
+    run.two.commit_index = 2
+    run.step(run.two)
+
+    run.two.lost = 1
+    run.raft.entry_applied("n2", 2, 1, A)
+    run.two.applied_index = 2
+    run.breaks("applied entries are on disk", lambda: run.step(run.two))
+
+
+def test_a_new_folder_may_not_inherit_the_match_index_of_the_old_one(run: Run) -> None:
+    run.acknowledged()
+    emptied = Node("n2")
+    emptied.disk = 2
+    run.start(emptied)
+    run.step(run.one)
+
+    run.one.members = ("n1", "n3")
+    run.one.configuration.members["n2"] = Member("n2", voter=False)
+    run.breaks("a leader's beliefs", lambda: run.step(run.one))
 
 
 def test_a_commit_may_count_a_dead_node_that_has_the_entry(run: Run) -> None:
