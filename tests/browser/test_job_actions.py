@@ -218,8 +218,8 @@ def test_redrive_is_in_view_however_long_the_history_of_a_dead_letter_is(page, u
 
 
 def test_a_filter_that_finds_several_handlers_and_names_none_chooses_none(page, url, client):
-    bury(client, "typed", "typed.dead", "TypedMail", 4)
-    bury(client, "typed", "typed.dead", "TypedInvoice", 2)
+    bury(client, "ambiguous", "ambiguous.dead", "TypedMail", 4)
+    bury(client, "ambiguous", "ambiguous.dead", "TypedInvoice", 2)
     open_jobs(page, url, state="dead", handler="Typed")
     press(page, "Redrive: all matching")
     see(page, "0 jobs will be redriven.")
@@ -227,7 +227,7 @@ def test_a_filter_that_finds_several_handlers_and_names_none_chooses_none(page, 
     page.get_by_role("dialog").get_by_label("TypedMail").check()
     confirm(page, "Redrive")
     see(page, "4 jobs were redriven.")
-    assert handlers_in(client, "typed.dead") == {"TypedInvoice": 2}
+    assert handlers_in(client, "ambiguous.dead") == {"TypedInvoice": 2}
 
 
 def test_the_reasons_of_a_partitioned_queue_include_its_dead_letters(page, url, client):

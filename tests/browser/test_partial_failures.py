@@ -168,6 +168,7 @@ def test_backticks_in_an_error_or_a_command_stay(page: Any, url: str) -> None:
     report(page, text='`mails` fails with "no column `id`".', help="Run `raftq signal mails 'a`b`' --list`.")
     page.goto(f"{url}/#prints/queues/mails")
     see(page, 'mails fails with "no column `id`".')
+    page.get_by_text("On the command line").click()
     see(page, f"Run raftq signal --namespace prints --url {url} mails 'a`b`' --list.")
 
 
