@@ -42,7 +42,7 @@ class RemoteError(NamedTuple):
             pickled,
             _Parts.of(error, _attributes(copy if is_faithful else error)),
             line,
-            "".join(traceback.format_exception(type(error), error, from_first_own_frame(error))),
+            _format_trace(error),
             f"{frames[-1].filename}:{frames[-1].lineno}" if frames else "",
             stacks_of(error),
         )
@@ -157,6 +157,15 @@ class RemoteTraceback(RemoteCause):
 
     def __str__(self) -> str:
         return f'\n"""\n{self.args[0]}"""'
+
+
+def _format_trace(error: BaseException) -> str:
+    frames = from_first_own_frame(error)
+    try:
+        lines = traceback.format_exception(type(error), error, frames)
+    except Exception:  # the class's `__getattr__` may raise a KeyError for `__notes__`
+        lines = [*traceback.format_tb(frames), one_line(error), "\n"]
+    return "".join(lines)
 
 
 def _can_be_logged(copy: BaseException) -> bool:

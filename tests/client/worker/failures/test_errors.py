@@ -252,3 +252,25 @@ def test_a_copy_can_be_logged_although_its_methods_need_an_attribute_that_was_no
     copy = RemoteError.of(kind({"lock": threading.Lock()})).error()
     assert isinstance(copy, kind)
     assert f"{kind.__name__}: bad rows" in "".join(traceback.format_exception(copy, chain=False))
+
+
+class CarelessFieldErrors(FieldErrors):
+    def __getattr__(self, name):
+        return self.fields[name]
+
+
+def test_an_error_that_python_cannot_format_keeps_its_class_text_and_traceback():
+    def validate():
+        raise CarelessFieldErrors({})
+
+    try:
+        validate()
+    except CarelessFieldErrors as error:
+        original = error
+
+    copy = RemoteError.of(original).error()
+
+    logged = "".join(traceback.format_exception(copy))
+    assert isinstance(copy, CarelessFieldErrors)
+    assert "in validate" in logged
+    assert "CarelessFieldErrors: bad rows" in logged
