@@ -15,13 +15,13 @@ from raftq.client.consuming.delivery import Delivery
 from raftq.client.encoding.kinds import KIND
 from raftq.client.errors import one_line
 from raftq.client.models import Message
-from raftq.client.worker import unseen_signals
+from raftq.client.worker.arguments import wait_for_warnings
+from raftq.client.worker.arguments.kind_routing import select_handler
 from raftq.client.worker.arguments.parameters import interpretations, is_deterministic, may_pass_elsewhere
-from raftq.client.worker.bindings import QueueBinding
 from raftq.client.worker.bulk.handler import BulkHandler
+from raftq.client.worker.declaring.bindings import QueueBinding
 from raftq.client.worker.delivery import HandlerDelivery, Rejected
-from raftq.client.worker.handler import Handler
-from raftq.client.worker.kind_routing import select_handler
+from raftq.client.worker.jobs.handler import Handler
 from raftq.client.worker.worker import Worker
 
 _CONTAINERS = (dict, Mapping, list, Sequence, tuple)
@@ -117,7 +117,7 @@ class Inspector:
             return [Problem("error", f"no handler can be selected: {describe(error, ())}", one_line(error))]
         problems = self._body_problems(binding, handler, message, delivery)
         if message.wait_for is not None and not handler.parameters.takes_delivery:
-            problems.append(Problem("warning", unseen_signals.warning_text(handler.name)))
+            problems.append(Problem("warning", wait_for_warnings.warning_text(handler.name)))
         return problems
 
     def _body_problems(

@@ -15,8 +15,8 @@ from raftq.cli.check.sources import Incomplete, Sources
 from raftq.cli.common.foreign_refusals import for_commands
 from raftq.client.errors import Forbidden, NotFound
 from raftq.client.models import Message
-from raftq.client.worker.bindings import QueueBinding
-from raftq.client.worker.schedules import describe_undeclared
+from raftq.client.worker.declaring.bindings import QueueBinding
+from raftq.client.worker.declaring.schedules import describe_undeclared
 from raftq.client.worker.worker import Worker
 
 LIMIT = 100_000

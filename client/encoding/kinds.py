@@ -1,4 +1,4 @@
-"""The attributes that name the handler of a message, see `worker.kind_routing`."""
+"""The attributes that name the handler of a message, see `worker.arguments.kind_routing`."""
 
 from __future__ import annotations
 

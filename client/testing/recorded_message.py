@@ -17,8 +17,8 @@ from raftq.client.encoding.codec import PayloadCodec
 from raftq.client.encoding.recipients import check_namespaces, named_namespaces
 from raftq.client.models import Attribute, LeasedMessage, Transacted
 from raftq.client.transactions import to_api_operation
-from raftq.client.worker.arguments.parameters import Parameters
-from raftq.client.worker.bulk.signature import MARK, BulkParameters
+from raftq.client.worker.arguments.parameters import BULK_MARK, Parameters
+from raftq.client.worker.bulk.signature import BulkParameters
 from raftq.client.worker.delivery import HandlerDelivery, WorkerLoop
 from raftq.requests import MessageFields, When
 
@@ -74,7 +74,7 @@ class RecordedMessage(MessageFields, kw_only=True, forbid_unknown_fields=True):
         delivery = self.delivery(
             RecordedLease(results, self.namespace), attributes=self.attributes | ended, progress=progress, signal=signal
         )
-        parameters = BulkParameters if getattr(handler, MARK, False) is True else Parameters
+        parameters = BulkParameters if getattr(handler, BULK_MARK, False) is True else Parameters
         return handler(*parameters(handler, sys._getframe(1).f_locals).arguments(delivery))
 
     def delivery(self, leases: RecordedLease, progress: Any = None, **fields: Any) -> HandlerDelivery:

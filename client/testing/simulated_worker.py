@@ -31,20 +31,20 @@ from raftq.client.testing import simulated_checkpoints
 from raftq.client.testing.recorded_message import RecordedLease, RecordedMessage
 from raftq.client.testing.simulated_cluster import Job, SimulatedCluster
 from raftq.client.testing.simulated_namespaces import Key
-from raftq.client.worker import unawaited_coroutines
+from raftq.client.worker.arguments.kind_routing import select_handler
 from raftq.client.worker.arguments.parameters import check_intact
 from raftq.client.worker.bulk.call import await_entries
 from raftq.client.worker.bulk.handler import BulkHandler, call_context, record_outcomes
 from raftq.client.worker.bulk.splitting import OUTAGE_RELEASE_SECONDS, RetrySize, Splitter, is_last_attempt
 from raftq.client.worker.bulk.unfinished import PauseHistory
+from raftq.client.worker.calls import unawaited_coroutines
 from raftq.client.worker.delivery import CompletedAwaitable, HandlerDelivery, Rejected
 from raftq.client.worker.failures import queue_setup
 from raftq.client.worker.failures.circuit_breaker import CircuitBreaker, CircuitBreakers
 from raftq.client.worker.failures.decision import Decision, Retries, Unfinished, decide
-from raftq.client.worker.handler import Handler
-from raftq.client.worker.kind_routing import select_handler
+from raftq.client.worker.jobs.handler import Handler
+from raftq.client.worker.jobs.settler import failure_would_end
 from raftq.client.worker.lifespan import LifespanRunner
-from raftq.client.worker.settler import failure_would_end
 from raftq.client.worker.threads.forks import call_and_end_forks
 from raftq.client.worker.threads.thread_pool import Outcome, check_result, has_type, own_error
 from raftq.client.worker.worker import Worker

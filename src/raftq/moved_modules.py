@@ -1,4 +1,7 @@
-"""Keeps released module paths, such as `raftq.client.delivery`, working for imports and for stored pickles."""
+"""Keeps released module paths, such as `raftq.client.delivery`, working for imports and for stored pickles.
+
+Type checkers do not see these aliases, so a path that a manual has named also needs a stub, like `client/stream.pyi`.
+"""
 
 from __future__ import annotations
 
@@ -66,7 +69,20 @@ _MOVED = {
         "security",
     ),
     "node.settings": ("addresses", "config", "config_file", "config_sources", "config_table"),
-    "client.worker.arguments": ("parameters", "type_conversion", "dumped_fields", "pydantic_types", "json_round_trip"),
+    "client.worker.arguments": (
+        "parameters",
+        "type_conversion",
+        "dumped_fields",
+        "pydantic_types",
+        "json_round_trip",
+        "kind_routing",
+        "checkpoint_results",
+    ),
+    "client.worker.calls": ("hanging_jobs", "per_job_context", "shared_timer", "unawaited_coroutines"),
+    "client.worker.declaring": ("bindings", "schedules"),
+    "client.worker.enqueuing": ("worker_client",),
+    "client.worker.jobs": ("handler", "handler_context", "isolation", "job_attempt", "settler"),
+    "client.worker.running": ("idle_diagnostics", "lease_pacing", "run_loop"),
     "client.worker.threads": ("thread_pool", "executor_threads", "forks", "thread_timeouts"),
     "client.worker.failures": (
         "decision",
@@ -95,7 +111,12 @@ _NEW_NAMES |= {
     for folder, names in _FROM_MONITORING.items()
     for name in names
 }
-_NEW_NAMES["raftq.api.monitoring.causes"] = "raftq.api.diagnosis"
+_NEW_NAMES |= {
+    "raftq.api.monitoring.causes": "raftq.api.diagnosis",
+    "raftq.client.worker.handler_methods": "raftq.client.worker.enqueuing.method_objects",
+    "raftq.client.worker.signals": "raftq.client.worker.os_signals",
+    "raftq.client.worker.unseen_signals": "raftq.client.worker.arguments.wait_for_warnings",
+}
 
 
 def _new_name(old: str) -> str | None:

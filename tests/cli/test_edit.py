@@ -10,7 +10,7 @@ import pytest
 
 from raftq import AsyncClient, Worker
 from raftq.cli.messages import edit
-from raftq.client.worker.kind_routing import with_kind
+from raftq.client.worker.arguments.kind_routing import with_kind
 from tests.cli.conftest import Raftq
 from tests.cli.helpers import Cipher
 

@@ -10,7 +10,7 @@ import tomli_w
 
 from raftq import DeadLetter, Grant, NewMessage, Refused
 from raftq.cli.check.scan import check_workers
-from raftq.client.worker.isolation import record_lone_attempt
+from raftq.client.worker.jobs.isolation import record_lone_attempt
 from raftq.node.local.polling import wait_until
 from tests.pairs import waiting_poll
 from tests.pairs.program import NEVER_SECONDS
@@ -124,7 +124,7 @@ def run_alone_after_crash(scenario: Scenario, queue: str) -> None:
 
     if scenario.depth(queue):
         scenario.admin.change_queue(queue, {"max_failures": 2})
-        with mock.patch("raftq.client.worker.isolation.record_lone_attempt", record):
+        with mock.patch("raftq.client.worker.jobs.isolation.record_lone_attempt", record):
             scenario.work(before_start=crash)
         assert verdicts.count("run") == len(expired) > 0, f"{len(expired)} leases expired, and led to {verdicts}"
         scenario.admin.change_queue(queue, {"max_failures": scenario.settings["max_failures"]})

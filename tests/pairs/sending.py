@@ -16,7 +16,7 @@ import msgspec
 from raftq import AsyncClient, Enqueue, OutcomeUnknown, Schedule, outbox
 from raftq.client.connection.direct_connection import DirectConnection
 from raftq.client.connection.transport import AiohttpTransport, Exchange, Lost, Response
-from raftq.client.worker.schedules import DeclaredSchedules
+from raftq.client.worker.declaring.schedules import DeclaredSchedules
 from raftq.outbox.schema import TABLE
 from raftq.testing import Recorder
 from tests.pairs import celery_tasks, services

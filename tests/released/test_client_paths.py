@@ -28,6 +28,17 @@ def test_every_path_that_a_released_manual_or_example_names_can_be_imported() ->
         pkgutil.resolve_name(name)
 
 
+def test_type_checkers_find_every_moved_module_that_a_released_manual_names() -> None:
+    names = Path(__file__).with_name("documented_imports.txt").read_text().split()
+    moved = [name for name in names if moved_modules._new_name(name)]
+    assert moved
+
+    for name in moved:
+        _, *module, attribute = name.split(".")
+        stub = Path(moved_modules.__file__).parent.joinpath(*module).with_suffix(".pyi")
+        assert f"import {attribute} as {attribute}" in stub.read_text()
+
+
 def test_every_alias_of_a_moved_module_can_be_imported() -> None:
     for old, new in moved_modules._NEW_NAMES.items():
         assert import_module(old) is import_module(new)

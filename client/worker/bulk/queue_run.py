@@ -16,7 +16,7 @@ from raftq.client.consuming.leases import WorkSpec
 from raftq.client.errors import RaftqError, failure_text
 from raftq.client.log import Log, RateLimitedLog
 from raftq.client.pauses import asks_for_group_pause, requested_pause_seconds
-from raftq.client.worker import kind_routing, per_job_context
+from raftq.client.worker.arguments import kind_routing
 from raftq.client.worker.bulk.crash_recovery import CrashRecovery
 from raftq.client.worker.bulk.handler import BulkHandler, record_outcomes
 from raftq.client.worker.bulk.held_message import HeldMessage
@@ -27,14 +27,15 @@ from raftq.client.worker.bulk.splitting import (
     is_last_attempt,
 )
 from raftq.client.worker.bulk.unfinished import PauseHistory, pause_for
+from raftq.client.worker.calls import per_job_context
 from raftq.client.worker.concurrency_limit import ConcurrencyLimit
 from raftq.client.worker.failures import circuit_breaker
 from raftq.client.worker.failures.circuit_breaker import START_INTERVAL_SECONDS, CircuitBreaker
 from raftq.client.worker.failures.decision import DeliveryOutcome, Unfinished
 from raftq.client.worker.failures.poison import may_have_crashed
-from raftq.client.worker.handler import Handler
-from raftq.client.worker.handler_context import HandlerContext
-from raftq.client.worker.isolation import Isolation
+from raftq.client.worker.jobs.handler import Handler
+from raftq.client.worker.jobs.handler_context import HandlerContext
+from raftq.client.worker.jobs.isolation import Isolation
 from raftq.client.worker.metrics import DeliveryCounts
 from raftq.client.worker.processes.messages import JobNotStarted
 from raftq.client.worker.threads.thread_pool import Outcome

@@ -17,9 +17,6 @@ from raftq.client.worker.bulk.result import BulkResult
 from raftq.client.worker.delivery import HandlerDelivery
 from raftq.client.worker.threads.thread_pool import name_of
 
-#: The attribute that marks a decorated function as a bulk handler.
-MARK = "is_bulk_handler"
-
 _RULE = "A bulk handler takes the bodies, as `events: list[Event]`, and then optionally `deliveries: list[Delivery]`"
 
 

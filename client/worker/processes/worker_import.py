@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
+from raftq.client.worker.arguments.kind_routing import KindHandler
 from raftq.client.worker.delivery import HandlerDelivery
-from raftq.client.worker.kind_routing import KindHandler
 from raftq.client.worker.processes.messages import HandlerKey, JobResult
 
 if TYPE_CHECKING:  # slow to import, and few workers use processes

@@ -23,7 +23,7 @@ from raftq.client.log import Log
 from raftq.client.worker.failures import poison
 from raftq.client.worker.failures.decision import DeliveryOutcome
 from raftq.client.worker.failures.settings_cache import SettingsCache
-from raftq.client.worker.isolation import Isolation
+from raftq.client.worker.jobs.isolation import Isolation
 
 #: How long to wait for a suspect that was released while the other tasks finished.
 _LEASE_AGAIN_SECONDS: Final = 2.0

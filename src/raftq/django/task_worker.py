@@ -16,7 +16,7 @@ from raftq.client.client import AsyncClient
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.log import Log
 from raftq.client.sync import Client
-from raftq.client.worker.bindings import QueueBinding
+from raftq.client.worker.declaring.bindings import QueueBinding
 from raftq.client.worker.processes.messages import HandlerKey
 from raftq.client.worker.processes.worker_import import ChildProgram
 from raftq.client.worker.threads.thread_pool import call_in_own_thread

@@ -24,7 +24,7 @@ from raftq.client.encoding.body_encoding import (
 from raftq.client.encoding.recipients import with_codec_marks
 from raftq.client.models import NewMessage, NextMessage
 from raftq.client.validation import queue_name
-from raftq.client.worker.handler_function import EnqueueTarget
+from raftq.client.worker.enqueuing.enqueue_target import EnqueueTarget
 from raftq.requests import ID_BYTES_MAX
 
 _encode = json.JSONEncoder(ensure_ascii=False, allow_nan=False).encode

@@ -17,7 +17,7 @@ from tests.client.fake_nodes import Node
 PROGRAM = """
 import asyncio, multiprocessing, signal, time
 from raftq import Worker
-from raftq.client.worker import signals
+from raftq.client.worker import os_signals
 
 worker = Worker(concurrency=1)
 fork = multiprocessing.get_context("fork")

@@ -178,7 +178,7 @@ async def test_a_function_that_does_not_yield_is_refused_with_advice(client: Asy
 async def test_only_a_second_signal_ends_a_lifespan_that_hangs_while_it_closes(
     client: AsyncClient, monkeypatch: pytest.MonkeyPatch, stops: int
 ) -> None:
-    monkeypatch.setattr("raftq.client.worker.run_loop.CLEAN_UP_SECONDS", 0)
+    monkeypatch.setattr("raftq.client.worker.running.run_loop.CLEAN_UP_SECONDS", 0)
     worker, events, is_closing, may_close = Worker(client), list[str](), asyncio.Event(), asyncio.Event()
     program(worker, events)
 

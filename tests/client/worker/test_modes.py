@@ -8,7 +8,7 @@ import os
 import pytest
 
 from raftq.client.client import AsyncClient
-from raftq.client.worker import hanging_jobs
+from raftq.client.worker.calls import hanging_jobs
 from raftq.client.worker.processes import child_process
 from tests.client.worker.conftest import Program
 from tests.client.worker.helpers import at_work
@@ -161,7 +161,7 @@ async def test_a_lifespan_has_no_timeout_while_it_closes(
 async def test_a_further_stop_cuts_a_closing_lifespan_short_and_says_so(
     program: Program, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, mode: str
 ) -> None:
-    monkeypatch.setattr("raftq.client.worker.run_loop.CLEAN_UP_SECONDS", 0.01)
+    monkeypatch.setattr("raftq.client.worker.running.run_loop.CLEAN_UP_SECONDS", 0.01)
     program.turn_on("slow to close")
     worker = program.worker(mode)
     await program.enqueue("returns")

@@ -26,8 +26,8 @@ from raftq.client.encoding import tracing
 from raftq.client.errors import Rejected, Unauthorized
 from raftq.client.models import Attribute, NewMessage
 from raftq.client.transactions import Enqueue
-from raftq.client.worker import run_loop
 from raftq.client.worker.failures.decision import Retries
+from raftq.client.worker.running import run_loop
 from raftq.client.worker.worker import Worker
 from raftq.queues import versions
 from tests.client.consuming.helpers import for_ever

@@ -16,7 +16,8 @@ import pytest
 
 from raftq.client.client import AsyncClient
 from raftq.client.consuming.delivery import Delivery
-from raftq.client.worker import job_attempt, shared_timer
+from raftq.client.worker.calls import shared_timer
+from raftq.client.worker.jobs import job_attempt
 from raftq.client.worker.worker import Worker
 from tests.client.fake_nodes import Node
 from tests.client.worker.helpers import QUEUE, at_work, enqueued

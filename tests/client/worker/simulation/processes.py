@@ -16,7 +16,7 @@ from raftq import AsyncClient
 from raftq.chaos.simulation.event_loop import Clock, NodeLoop
 from raftq.client.connection.transport import Lost, NotSent, Response
 from raftq.client.errors import OutcomeUnknown, Unavailable
-from raftq.client.worker.hanging_jobs import HangWatch
+from raftq.client.worker.calls.hanging_jobs import HangWatch
 from raftq.client.worker.processes import pool  # noqa: F401 - imported before its clocks are replaced
 from tests.client.fake_nodes import carried_acks, unknown_ack_field
 from tests.client.memory_node import EPOCH_SECONDS, URL, MemoryConnection
@@ -185,7 +185,7 @@ def deterministic(scheduler):
         "raftq.client.consuming.leases.suspended_seconds": _suspended_seconds,
         "raftq.client.worker.processes.pool.ChildProcess": SimulatedChild,
         "raftq.client.worker.processes.pool.WorkerLocation.of": lambda worker: worker,
-        "raftq.client.worker.hanging_jobs.HangWatch._report": _checked_hang_report,
+        "raftq.client.worker.calls.hanging_jobs.HangWatch._report": _checked_hang_report,
         "secrets.token_bytes": random.randbytes,
         # An abandoned task is never freed, and would keep the whole run in memory.
         "raftq.client.worker.threads.thread_pool._abandon": lambda task, _name: task.cancel(),

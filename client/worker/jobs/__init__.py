@@ -1,0 +1,1 @@
+"""Runs one job, from the call of its handler to its settlement. Start with `job_attempt.py`."""

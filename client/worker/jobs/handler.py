@@ -1,0 +1,212 @@
+"""`Handler`: a program's function with its options, and the state that its jobs share. `job_attempt` runs one job."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import random
+import sys
+import threading
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, Any
+
+from raftq.client.consuming.delivery import Delivery
+from raftq.client.consuming.leases import WorkSpec
+from raftq.client.encoding import kinds
+from raftq.client.encoding.tracebacks import traceback_of
+from raftq.client.log import Log
+from raftq.client.worker.arguments import wait_for_warnings
+from raftq.client.worker.arguments.kind_routing import kind_of, member_kinds
+from raftq.client.worker.arguments.parameters import Parameters, result_converter
+from raftq.client.worker.calls import per_job_context
+from raftq.client.worker.calls.hanging_jobs import RunTimes
+from raftq.client.worker.calls.per_job_context import NO_CONTEXT
+from raftq.client.worker.delivery import HandlerDelivery
+from raftq.client.worker.failures.decision import Retries
+from raftq.client.worker.failures.settings_cache import SettingsCache
+from raftq.client.worker.jobs.handler_context import HandlerContext
+from raftq.client.worker.options import HandlerOptions
+from raftq.client.worker.threads import thread_timeouts
+from raftq.client.worker.threads.thread_pool import (
+    Outcome,
+    name_of,
+)
+
+if TYPE_CHECKING:
+    from raftq.client.worker.jobs.settler import Settler
+
+_log = Log("raftq.worker")
+
+
+class Handler:
+    """A registered handler function with its options.
+
+    Raises TypeError for a function that cannot be a handler. For `names`, see `Parameters`.
+    """
+
+    #: True in a subclass whose `options` differ between messages.
+    has_options_per_message = False
+    #: True for a bulk handler.
+    takes_lists = False
+    _parameters_type = Parameters
+
+    def __init__(self, function: Callable[..., Any], options: HandlerOptions, names: Mapping[str, Any]) -> None:
+        if inspect.isclass(function):
+            raise TypeError(f"{name_of(function)} is a class: decorate a function, or a method of an object")
+        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+            raise TypeError(f"{name_of(function)} has a `yield`, so calling it would do nothing: remove the `yield`")
+        self.name = name_of(function)
+        self.declared_options = options
+        self.work = WorkSpec(self.name, options.timeout_seconds)
+        self._function = function
+        self._is_coroutine_function = inspect.iscoroutinefunction(function)
+        self.retries = options.retry_policy()
+        self.dead_letter_queue = options.dead_letter_queue
+        self.parameters = self._parameters_type(function, names)
+        self.settings = SettingsCache()
+        #: Has an item for each call of the function that may outlive its job: in a thread, or in a cancelled task.
+        self.running_calls: set[object] = set()
+        #: By the name of the `WorkSpec`.
+        self.run_times: defaultdict[str, RunTimes] = defaultdict(RunTimes)
+        #: How long the queue stores the function's results. None: results are dropped.
+        self.result_seconds = options.result_seconds
+        #: Whether the function runs in a child process. None: it does if the worker has `processes` and the function is
+        #: not async.
+        self.process = options.process
+        #: `kind` is the value of the message attribute `kind` that routes messages to this handler. `has_own_kind` is
+        #: true if the program has set it explicitly, and false if it is derived from the body's type.
+        self.has_own_kind = options.kind is not None
+        self.kind = options.kind
+        body = self.parameters.body
+        self.member_kinds = member_kinds(None if body is None else body.kind)
+        if body is not None:
+            if options.kind:
+                kinds.declare_kind(options.kind, filter(None, [kind_of(body.kind), *self.member_kinds]))
+            else:
+                self.kind = kind_of(body.kind)
+
+    async def options(self, _delivery: Delivery, _context: HandlerContext, /) -> tuple[Retries, WorkSpec]:
+        """Return the retry policy and the timeout for a message. A subclass may choose them per message."""
+        return self.retries, self.work
+
+    @cached_property
+    def settler(self) -> Settler:
+        from raftq.client.worker.jobs.settler import Settler  # a program that only enqueues does not need it
+
+        return Settler(self)
+
+    @cached_property
+    def is_async(self) -> bool:
+        function = inspect.unwrap(self._function)
+        return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)
+
+    @property
+    def takes_body(self) -> bool:
+        return self.parameters.body is not None
+
+    def result_converter(self, names: Mapping[str, Any]) -> Callable[[Any], Any]:
+        return result_converter(self._function, names)
+
+    def fits(self, body: Any) -> bool:
+        return self.parameters.body is not None and self.parameters.body.fits(body)
+
+    def call(self, delivery: HandlerDelivery) -> Any:
+        """Call the function directly, in the current thread. Used in handler processes."""
+        return self._function(*self._arguments(delivery))
+
+    def _arguments(self, delivery: HandlerDelivery) -> list[Any]:
+        if not self.parameters.takes_delivery:
+            wait_for_warnings.warn_of_job(self.name, delivery)
+        return self.parameters.arguments(delivery)
+
+    def replaces(self, other: Handler) -> bool:
+        """Return whether this handler's function redefines the other's in an interactive session, such
+        as a notebook.
+        """
+        identities = {
+            (function.__module__, getattr(function, "__qualname__", function))
+            for function in (self._function, other._function)
+        }
+        return (
+            len(identities) == 1
+            and identities.pop()[0] == "__main__"
+            and not hasattr(sys.modules["__main__"], "__file__")
+        )
+
+    async def warn_of_thread_timeout(self, queue: str, work: WorkSpec, context: HandlerContext) -> None:
+        if not self.is_async and not self.runs_in_process(context):
+            await thread_timeouts.warn_if_limited(context.client, queue, work)
+
+    def runs_in_process(self, context: HandlerContext) -> bool:
+        return context.processes is not None and context.processes.has(self)
+
+    def around_call(
+        self,
+        call: Callable[[], Awaitable[Outcome]],
+        _delivery: Delivery,
+        _context: HandlerContext,
+        _retries: Retries,
+        /,
+    ) -> Awaitable[Outcome]:
+        """A hook with which a subclass wraps or replaces `call`, the step of a `JobAttempt` that runs the function."""
+        return call()
+
+    def traceback(self, delivery: Delivery, error: BaseException | None) -> str | None:
+        """Return where the job has failed, for its dead letter."""
+        return traceback_of(error, self._module_of(delivery))
+
+    def _module_of(self, _delivery: Delivery, /) -> str:
+        """Return the name of the application's module that handles the message."""
+        return getattr(self._function, "__module__", None) or ""
+
+    def retry_jitter(self) -> float:
+        return random.random()  # noqa: S311 - not a secret
+
+    def swallowed_cancellation(self, deliveries: Sequence[Delivery]) -> asyncio.CancelledError:
+        """Return the error that replaces the return of an interrupted call, whose work may be unfinished."""
+        if not all(delivery.lost or delivery.settling for delivery in deliveries):
+            _log.warning_once(
+                f"{self.name} has caught its cancellation and returned, so its work counts as unfinished: end "
+                "`except asyncio.CancelledError:` with `raise`, or ack the message there if the work is done"
+            )
+        return asyncio.CancelledError()
+
+    def start_call(self, delivery: HandlerDelivery, context: HandlerContext, work: WorkSpec) -> Awaitable[Any]:
+        """Call the function in a process, a thread or the event loop."""
+        if context.processes is not None and context.processes.has(self):
+            return context.processes.call(self, delivery, work)
+        scope = partial(self._call_in_thread, delivery, context, work)
+        arguments = self._arguments(delivery)
+        return context.threads.call(self._function, *arguments, scope=scope, is_async=self._is_coroutine_function)
+
+    def _call_in_thread(
+        self, delivery: HandlerDelivery, context: HandlerContext, work: WorkSpec, call: Callable[[], Any]
+    ) -> Any:
+        """Make a call in the handler's thread: give it a new Flask application context, and report when it has
+        returned.
+
+        If there are middlewares, the function shares their application context instead of getting a new one.
+        """
+        with NO_CONTEXT if self.is_async or context.middlewares else per_job_context.app_context():
+            result = self._run_tracked(call, delivery)
+        if work.timeout_seconds is not None and not self.is_async:
+            # Report the end of the job from this thread, so that its timeout no longer limits the lease. The event loop
+            # may be blocked and see the result much later.
+            delivery.finish()
+        return result
+
+    def track_task(self, task: asyncio.Task[None]) -> None:
+        """Count the task among the `running_calls` until it is done."""
+        self.running_calls.add(task)
+        task.add_done_callback(self.running_calls.discard)
+
+    def _run_tracked(self, call: Callable[[], Any], delivery: HandlerDelivery) -> Any:
+        self.running_calls.add(token := object())
+        delivery._thread_id = threading.get_ident()
+        try:
+            return call()
+        finally:
+            delivery._thread_id = None
+            self.running_calls.discard(token)

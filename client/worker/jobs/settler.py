@@ -1,0 +1,306 @@
+"""`Settler`: carries out the decision on how a job ends, and logs failures."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Any, Protocol
+
+from raftq.client.client import AsyncClient
+from raftq.client.consuming.delivery import Delivery
+from raftq.client.consuming.leases import WorkSpec
+from raftq.client.encoding.codec import CodecFailure
+from raftq.client.errors import (
+    BatchCancelled,
+    Busy,
+    LeaseLost,
+    RaftqError,
+    Refused,
+    Unavailable,
+    failure_text,
+    is_foreign,
+)
+from raftq.client.log import Log
+from raftq.client.worker.arguments.parameters import check_intact
+from raftq.client.worker.delivery import HandlerDelivery, Rejected
+from raftq.client.worker.failures import queue_setup
+from raftq.client.worker.failures.circuit_breaker import release
+from raftq.client.worker.failures.decision import DeliveryOutcome, Retries, decide
+from raftq.client.worker.failures.failure_log import label
+from raftq.client.worker.failures.poison import failure_limit
+from raftq.client.worker.failures.settings_cache import SettingsCache
+from raftq.client.worker.jobs.handler_context import HandlerContext
+from raftq.client.worker.threads.thread_pool import (
+    Outcome,
+)
+
+#: How long the ack of a finished job is repeated while a codec or a proxy fails on its result.
+RESULT_RETRY_SECONDS = 60.0
+
+_STORABLE = "Return None or up to 64 KiB of JSON, or give its batch result_seconds=0 if nothing reads the results"
+
+_log = Log("raftq.worker")
+
+
+class SettlingHandler(Protocol):
+    """The part of `Handler` that its settler uses."""
+
+    name: str
+    retries: Retries
+    dead_letter_queue: str | None
+    result_seconds: float | None
+    settings: SettingsCache
+
+    async def options(self, delivery: Delivery, context: HandlerContext, /) -> tuple[Retries, WorkSpec]: ...
+
+    def traceback(self, delivery: Delivery, error: BaseException | None) -> str | None: ...
+
+    def retry_jitter(self) -> float: ...
+
+
+class Settler:
+    """Settles the messages of one handler.
+
+    The methods return the outcome for the metrics, as `JobAttempt.run` does, and raise the errors of the settlement.
+    """
+
+    def __init__(self, handler: SettlingHandler) -> None:
+        self._handler = handler
+        self._has_warned = False
+        #: A failure without a reason would look like a crash.
+        self._default_nack_reason = f"nacked by {handler.name}"
+
+    async def settle(
+        self,
+        delivery: Delivery,
+        outcome: Outcome,
+        retries: Retries,
+        context: HandlerContext,
+        on_work_done: Callable[[], Awaitable[None]],
+        is_outage: bool,
+    ) -> DeliveryOutcome:
+        """Call `on_work_done`, and settle the message of a job. is_outage: the circuit breaker protects the message."""
+        result, error = outcome
+        decision = decide(error, delivery, retries, is_outage=is_outage)
+        if decision.pause_seconds and not delivery.settling:
+            # Skip `on_work_done`, which would let the next job start before the queue is paused.
+            await release(delivery, pause_seconds=decision.pause_seconds, pause_group=decision.pause_group)
+            context.pauses.log(delivery, decision.pause_seconds, "group" if decision.pause_group else "queue")
+            return "paused"
+        await on_work_done()
+        if error is not None:
+            if decision.action == "release" and not delivery.settling:
+                context.failures.log(delivery, error, is_retried=True)
+                await release(delivery, decision.delay_seconds, reason=failure_text(error))
+                return "released"
+            return await self.fail(delivery, error, context, retries)
+        if delivery.settling:
+            is_wanted = delivery.needs_result or self._handler.result_seconds is not None
+            if is_wanted and result is not None and delivery.acked_without_result:
+                _log.error(
+                    "%s was acked before its handler returned, so its result is None instead of the returned value: "
+                    "pass result= to delivery.ack() or delivery.transact()",
+                    label(delivery),
+                )
+            return "settled"
+        return await self._ack(delivery, result, context)
+
+    async def fail(
+        self, delivery: Delivery, error: BaseException, context: HandlerContext, retries: Retries | None = None
+    ) -> DeliveryOutcome:
+        """Handle a failed job: retry the message, or dead-letter it after its last retry."""
+        if isinstance(error, LeaseLost) and delivery.lost:
+            raise error  # not a failure: the job was stopped, for example because the message was cancelled
+        if delivery.settling:
+            context.failures.log(delivery, error, is_retried=False)
+            return "settled"
+        if isinstance(error, BatchCancelled) and delivery.batch is not None:
+            with suppress(RaftqError):  # the cancellation may not have reached this part yet
+                if (await context.client.batch(delivery.batch).wait(0)).is_cancelled:
+                    await context.client.cancel_message(delivery.queue, delivery.id)
+            await delivery.extend()  # raises LeaseLost if this part was cancelled too, which is not a failure
+        return await self._retry_or_reject(delivery, failure_text(error), context, error, retries)
+
+    async def give_up(self, delivery: Delivery, reason: str, context: HandlerContext) -> DeliveryOutcome:
+        """End a message without a job, as if its handler had raised `Rejected`."""
+        return await self._retry_or_reject(delivery, reason, context, None, None)
+
+    def before_call(
+        self, wrapped: HandlerDelivery, delivery: Delivery, retries: Retries, context: HandlerContext
+    ) -> None:
+        """Tell the function whether this is its last attempt. Its own nack then rejects the message."""
+        settings = self._handler.settings.latest
+        wrapped.is_last_attempt = failure_would_end(delivery, retries, settings, self._handler.dead_letter_queue)
+        wrapped.set_default_nack_reason(self._default_nack_reason)
+        wrapped.set_traceback_finder(self._handler.traceback)
+        is_last = retries.are_used_up(delivery.failures)
+        if is_last or delivery.failures + 1 >= queue_setup.FAILURES_MAX:
+            wrapped.intercept_nack(partial(self._on_late_nack, delivery, context, is_last))
+
+    async def _ack(self, delivery: Delivery, result: Any, context: HandlerContext) -> DeliveryOutcome:
+        """Ack the message with its result, and return the outcome.
+
+        If the result cannot be stored and a batch or a follow-up message needs it, the message is rejected. If nothing
+        needs it, the result is dropped, since the work is done. A proxy's refusal rejects no message.
+        """
+        if self._handler.result_seconds is not None or delivery.needs_result:
+            try:
+                if delivery.needs_result and delivery.batch is None:
+                    check_intact(result)
+                await _ack_with_result(delivery, result)
+                return "acked"
+            except Busy:
+                raise
+            except (TypeError, ValueError, Refused) as error:
+                if delivery.needs_result and is_foreign(error):
+                    return await self.fail(delivery, error, context)
+                if delivery.needs_result:
+                    rejected = Rejected(f"its result is needed, but cannot be stored: {error}. {_STORABLE}")
+                    return await self.fail(delivery, rejected, context)
+                _log.error("%s is done, but its result cannot be kept: %s", label(delivery), error)
+        # After a failure, the job may have run alone, and then the worker's other jobs wait for the ack.
+        is_awaited = delivery.failures or context.is_stopping()
+        if is_awaited:
+            await delivery.ack_with_others()
+        else:
+            await delivery._ack_in_background()
+        return "acked"
+
+    async def _retry_or_reject(
+        self,
+        delivery: Delivery,
+        reason: str,
+        context: HandlerContext,
+        error: BaseException | None,
+        retries: Retries | None,
+    ) -> DeliveryOutcome:
+        """Nack the message, or reject it after its last retry. Without an `error`, no job has run: see `give_up`."""
+        handler = self._handler
+        cause = Rejected(reason) if error is None else error
+        if retries is None:
+            retries, _ = await handler.options(delivery, context)
+        if decide(cause, delivery, retries).action == "dead letter":
+            try:
+                settings = await self._settings_for_reject(delivery, context.client)
+            except (Unavailable, Refused) as failure:
+                # A nack would exceed the retries, and its reason would replace the record of a lone attempt.
+                if isinstance(failure, Unavailable) or is_foreign(failure):
+                    delivery._release_after_block()
+                raise
+        else:
+            settings = await handler.settings.cached(context.client, delivery.queue)
+            # `retry_on` must not change its mind now: with outdated settings, a reject could discard the message.
+            retries = retries._replace(rule=None)
+        decision = decide(cause, delivery, retries, settings, jitter=handler.retry_jitter())
+        if error is not None:
+            is_last = delivery.failures + 1 >= (settings.get("max_failures") or math.inf)
+            context.failures.log(delivery, error, is_retried=decision.action == "retry" and not is_last)
+        traceback = handler.traceback(delivery, error)
+        if decision.action == "dead letter":
+            await _reject(delivery, reason, traceback, settings, logging.ERROR if error is None else logging.WARNING)
+            return "rejected"
+        await self._log_if_stuck(delivery, reason, context, error)
+        await delivery.nack(delay_seconds=decision.delay_seconds, reason=reason, traceback=traceback)
+        return "nacked"
+
+    async def _settings_for_reject(self, delivery: Delivery, client: AsyncClient) -> Mapping[str, Any]:
+        """Read the settings without the cache: if the dead-letter queue is gone, a reject discards the message."""
+        handler = self._handler
+        settings = await handler.settings.read(client, delivery.queue)
+        dead = settings["dead_letter_queue"]
+        # The handler names a dead-letter queue, but its queue no longer has one, for example because the queue was
+        # deleted and created again. Restore the setting.
+        if dead is None and handler.dead_letter_queue is not None:
+            dead = await queue_setup.ensure_dead_letter_queue(
+                client, delivery.queue, handler.dead_letter_queue, handler.retries.maximum
+            )
+        if dead is None:
+            self._warn_of_no_dead_letter_queue(delivery, client, settings["max_failures"])
+        return {**settings, "dead_letter_queue": dead}
+
+    async def _on_late_nack(
+        self, delivery: Delivery, context: HandlerContext, is_last: bool, reason: str | None, traceback: str | None
+    ) -> bool:
+        """Called when the function itself nacks a message that has failed many times. Return True if the message was
+        rejected instead.
+
+        is_last: the message has no retries left.
+        """
+        reason = reason or self._default_nack_reason
+        if is_last and (settings := await self._settings_for_reject(delivery, context.client))["dead_letter_queue"]:
+            await _reject(delivery, reason, traceback, settings, logging.ERROR)
+            return True
+        await self._log_if_stuck(delivery, reason, context, None)
+        return False
+
+    async def _log_if_stuck(
+        self, delivery: Delivery, reason: str, context: HandlerContext, error: BaseException | None
+    ) -> None:
+        """Log an error if the message has failed FAILURES_MAX times, the default limit for dead-lettering, but will be
+        retried forever because its queue has neither a dead-letter queue nor `max_failures`.
+        """
+        if delivery.failures + 1 >= queue_setup.FAILURES_MAX:
+            settings = await self._handler.settings.cached(context.client, delivery.queue)
+            if settings and settings["dead_letter_queue"] is None and settings["max_failures"] is None:
+                context.failures.log_stuck(delivery, reason, error)
+
+    def _warn_of_no_dead_letter_queue(self, delivery: Delivery, client: AsyncClient, max_failures: int | None) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            _log.warning(
+                "%s is retried %s, since %s has no dead-letter queue: set dead_letter_queue for its handler, "
+                "or run %s --dead-letter-queue dead",
+                label(delivery),
+                "forever" if max_failures is None else f"until it is discarded after failure {max_failures}",
+                delivery.queue,
+                queue_setup.settings_command(client, delivery.queue),
+            )
+
+
+def failure_would_end(
+    delivery: Delivery, retries: Retries, settings: Mapping[str, Any], dead_letter_queue: str | None
+) -> bool:
+    """Return whether an ordinary failure would dead-letter or discard the message: see `Delivery.is_last_attempt`.
+
+    settings: the queue's settings, or empty if they are unknown.
+    dead_letter_queue: the handler's option, which the worker restores if the queue lacks one.
+    """
+    if delivery.circuit_breaker_open:
+        return False
+    if delivery.failures + 1 >= failure_limit(settings):
+        return True
+    return retries.are_used_up(delivery.failures) and bool(dead_letter_queue or settings.get("dead_letter_queue"))
+
+
+async def _reject(
+    delivery: Delivery, reason: str, traceback: str | None, settings: Mapping[str, Any], log_level: int
+) -> None:
+    await delivery._reject(reason, traceback)
+    _log.log(log_level, "%s was dead-lettered to %s", label(delivery), settings["dead_letter_queue"])
+
+
+async def _ack_with_result(delivery: Delivery, result: Any) -> None:
+    """Ack the message with its result.
+
+    If a follow-up message needs the result and a node's disk is almost full, retry until there is space. After an error
+    of the codec or a proxy, retry for RESULT_RETRY_SECONDS. The lease is extended meanwhile.
+    """
+    has_warned = False
+    deadline = asyncio.get_running_loop().time() + RESULT_RETRY_SECONDS
+    while True:
+        try:
+            return await delivery.ack_with_others(result=result)
+        except (Refused, CodecFailure) as error:
+            if isinstance(error, CodecFailure) or is_foreign(error):
+                if asyncio.get_running_loop().time() >= deadline:
+                    raise
+            elif error.status != 507 or not delivery.needs_result:
+                raise
+            if not has_warned:
+                _log.warning("%s is done, and waits until its result can be stored: %s", label(delivery), error)
+                has_warned = True
+        await asyncio.sleep(queue_setup.PAUSE_SECONDS)
