@@ -55,16 +55,18 @@ class HandlerMethod(partial[Any]):
         arguments.
         """
         text, options, returned = _METHODS[name]
-        method = cls(function, target)
+        method = cls(function, target).named(target.name, name)
         known = [parameter for parameter in _options() if parameter.name in options.__annotations__]
         text = text.format(name=target.name, queue=target.queue)
         vars(method).update(
-            __name__=name,
-            __qualname__=f"{target.name}.{name}",
             __doc__=f"{text}\n\nOptions, as for `Queue.enqueue`: {', '.join(parameter.name for parameter in known)}.",
             __signature__=Signature([*_body(target, name), *known], return_annotation=returned),
         )
         return method
+
+    def named(self, handler: str, name: str) -> Self:
+        vars(self).update(__name__=name, __qualname__=f"{handler}.{name}")
+        return self
 
     def __get__(self, _instance: object, _owner: type | None = None) -> Self:
         """Return the object unchanged.

@@ -7,11 +7,8 @@ lock for which the worker's event loop waits, such as the lock of a logging hand
 
 from __future__ import annotations
 
-import asyncio
 import inspect
 import os
-import sys
-import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Sequence, Sized
 from contextlib import asynccontextmanager
 from functools import partial
@@ -25,13 +22,13 @@ from raftq.client.connection.event_loop_binding import can_await
 from raftq.client.connection.request_retries import Patience
 from raftq.client.encoding.codec import Codec, require_decoded
 from raftq.client.errors import JobFailed, NotFound
-from raftq.client.log import Log
 from raftq.client.models import EnqueuedMessage, Job
 from raftq.client.operations.jobs import job_poller
 from raftq.client.producing.watch import JobWatch
 from raftq.client.sync import Client
 from raftq.client.worker.arguments.parameters import Parameters
 from raftq.client.worker.delivery import CompletedAwaitable, WorkerLoop
+from raftq.client.worker.enqueuing.await_guard import guarded
 from raftq.client.worker.enqueuing.enqueue_target import EnqueueTarget
 from raftq.client.worker.enqueuing.method_objects import NAMES, HandlerMethod, add_attribute
 from raftq.client.worker.threads.thread_pool import name_of
@@ -44,10 +41,6 @@ FOREIGN_NAMES = ("delay", "apply_async", "send")
 RESULT_NAMES = ("result", "results", "aresult", "aresults")
 #: The methods of a handler that follow, cancel or wake a job. They never replace a program's own attribute.
 JOB_NAMES = ("watch", "cancel", "acancel", "signal", "asignal")
-#: How long a notebook may keep a coroutine of `enqueue` or `cancel` without awaiting it, before a warning is logged.
-UNAWAITED_SECONDS = 1.0
-
-_log = Log("raftq.worker")
 
 
 class WorkerClient:
@@ -143,12 +136,13 @@ class WorkerClient:
         self, name: str, queue: str, read: Callable[[Any], Any] | None, *, is_async: bool
     ) -> dict[str, Callable[..., Any]]:
         no_results = f"{name} keeps no results, so the end of a job cannot be watched: give its handler result_seconds"
+        cancel = partial(self._cancel_in_a_thread, queue)
         return {
             "watch": partial(_refuse, ValueError, no_results) if read is None else partial(self._watch, queue),
-            "cancel": _AsyncCancel(self._cancel, queue) if is_async else partial(self._cancel_in_a_thread, queue),
-            "acancel": partial(self._cancel, queue),
+            "cancel": _AsyncCancel(self._cancel, queue).named(name, "cancel") if is_async else cancel,
+            "acancel": _GuardedMethod(self._cancel, queue).named(name, "acancel"),
             "signal": partial(self._signal_in_a_thread, queue),
-            "asignal": partial(self._signal, queue),
+            "asignal": _GuardedMethod(self._signal, queue).named(name, "asignal"),
         }
 
     def _methods(self, target: EnqueueTarget, *, is_async: bool) -> list[HandlerMethod]:
@@ -157,8 +151,8 @@ class WorkerClient:
         return [
             _AsyncEnqueue.of(target, "enqueue", self.enqueue) if is_async else enqueue,
             _AsyncEnqueueMany.of(target, "enqueue_many", self.enqueue_many) if is_async else enqueue_many,
-            HandlerMethod.of(target, "aenqueue", self.enqueue),
-            HandlerMethod.of(target, "aenqueue_many", self.enqueue_many),
+            _GuardedMethod.of(target, "aenqueue", self.enqueue),
+            _GuardedMethod.of(target, "aenqueue_many", self.enqueue_many),
             HandlerMethod.of(target, "message", EnqueueTarget.message),
             HandlerMethod.of(target, "with_result", EnqueueTarget.with_result),
         ]
@@ -357,7 +351,16 @@ class WorkerClient:
         }
 
 
-class _AsyncEnqueue(HandlerMethod):
+class _GuardedMethod(HandlerMethod):
+    """A method whose coroutine logs an error if it is never awaited."""
+
+    def __call__(self, /, *arguments: Any, **options: Any) -> Any:
+        call = vars(self)["__qualname__"]
+        handler, _, method = call.rpartition(".")
+        return guarded(super().__call__(*arguments, **options), call, f"{handler}.a{method.removeprefix('a')}")
+
+
+class _AsyncEnqueue(_GuardedMethod):
     """The `enqueue` method of an async handler.
 
     In async code it returns a coroutine. In plain code it sends the message at once and blocks, since a coroutine might
@@ -367,7 +370,7 @@ class _AsyncEnqueue(HandlerMethod):
     def __call__(self, /, *bodies: Any, **options: Any) -> Any:
         client: WorkerClient = self.func.__self__  # type: ignore[attr-defined]
         if can_await() or client.needs_loop:
-            return _warn_if_kept(super().__call__(*bodies, **options))
+            return super().__call__(*bodies, **options)
         return self._send_now(client, *self.args, *bodies, **options)
 
     def _send_now(self, client: WorkerClient, /, *arguments: Any, **options: Any) -> Any:
@@ -379,13 +382,13 @@ class _AsyncEnqueueMany(_AsyncEnqueue):
         return _ManyEnqueuedNow(client.enqueue_many_in_a_thread(*arguments, **options))
 
 
-class _AsyncCancel(partial[Any]):
+class _AsyncCancel(_GuardedMethod):
     """The `cancel` method of an async handler. Like `_AsyncEnqueue`, it acts at once in plain code."""
 
     def __call__(self, /, *arguments: Any, **options: Any) -> Any:
         client: WorkerClient = self.func.__self__  # type: ignore[attr-defined]
         if can_await() or client.needs_loop:
-            return _warn_if_kept(super().__call__(*arguments, **options))
+            return super().__call__(*arguments, **options)
         return _CancelledNow(client._cancel_in_a_thread(*self.args, *arguments, **options))
 
 
@@ -454,19 +457,6 @@ def _job_result(queue: str, read: Callable[[Any], Any], job: Job) -> Any:
             f"message {job.id} of {queue} was acked without a result: its handler returned None, acked the message "
             f"itself, or returned a value that could not be stored. See the log of the worker ({error})"
         ) from None
-
-
-def _warn_if_kept(coroutine: Coroutine[Any, Any, Any]) -> Coroutine[Any, Any, Any]:
-    """Python warns of an unawaited coroutine only when it is freed, but a notebook keeps its variables and outputs."""
-    caller = sys._getframe(1).f_back
-    if caller is not None and caller.f_code.co_name == "<module>" and (loop := asyncio._get_running_loop()) is not None:
-        loop.call_later(UNAWAITED_SECONDS, _warn_if_unstarted, weakref.ref(coroutine))
-    return coroutine
-
-
-def _warn_if_unstarted(reference: Callable[[], Any]) -> None:
-    if (coroutine := reference()) is not None and inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED:
-        _log.warning("a handler's enqueue or cancel was not awaited, and has done nothing yet: write `await` before it")
 
 
 def _refuse_in_a_loop(method: str, instead: str, *, blocks_worker: bool = False) -> None:

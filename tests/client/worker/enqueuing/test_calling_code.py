@@ -23,7 +23,7 @@ from raftq import Client, OutcomeUnknown, Worker
 from raftq.client.connection import transport
 from raftq.client.worker import delivery
 from raftq.client.worker.delivery import WorkerLoop
-from raftq.client.worker.enqueuing import worker_client
+from raftq.client.worker.enqueuing import await_guard
 from tests.client.fake_nodes import running
 from tests.client.worker.helpers import QUEUE, enqueued
 
@@ -175,7 +175,7 @@ async def test_a_notebook_enqueues_with_and_without_await(jobs):
 
 
 async def test_a_notebook_is_warned_of_a_coroutine_that_it_keeps_without_awaiting_it(jobs, monkeypatch, caplog):
-    monkeypatch.setattr(worker_client, "UNAWAITED_SECONDS", 0)
+    monkeypatch.setattr(await_guard, "UNAWAITED_SECONDS", 0)
     variables = {"jobs": jobs, "asyncio": asyncio}
     await run_statement("await jobs.async_.enqueue(1)", variables)
     assert "not awaited" not in caplog.text
