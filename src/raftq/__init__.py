@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from raftq import moved_modules
 
-__version__ = "0.12.0"
+__version__ = "0.13.0"
 
 moved_modules.install()
 

@@ -1,6 +1,6 @@
 """Generated clients take the names of their methods and types from the OpenAPI document.
 
-`openapi_names.txt` has the operation ids and schemas of 0.11.0. It never changes.
+`openapi_names.txt` has the operation ids and schemas of 0.12.0. It never changes.
 """
 
 from __future__ import annotations

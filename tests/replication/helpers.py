@@ -24,6 +24,7 @@ from tests.replication.frames import (
     wire_0_9_0,
     wire_0_10_0,
     wire_0_11_0,
+    wire_0_12_0,
 )
 
 #: A command of the replica itself.
@@ -69,6 +70,7 @@ WIRES = [
     wire_0_9_0,
     wire_0_10_0,
     wire_0_11_0,
+    wire_0_12_0,
 ]
 
 

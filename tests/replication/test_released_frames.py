@@ -41,7 +41,7 @@ from tests.replication.helpers import FRAMES, WIRES, payload, released, said
 from tests.storage.formats import views
 
 #: The folder of each released version below `frames/`, and how its nodes decode frames.
-FOLDERS = ["", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0"]
+FOLDERS = ["", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0", "0.12.0"]
 OPENINGS = ["hello", "hello-answer", "hello-bulk", "refusal", *(f"{folder}/hello-work" for folder in FOLDERS[1:])]
 OPENINGS += [file.relative_to(FRAMES).as_posix() for file in sorted(FRAMES.glob("*/*-reseed*"))]
 #: Frames without a suffix, except for the proofs and seals.
@@ -167,6 +167,14 @@ ANSWERS = {
     "0.11.0/result-member-report": MemberReport,
     "0.11.0/halt": Halt,
     "0.11.0/verified": Verification,
+    "0.12.0/call-archive-query": Query,
+    "0.12.0/result-archive-query": Result,
+    "0.12.0/result-cause-places-0_10": list[CauseLabels],
+    "0.12.0/result-causes-0_10": list[Finding],
+    "0.12.0/result-current-causes-0_10": list[PastCause],
+    "0.12.0/result-member-report": MemberReport,
+    "0.12.0/halt": Halt,
+    "0.12.0/verified": Verification,
 }
 #: Frames whose encoded value is not in the field `data`.
 FIELDS = {"halt": "halt", "verified": "result"}
