@@ -29,6 +29,7 @@ from struct import Struct
 from time import monotonic
 from typing import IO, Any, NamedTuple
 
+from raftq.client.integrations import imported
 from raftq.client.lease_guard import process
 from raftq.client.lease_guard.process import EXTENDED, EXTENDED_AT, HEADER, HELD, MEMORY_BYTES, RECORD_BYTES, TEXT_BYTES
 from raftq.client.log import Log
@@ -217,7 +218,7 @@ def _can_start_processes() -> bool:
 def _spawn(file: int) -> subprocess.Popen[bytes] | _NativeProcess:
     is_file = Path(process.__file__).is_file()  # false if raftq is imported from a zip file
     command = [_interpreter(), "-I", "-S", *([process.__file__] if is_file else ["-c", inspect.getsource(process)])]
-    monkey: Any = sys.modules.get("gevent.monkey")
+    monkey = imported("gevent.monkey")
     # These signals may be sent to all processes of a terminal or service while the program is still finishing its work,
     # and the lease guard must survive them. A child process inherits the signal mask of the thread that starts it.
     blocked = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])

@@ -15,6 +15,7 @@ from typing import Any
 
 import msgspec
 
+from raftq.client.integrations import imported
 from raftq.client.log import Log, RateLimitedLog
 from raftq.client.worker.arguments import pydantic_types
 from raftq.client.worker.arguments.dumped_fields import accepting_dumped_fields
@@ -46,7 +47,7 @@ def reader(kind: Any) -> Callable[[Any], Any]:
         why = f"a body cannot be converted into {name}: use a dataclass or a pydantic model"
     except TypeError as error:
         why = str(error)
-    if "pydantic" in sys.modules and (read := _pydantic_reader(kind)) is not None:
+    if imported("pydantic") and (read := _pydantic_reader(kind)) is not None:
         return read
     raise TypeError(why)
 
@@ -71,7 +72,7 @@ def reader_with_paths(kind: Any) -> Callable[[Any], Any]:
 
 def _with_pydantic_rules(kind: Any, convert: Callable[[Any], Any]) -> Callable[[Any], Any]:
     """Return msgspec's converter `convert`, or pydantic's if the type contains rules that msgspec would skip."""
-    if "pydantic" not in sys.modules or not pydantic_types.has_rules(kind):
+    if not imported("pydantic") or not pydantic_types.has_rules(kind):
         return convert
     try:
         validate = _pydantic_reader(kind)

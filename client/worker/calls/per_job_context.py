@@ -7,11 +7,11 @@ imports a library that the program does not use.
 
 from __future__ import annotations
 
-import sys
 from contextlib import AbstractContextManager, nullcontext
 from contextvars import copy_context
 from typing import Any
 
+from raftq.client.integrations import BestEffort, imported
 from raftq.client.log import Log
 
 #: Module and name of each SQLAlchemy class that holds a database transaction.
@@ -32,11 +32,10 @@ def app_context() -> AbstractContextManager[Any]:
     """Return a new Flask application context if the worker runs inside one.
 
     Flask-SQLAlchemy has one session per context, and closes it on exit. Enter the context in the job's thread: teardown
-    functions may block, or need that thread.
+    functions may block, or need that thread. Their errors fail the job, since they may commit its work.
     """
-    flask: Any = sys.modules.get("flask")
-    # Check for the attribute, not only for the module, since another thread may still be importing flask.
-    if flask is None or not hasattr(flask, "has_app_context") or not flask.has_app_context():
+    flask = imported("flask")
+    if flask is None or not flask.has_app_context():
         return NO_CONTEXT
     context: AbstractContextManager[Any] = flask.current_app.app_context()
     return context
@@ -47,10 +46,9 @@ def error_scope() -> AbstractContextManager[Any]:
 
     The job's failure must be logged inside it.
     """
-    if (sentry := sys.modules.get("sentry_sdk")) is None:
+    if (sentry := imported("sentry_sdk")) is None:
         return NO_CONTEXT
-    scope: AbstractContextManager[Any] = getattr(sentry, "isolation_scope", nullcontext)()
-    return scope
+    return BestEffort("Sentry", getattr(sentry, "isolation_scope", nullcontext)())
 
 
 def warn_of_shared_sessions() -> None:
@@ -58,7 +56,7 @@ def warn_of_shared_sessions() -> None:
 
     The worker cannot give each job its own session, because only the program knows how to open one.
     """
-    types = tuple(found for module, name in _TRANSACTIONAL if (found := getattr(sys.modules.get(module), name, None)))
+    types = tuple(found for module, name in _TRANSACTIONAL if (found := getattr(imported(module), name, None)))
     for variable, value in copy_context().items():
         if issubclass(type(value), types):
             _log.warning(

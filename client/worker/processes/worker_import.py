@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
+from raftq.client.integrations import imported
 from raftq.client.worker.arguments.kind_routing import KindHandler
 from raftq.client.worker.delivery import HandlerDelivery
 from raftq.client.worker.processes.messages import HandlerKey, JobResult
@@ -70,7 +71,7 @@ class WorkerLocation(NamedTuple):
         """
         if worker.place is not None:
             return worker.place
-        modules = [(name, module) for name, module in sys.modules.items() if isinstance(module, ModuleType)]
+        modules = [(name, module) for name, module in sys.modules.copy().items() if isinstance(module, ModuleType)]
         for name, module in sorted(modules, key=lambda item: item[0] in ("__main__", "__mp_main__")):
             for variable, value in list(vars(module).items()):
                 if value is worker:
@@ -103,7 +104,7 @@ class WorkerLocation(NamedTuple):
 
 def refuse_in_child() -> None:
     """Raises RuntimeError in a handler's child process, where importing the program must not start another worker."""
-    process: Any = sys.modules.get("multiprocessing.process")
+    process = imported("multiprocessing.process")
     if process is not None and process.current_process().name == NAME:
         raise RuntimeError(
             "the processes of handlers import this program, and it starts a worker then: write "

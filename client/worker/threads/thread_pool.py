@@ -11,7 +11,6 @@ import asyncio
 import ctypes
 import inspect
 import operator
-import sys
 import threading
 from collections import deque
 from collections.abc import Awaitable, Callable
@@ -25,6 +24,7 @@ from types import AsyncGeneratorType, GeneratorType
 from typing import Any, NamedTuple
 
 from raftq.client.errors import Rejected
+from raftq.client.integrations import imported, report_failure
 from raftq.client.log import Log
 from raftq.client.pauses import PauseQueue
 from raftq.client.worker.threads.executor_threads import Leftovers, running_calls
@@ -214,12 +214,15 @@ def check_result(name: str, result: Any) -> None:
 
 def _refresh_django() -> None:
     """Close this thread's broken and expired database connections, as Django does before and after each request."""
-    database: Any = sys.modules.get("django.db")
+    database = imported("django.db")
     if database is None:
         return
-    conf: Any = sys.modules.get("django.conf")
-    if conf is not None and conf.settings.configured:
-        database.close_old_connections()
+    conf = imported("django.conf")
+    try:
+        if conf is not None and conf.settings.configured:
+            database.close_old_connections()
+    except Exception as error:
+        report_failure("Django", error)
 
 
 def name_of(function: Callable[..., Any]) -> str:

@@ -8,7 +8,6 @@ background thread.
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
@@ -19,6 +18,7 @@ from raftq.client.client import AsyncClient
 from raftq.client.consuming.consumer import Consumer
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.errors import RaftqError
+from raftq.client.integrations import imported
 from raftq.client.log import Log
 from raftq.client.worker.failures import poison
 from raftq.client.worker.failures.decision import DeliveryOutcome
@@ -66,7 +66,7 @@ class Suspects:
     @property
     def in_hand(self) -> Mapping[str, int]:
         """With early acks, only Celery knows that a task is still running."""
-        state = sys.modules.get("celery.worker.state")
+        state = imported("celery.worker.state")
         return {"suspect": 1, "others": len(self._held) or (len(state.active_requests) if state else 0)}
 
     @asynccontextmanager

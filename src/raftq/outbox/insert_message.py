@@ -15,6 +15,7 @@ from typing import Any, Protocol, Unpack, overload
 from msgspec import UNSET
 
 from raftq.client.encoding.recipients import named_namespaces
+from raftq.client.integrations import imported
 from raftq.client.worker.bulk.function_types import BulkTarget
 from raftq.client.worker.handler_function import HandlerFunction, Options
 from raftq.outbox import message_json, row_ids, sqlalchemy_sessions
@@ -71,7 +72,7 @@ def enqueue(connection: Any, to: Any, body: Any = UNSET, **options: Any) -> Any:
         raise
     text = message_json.to_json(message)
     key = row_ids.new_id(message)
-    tests = sys.modules.get("raftq.client.testing.recorder")
+    tests = imported("raftq.client.testing.recorder")
     if tests is not None and tests.Recorder.running is not None:
         namespace = min(named_namespaces(message), default=None)
         tests.Recorder.running.record(queue, message_json.from_json(text, 0.0), namespace)
@@ -88,7 +89,7 @@ def _find_store_function(connection: Any) -> Callable[[Row], Any]:
     Raises TypeError for an unsupported kind.
     """
     for module, names, store in _DRIVERS:
-        found = sys.modules.get(module)
+        found = imported(module)
         if found is not None and isinstance(connection, tuple(getattr(found, name) for name in names)):
             return partial(store, connection)
     kind = type(connection)

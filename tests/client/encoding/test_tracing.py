@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -169,7 +170,7 @@ async def test_baggage_is_left_out_if_it_is_too_large_or_disabled(
 def test_without_opentelemetry_only_baggage_in_the_w3c_format_is_copied(
     monkeypatch: pytest.MonkeyPatch, value: str, is_copied: bool
 ) -> None:
-    monkeypatch.delitem(tracing.sys.modules, "opentelemetry.trace")
+    monkeypatch.delitem(sys.modules, "opentelemetry.trace")
     with tracing.consumer_span("jobs", "1-0-1", {"baggage": value}):
         assert tracing.outgoing_attributes() == ({"baggage": value} if is_copied else {})
 
