@@ -30,7 +30,7 @@ async def send(to: str) -> None:
 def fail(context: TaskContext, times: int) -> None:
     done.append((context.attempt, context.task_result.id))
     if context.attempt <= times:
-        raise LookupError(f"attempt {context.attempt}")
+        raise LookupError(f"attempt {context.attempt}") from ConnectionResetError("restarted")
 
 
 @task

@@ -106,8 +106,9 @@ def test_a_task_that_fails_too_often_becomes_a_dead_letter(
     [letter] = client.queue("default.dead").peek().messages
     assert letter.dead_letter is not None
     assert letter.dead_letter.reason.startswith("rejected: LookupError: attempt 2 (")
-    [frame] = (letter.dead_letter.traceback or "").splitlines()
+    frame, cause = (letter.dead_letter.traceback or "").splitlines()
     assert frame.endswith(", in fail")
+    assert cause == "Caused by ConnectionResetError: restarted"
     [found] = finished
     assert (found.status, found.errors[0].exception_class) == ("FAILED", LookupError)
     assert "LookupError: attempt 2" in found.errors[0].traceback

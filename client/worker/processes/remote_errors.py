@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from raftq.client.encoding.tracebacks import Frame, RemoteCause, from_first_own_frame, stacks_of
+from raftq.client.encoding.tracebacks import Frame, RemoteCause, cause_of, from_first_own_frame, stacks_of
 from raftq.client.errors import is_plain_group, one_line, text_of
 from raftq.client.worker.processes.pickling import UnknownErrorClass, safe_pickle, safe_unpickle
 
@@ -27,6 +27,7 @@ class RemoteError(NamedTuple):
     trace: str
     location: str
     stacks: list[list[Frame]]
+    cause: str | None
 
     @classmethod
     def of(cls, error: BaseException) -> RemoteError:
@@ -45,12 +46,13 @@ class RemoteError(NamedTuple):
             _format_trace(error),
             f"{frames[-1].filename}:{frames[-1].lineno}" if frames else "",
             stacks_of(error),
+            cause_of(error),
         )
 
     def error(self) -> BaseException:
         """Return a copy of the exception. Its `__cause__` carries the remote traceback."""
         error = self._copy()
-        cause = RemoteTraceback(self.trace, self.location, self.stacks)
+        cause = RemoteTraceback(self.trace, self.location, self.stacks, self.cause)
         object.__setattr__(error, "__cause__", cause)  # the class may be a frozen dataclass
         return error
 
@@ -150,10 +152,11 @@ class _Parts(NamedTuple):
 class RemoteTraceback(RemoteCause):
     """Carries the traceback of an exception from another process, as the `__cause__` of the local exception."""
 
-    def __init__(self, trace: str, location: str, stacks: list[list[Frame]]) -> None:
-        super().__init__(trace, location, stacks)
+    def __init__(self, trace: str, location: str, stacks: list[list[Frame]], cause: str | None) -> None:
+        super().__init__(trace, location, stacks, cause)
         self.location = location
         self.stacks = stacks
+        self.cause = cause
 
     def __str__(self) -> str:
         return f'\n"""\n{self.args[0]}"""'

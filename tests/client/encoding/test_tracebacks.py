@@ -7,12 +7,14 @@ import json
 import re
 from typing import Any
 
+import pydantic
 import pytest
 
 from raftq import AsyncClient, Delivery, Refused, Reject, Rejected, Worker
 from raftq.client.encoding.codec import MARK, PayloadCodec
 from raftq.client.encoding.tracebacks import traceback_of, truncate
 from raftq.client.models import FailedJob
+from raftq.client.worker.processes.remote_errors import RemoteError
 from raftq.queues.commands import RejectWithTraceback
 from raftq.requests import TRACEBACK_BYTES_MAX
 from raftq.testing import Recorder
@@ -71,6 +73,44 @@ def test_a_wrapped_error_shows_where_its_cause_was_raised() -> None:
         raise Rejected("no") from ExceptionGroup("all", [error_of(check)])  # type: ignore[type-var]
 
     assert functions(traceback_of(error_of(wrap))) == FRAMES
+
+
+def wrapped(cause: BaseException | None) -> BaseException:
+    def wrap() -> None:
+        raise RuntimeError("cannot sync") from cause
+
+    return error_of(wrap)
+
+
+def test_a_traceback_ends_with_the_innermost_cause_also_from_a_group_or_a_process() -> None:
+    error = wrapped(wrapped(KeyError("price")))
+    copy = RemoteError.of(error).error()
+    copy_of_cause = RemoteError.of(KeyError("price")).error()
+    for each in error, BaseExceptionGroup("", [error]), copy, wrapped(copy), wrapped(copy_of_cause):
+        assert str(traceback_of(each)).endswith("in wrap\nCaused by KeyError: 'price'")
+    assert "Caused" not in str(traceback_of(RemoteError.of(wrapped(None)).error()))
+
+
+def test_a_long_cause_keeps_its_class_and_the_frames_under_a_codec() -> None:
+    coding = PayloadCodec(Cipher())
+    request = coding._with_encoded({"traceback": traceback_of(wrapped(ValueError("é\n\udc80" * 2000)))})
+    assert "in wrap\nCaused by ValueError: é" in coding.decode(request)["traceback"]
+
+
+class Card(pydantic.BaseModel):
+    number: int
+
+
+async def test_the_dead_letter_of_an_invalid_body_does_not_quote_it_as_a_cause(client: AsyncClient) -> None:
+    worker = Worker(client)
+
+    @worker.handler(QUEUE, dead_letter_queue="dead")
+    def charge(card: Card) -> None: ...
+
+    await enqueued(client, {"number": "a secret"})
+    await worker.run(until_empty=True, signals=False)
+    [origin] = await origins(client)
+    assert "secret" not in repr(origin)
 
 
 def test_libraries_are_left_out_unless_the_handler_belongs_to_one() -> None:
@@ -209,7 +249,7 @@ async def test_the_failure_reaches_the_callback_and_the_dead_letter_and_a_codec_
         @worker.handler(QUEUE, dead_letter_queue="dead", retries=0 if limit == "retries" else None)
         async def charge(order: int, delivery: Delivery) -> None:
             seen["job"] = delivery.failed
-            raise ValueError("the card is declined")
+            raise ValueError("the card is declined") from KeyError("stolen")
 
         @worker.handler("callbacks")
         async def apologize(order: int, delivery: Delivery) -> None:
@@ -232,7 +272,8 @@ async def test_the_failure_reaches_the_callback_and_the_dead_letter_and_a_codec_
         else:
             message_id = await send()
             await worker.run(until_empty=True, signals=False)
-            assert not re.search("declined|charge", repr([seen["stored"], seen["stored letter"]]))
+            assert not re.search("declined|charge|stolen", repr([seen["stored"], seen["stored letter"]]))
     reason = f"{'rejected' if limit == 'retries' else limit}: ValueError: the card is declined"
     assert (seen["job"], seen["callback"]) == (None, FailedJob(QUEUE, message_id, reason))
     assert functions(seen["letter"].traceback) == ["charge"]
+    assert seen["letter"].traceback.endswith("Caused by KeyError: 'stolen'")

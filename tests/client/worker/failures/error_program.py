@@ -74,6 +74,10 @@ def fail_with_cause():
         raise ValueError("no offer") from error
 
 
+def traceback_end(name):
+    return "in fail\nCaused by KeyError: 'price'" if name == "chained" else "in fail"
+
+
 def fail_in_group(message, *make_errors):
     members = []
     for make_error in make_errors:

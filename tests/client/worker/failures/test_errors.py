@@ -55,7 +55,8 @@ async def test_an_error_keeps_its_class_text_and_traceback(client, handler, monk
     assert {body: letter.reason for body, letter in letters.items()} == {
         (name, action): f"rejected: {ERRORS[name][2]}" for name, action in bodies
     }
-    assert [body for body, letter in letters.items() if not (letter.traceback or "").endswith("in fail")] == []
+    for (name, action), letter in letters.items():
+        assert letter.traceback.endswith(error_program.traceback_end(name)), action
     if "bulk" not in handler:
         assert caught.keys() == ERRORS.keys()
         assert {caught[name].status for name in ("keywords", "formatted", "urllib", "lock", "slots", "local")} == {404}

@@ -45,7 +45,7 @@ async def test_only_listed_exceptions_are_retried_in_each_kind_of_handler(client
     assert {name: letter.reason for name, letter in letters.items()} == {
         name: f"rejected: {reason}" for name, (_, _, reason) in ERRORS.items()
     }
-    assert all(letter.traceback.endswith("in fail") for letter in letters.values())
+    assert all(letter.traceback.endswith(error_program.traceback_end(name)) for name, letter in letters.items())
 
 
 async def count_attempts(client, error, **options):
