@@ -20,6 +20,7 @@ from raftq.client.connection.request_retries import Patience
 from raftq.client.connection.transport import Exchange, Lost, NotSent, Response
 from raftq.client.errors import NODE_TYPES, Busy, NotFound, OutcomeUnknown, Refused, Unavailable
 from raftq.client.models import NewMessage
+from tests.client.connection.failure_detector_helpers import virtual
 from tests.client.connection.helpers import Clock
 from tests.client.fake_nodes import IMPATIENT, Node, ScriptedTransport, answer, client_of, problem
 
@@ -383,6 +384,7 @@ async def test_the_page_of_a_proxy_confirms_no_deletion(status: int) -> None:
         await scripted(Lost("reset"), Response(status, {}, b"<html>"))[0].delete_queue("jobs")
 
 
+@virtual
 async def test_a_redirect_is_followed_and_the_leader_remembered() -> None:
     redirect = Response(307, {"Location": f"{C}/v1/queues/jobs/messages"}, b"")
     transport = ScriptedTransport(lambda exchange: ENQUEUED if exchange.url.startswith(C) else redirect)
@@ -392,6 +394,7 @@ async def test_a_redirect_is_followed_and_the_leader_remembered() -> None:
     assert [exchange.url.split("/v1")[0] for exchange in transport.seen if exchange.method == "POST"] == [A, C, C]
 
 
+@virtual
 async def test_no_request_waits_for_a_leader_whose_url_never_answers() -> None:
     def script(exchange: Exchange) -> Response:
         if exchange.url.startswith(C):
@@ -486,6 +489,7 @@ async def test_a_forwarded_answer_names_the_leader():
     assert asked[2:] == [C, B]
 
 
+@virtual
 async def test_an_unknown_leader_is_not_asked():
     """It may not be a node of the cluster, and must not get the token."""
     transport = ScriptedTransport(lambda _: ENQUEUED._replace(headers={"Raftq-Leader": "http://elsewhere:1"}))
@@ -495,6 +499,7 @@ async def test_an_unknown_leader_is_not_asked():
     assert {exchange.url.split("/v1")[0] for exchange in transport.seen} == {A}
 
 
+@virtual
 async def test_if_the_api_url_of_the_leader_is_unreachable_another_node_forwards_requests(caplog):
     """Nodes name each other by their api_url, but the client reaches them only at other ports."""
 
@@ -556,6 +561,7 @@ async def test_a_wait_for_a_job_outlasts_nodes_that_stop(monkeypatch):
     assert [round(wait) for wait in waits] == [10, 8, 6, 4]
 
 
+@virtual
 async def test_a_timeout_of_0_allows_one_attempt_that_ends() -> None:
     """For aiohttp, 0 means no limit."""
     transport = ScriptedTransport(lambda _: answer({"messages": []}))
@@ -608,6 +614,7 @@ async def test_a_large_request_is_not_repeated_while_its_node_answers_others() -
     assert len(bodies(transport)) == 1
 
 
+@virtual
 async def test_a_large_request_is_repeated_if_its_node_answers_nothing() -> None:
     def script(exchange: Exchange) -> Response:
         if exchange.method == "POST":

@@ -8,6 +8,7 @@ from raftq.client.client import AsyncClient
 from raftq.client.connection.shared_probes import SharedProbes
 from raftq.client.connection.transport import Exchange, NotSent, Response
 from raftq.client.models import Cluster
+from tests.client.connection.failure_detector_helpers import virtual
 from tests.client.fake_nodes import ScriptedTransport, answer
 
 A, B = "http://a:1", "http://b:1"
@@ -27,6 +28,7 @@ class SlowNode:
         return await self.requests[-1]
 
 
+@virtual
 async def test_watches_that_fail_together_look_for_the_leader_together() -> None:
     failures = iter([NotSent("refused")] * 50)
 

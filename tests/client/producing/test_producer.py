@@ -16,7 +16,8 @@ from raftq.client.connection.transport import Exchange
 from raftq.client.errors import Busy, OutcomeUnknown, Refused, Unavailable
 from raftq.client.models import EnqueuedMessage, NewMessage
 from raftq.client.producing.producer import Batching, Producer
-from tests.client.fake_nodes import IMPATIENT, FaultyTransport, Node, client_of
+from tests.client.connection.failure_detector_helpers import virtual
+from tests.client.fake_nodes import IMPATIENT, FaultyTransport, Node, ScriptedTransport, answer, client_of
 
 
 class Watched:
@@ -88,27 +89,17 @@ async def test_requests_are_as_large_as_the_limits_allow(node: Node, limits: dic
     assert max(map(len, watched.requests)) == most
 
 
-async def test_a_lingering_request_takes_later_messages(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    watched = Watched(node, linger_seconds=7.0)
-    lingering, over = asyncio.Event(), asyncio.Event()
-    real = asyncio.sleep
-
-    async def sleep(seconds: float) -> None:
-        if seconds != 7.0:
-            return await real(seconds)
-        lingering.set()
-        await over.wait()
-        return None
-
-    monkeypatch.setattr("raftq.client.producing.producer.asyncio.sleep", sleep)
-    async with watched.client as client:
+@virtual
+async def test_a_lingering_request_takes_later_messages() -> None:
+    enqueued = answer({"messages": [{"id": "1-0-1"}, {"id": "1-0-2"}], "index": 7})
+    transport = ScriptedTransport(lambda _: enqueued)
+    async with AsyncClient("http://a:1", transport=transport, batching=Batching(linger_seconds=7.0)) as client:
         first = asyncio.ensure_future(client.queue("jobs").enqueue(1))
-        await lingering.wait()
-        second = asyncio.ensure_future(client.queue("jobs").enqueue(2))
-        await real(0)
-        over.set()
-        await asyncio.gather(first, second)
-    assert watched.requests == [[1, 2]]
+        await asyncio.sleep(0.1)
+        await asyncio.gather(first, client.queue("jobs").enqueue(2))
+
+    [request] = [msgspec.msgpack.decode(exchange.body) for exchange in transport.seen if exchange.body]
+    assert [message["body"] for message in request["messages"]] == [1, 2]
 
 
 async def test_a_full_request_does_not_linger(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
