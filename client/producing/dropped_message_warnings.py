@@ -41,7 +41,8 @@ def warn_of_own_duplicate(queue: str, messages: Iterable[EnqueuedMessage]) -> No
         _warned_queues.add(queue)
         _log.warning(
             "message %s of %s has enqueued a message with its own dedup_id, which was dropped as a duplicate. To let "
-            'a job enqueue its next run, use dedup_until="leased", or another dedup_id for each run',
+            'a job enqueue its next run, keep dedup_until="done", and end the job with '
+            "delivery.transact([handler.message(...)]), which acks it and enqueues the next run in one step",
             job.id,
             queue,
         )
@@ -96,7 +97,7 @@ class BodyFilterCheck:
         except (RaftqError, TimeoutError):
             return
         else:
-            if queues := [subscription["queue"] for subscription in found if _reads_body(subscription["filter"])]:
+            if queues := [subscription["queue"] for subscription in found if reads_body(subscription["filter"])]:
                 self._warn(topic, f"the subscriptions of {', '.join(queues)} have such a filter")
 
     def _warn(self, topic: str, finding: str) -> None:
@@ -109,7 +110,8 @@ class BodyFilterCheck:
         )
 
 
-def _reads_body(part: Any) -> bool:
+def reads_body(part: Any) -> bool:
+    """Return whether a filter, or a part of one, has a condition on the body."""
     if isinstance(part, Mapping):
-        return "$body" in part or any(map(_reads_body, part.get("$or", ())))
+        return "$body" in part or any(map(reads_body, part.get("$or", ())))
     return False
