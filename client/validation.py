@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Mapping
+from collections.abc import AsyncIterable, Iterable, Mapping
 from datetime import date, datetime, timedelta
 from functools import lru_cache
 from typing import Any, get_args
@@ -132,6 +132,18 @@ def check_message_id(value: Any) -> None:
     """Raises TypeError for anything but text, such as the object that `enqueue` returns."""
     if not isinstance(value, str | bytes):
         raise TypeError(f"the id of a message must be a string: write message.id, not {repr(value)[:60]}")
+
+
+async def read_ids(ids: Iterable[str]) -> list[str]:
+    """Return the message ids as a list. Raises TypeError.
+
+    In an event loop, a query set of Django can be read only with `async for`.
+    """
+    check_list("ids", ids, "[message.id]")
+    listed = [each async for each in ids] if isinstance(ids, AsyncIterable) else list(ids)
+    for message_id in listed:
+        check_message_id(message_id)
+    return listed
 
 
 def check_attempts(retries: int | None, timeout_seconds: float | None) -> None:

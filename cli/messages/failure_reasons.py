@@ -8,7 +8,6 @@ import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import nullcontext
-from functools import partial
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
@@ -169,7 +168,7 @@ async def find_ids(
 
     id_pages: list[list[str]] = []
     remaining = limit
-    async for page in search_pages(partial(client.peek, queue), "any", search):
+    async for page in search_pages(client.peek, [queue], "any", search):
         messages = page[:remaining]
         if on_match is not None:
             for message in messages:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from typing import Any
 
 from raftq.client.models import Message, Page
@@ -11,22 +11,42 @@ PAGE_MESSAGES = 500
 
 
 async def search_pages(
-    peek: Callable[..., Awaitable[Page]], state: str, conditions: Mapping[str, Any]
+    peek: Callable[..., Awaitable[Page]], queues: Sequence[str], state: str, conditions: Mapping[str, Any]
 ) -> AsyncIterator[list[Message]]:
-    """Yield the matches in one queue or partition, page by page.
+    """Yield the matches in these queues or partitions, page by page, and each match once.
 
-    With the state "any", the cursor follows new arrivals forever. So that search ends at the message that was the
-    newest at its start, or at a purge.
+    The caller may write to any of the queues between two pages. So the ends of all queues are read first, and messages
+    that are written later are left out.
     """
-    end = (await peek(state="any", cursor="end")).cursor if state == "any" else None
-    cursor = None
-    while True:
-        page = await peek(state=state, limit=PAGE_MESSAGES, cursor=cursor, **conditions)
-        yield [message for message in page.messages if end is None or is_before(message.id, end)]
+    ends = {queue: str((await peek(queue, state="any", cursor="end")).cursor) for queue in queues}
 
-        cursor = page.cursor
-        if cursor is None or (end is not None and not is_before(cursor, end)):
-            return
+    for queue, end in ends.items():
+        seen: set[str] = set()
+        cursor = None
+        while True:
+            page = await peek(queue, state=state, limit=PAGE_MESSAGES, cursor=cursor, **conditions)
+            found = {each.id: each for each in page.messages if is_before(each.id, end) and each.id not in seen}
+            if state == "leased":  # these pages are sorted by lease, so a new lease lists its message again
+                seen.update(found)
+            yield list(found.values())
+
+            cursor = _next_cursor(page.cursor, state, end)
+            if cursor is None:
+                break
+
+
+def _next_cursor(cursor: str | None, state: str, end: str) -> str | None:
+    """Return where a search continues, or None. Skip messages after `end`, which may arrive faster than pages."""
+    if cursor is None or state == "leased":
+        return cursor
+    if state == "any":
+        return cursor if is_before(cursor, end) else None
+
+    # Ready and delayed messages are sorted by descending priority, and then by sequence number.
+    priority, number = map(int, cursor.split("-"))
+    if number < int(end.rpartition("-")[2]):
+        return cursor
+    return f"{priority - 1}-0" if priority else None
 
 
 def is_before(position: str, end: str | None) -> bool:

@@ -1,11 +1,13 @@
 """`find` yields all matches, and the actions on ids take any number of them."""
 
 import asyncio
+from base64 import b64decode, b64encode
+from types import SimpleNamespace
 
 import pytest
 from msgspec import structs
 
-from raftq import Client, NewMessage, NotFound, Refused, Unavailable
+from raftq import AsyncClient, Client, NewMessage, NotFound, Refused, Unavailable
 from raftq.client.operations import message_pages, messages
 from tests.client.fake_nodes import IMPATIENT
 
@@ -54,6 +56,68 @@ async def test_a_search_ends_although_messages_keep_arriving(client):
     assert len(found) == 10
 
 
+@pytest.mark.parametrize("partitions", [None, 3])
+@pytest.mark.parametrize("state", ["any", "ready", "delayed", "leased"])
+async def test_a_search_yields_nothing_that_its_loop_has_written(client, state, partitions):
+    async def write(body, priority):
+        await client.queue("mails").enqueue(body, priority=priority, delay_seconds=3600 * (state == "delayed"))
+        if state == "leased":
+            assert await client.lease("mails", lease_seconds=3600)
+
+    await client.queue("mails").define(partitions=partitions)
+    for number in range(15):
+        await write(number, number % 2)
+
+    found = []
+    async for message in client.find("mails", state=state):
+        assert message.body != "copy"
+        found.append(message.body)
+        await write("copy", message.priority)
+    assert sorted(found) == list(range(15))
+
+
+@pytest.mark.parametrize(("state", "count"), [("ready", 8), ("delayed", 4)])
+async def test_a_search_ends_although_messages_arrive_faster_than_it_reads(client, monkeypatch, state, count):
+    await fill(client, 12)
+    arrivals = [NewMessage(body=0, priority=n % 4, delay_seconds=3600 * (state == "delayed")) for n in range(20)]
+    peek = client.peek
+    allowed_requests = iter(range(1, 10))
+
+    async def peek_and_enqueue(*arguments, **options):
+        assert next(allowed_requests, None), "the search follows the arrivals"
+        page = await peek(*arguments, **options)
+        await client.enqueue("mails", arrivals)
+        return page
+
+    monkeypatch.setattr(client, "peek", peek_and_enqueue)
+    assert len(await bodies(client, state=state)) == count
+
+
+async def test_a_message_that_is_leased_again_is_found_once(client):
+    await fill(client, 15)
+    remaining = {message.id for message in await client.lease("mails", max=10, lease_seconds=3600)}
+    async for message in client.find("mails", state="leased"):
+        remaining.remove(message.id)
+        await client.end_leases("mails", ids=[message.id])
+        await client.lease("mails", lease_seconds=3600)
+    assert not remaining
+
+
+@pytest.mark.parametrize(
+    ("condition", "warnings"),
+    [({"text": "ada"}, 1), ({"reason": "x"}, 1), ({"filter": {"$body": {"a": [1]}}}, 1), ({"filter": {"a": [1]}}, 0)],
+)
+async def test_a_search_in_encoded_values_warns(node, client, monkeypatch, caplog, condition, warnings):
+    monkeypatch.setattr(messages._limited_log, "_logged_at", {})
+    await client.queue("mails").define(partitions=2)
+    await bodies(client, **condition)
+    assert "codec" not in caplog.text
+
+    async with AsyncClient(node.url, codec=SimpleNamespace(encode=b64encode, decode=b64decode)) as encoding:
+        await bodies(encoding, **condition)
+    assert caplog.text.count("misses the bodies") == warnings
+
+
 async def test_a_search_misses_nothing_if_its_matches_are_deleted_on_the_way(client):
     await fill(client)
     async for message in client.find("mails"):
@@ -91,6 +155,46 @@ async def test_the_blocking_client_finds_and_changes_messages(node, client):
             return [result.status for result in blocking.make_ready("mails", delayed)]
 
     assert await asyncio.to_thread(make_all_ready) == ["done"] * 10
+
+
+class QuerySet:
+    """Like Django's query set, it is no iterator, and `for` cannot read it in an event loop."""
+
+    def __init__(self, ids):
+        self.ids = ids
+
+    def __iter__(self):
+        with pytest.raises(RuntimeError, match="no running event loop"):
+            asyncio.get_running_loop()
+        return iter(self.ids)
+
+
+class AsyncQuerySet(QuerySet):
+    async def __aiter__(self):
+        for each in self.ids:
+            yield each
+
+
+async def test_the_blocking_client_reads_any_iterable_in_the_thread_of_its_caller(node, client):
+    ids = QuerySet(await fill(client, 2))
+    await client.lease("mails", lease_seconds=3600)
+
+    def use_ids():
+        with Client(node.url, patience=IMPATIENT) as blocking:
+            assert [job.state for job in blocking.jobs("mails", ids)] == ["delayed", "leased"]
+            blocking.end_leases("mails", ids=ids)
+            assert [result.status for result in blocking.delete_messages("mails", ids)] == ["done"] * 2
+            with pytest.raises(TypeError, match="must be a list"):
+                blocking.delete_messages("mails", "1-0-1")
+
+    await asyncio.to_thread(use_ids)
+
+
+async def test_the_async_client_reads_a_query_set_without_blocking(client):
+    ids = AsyncQuerySet(await fill(client, 2))
+    await client.lease("mails", lease_seconds=3600)
+    await client.end_leases("mails", ids=ids)
+    assert [result.status for result in await client.delete_messages("mails", ids)] == ["done"] * 2
 
 
 async def test_no_ids_are_no_error(client):
