@@ -24,6 +24,7 @@ AGGREGATED_ACTIONS: Final = frozenset(
         "messages edited",
         "messages made ready",
         "messages redriven",
+        "messages rescheduled",
         "messages restored",
         "leases ended",
     }

@@ -144,6 +144,22 @@ QUERY: dict[str, Any] = {
         "maxLength": ID_BYTES_MAX,
         "description": "Only parts of the batch with exactly this name.",
     },
+    "dedup_id": {
+        "type": "string",
+        "minLength": 1,
+        "maxLength": ID_BYTES_MAX,
+        "description": "The dedup id that the job holds. Give either this or `replace_key`.",
+    },
+    "dedup_until": {
+        "enum": ["done", "leased"],
+        "description": "With `dedup_id`: only a job that was enqueued with this value.",
+    },
+    "replace_key": {
+        "type": "string",
+        "minLength": 1,
+        "maxLength": ID_BYTES_MAX,
+        "description": "The replace key that the job holds.",
+    },
     "range": {
         "type": "number",
         "minimum": 60,
@@ -225,6 +241,7 @@ PROBLEMS: Final[dict[str, tuple[str, ...]]] = {
     "GET /v1/queues/{queue}/groups": ("conflict",),
     "GET /v1/queues/{queue}/history": ("conflict",),
     "GET /v1/queues/{queue}/messages/{id}": ("overloaded", "conflict"),
+    "GET /v1/queues/{queue}/jobs/lookup": ("overloaded",),
     "GET /v1/queues/{queue}/redrive": ("unknown-redrive", "conflict"),
     "DELETE /v1/queues/{queue}/redrive": ("unknown-redrive",),
     "POST /v1/transactions": ("transaction-refused", "disk-reserve"),

@@ -42,6 +42,7 @@ _SCOPES: dict[Permission, Required | None] = {
     Permission.ADMIN: "admin",
     Permission.CANCEL_MESSAGE: "consume or cancel",
     Permission.CANCEL_BATCH: "admin or cancel",
+    Permission.RESCHEDULE: "admin or produce",  # the handler checks the second scope
     Permission.ANY: None,
 }
 

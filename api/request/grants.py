@@ -15,8 +15,8 @@ from raftq.replication.replica import NotLeader
 ALL = "*"
 EXPIRED = "This token has expired: use another."
 
-#: What an operation requires: one scope, or either of two scopes.
-Required = Scope | Literal["consume or cancel", "admin or cancel"]
+#: What an operation requires: one scope, or any of several scopes.
+Required = Scope | Literal["consume or cancel", "admin or cancel", "admin or produce", "admin, consume or cancel"]
 #: The scopes that satisfy a requirement, where these are more than the required scope itself. None stands for "any
 #: scope", which lets a token read definitions and counts. `cancel` and `backup` do not permit that.
 _SATISFIED_BY: dict[Required | None, tuple[Scope, ...]] = {
@@ -25,6 +25,8 @@ _SATISFIED_BY: dict[Required | None, tuple[Scope, ...]] = {
     "backup": ("backup", "admin"),
     "consume or cancel": ("consume", "cancel"),
     "admin or cancel": ("admin", "cancel"),
+    "admin or produce": ("admin", "produce"),
+    "admin, consume or cancel": ("admin", "consume", "cancel"),
 }
 
 

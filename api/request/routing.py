@@ -42,6 +42,7 @@ class Permission(Enum):
     ADMIN = "`admin` on the name in the path"
     CANCEL_MESSAGE = "`consume` or `cancel` on the name in the path"
     CANCEL_BATCH = "`admin` or `cancel` on the name in the path"
+    RESCHEDULE = "`admin`, or `produce` together with `cancel` or `consume`, on the name in the path"
     ANY = "any scope on the name in the path"
     LISTED = "any scope on all names that begin with `prefix` (on `*` if there is no prefix), or on the given `queue`"
     HEALTH = "no token; with query parameters, the same scope as a list of queues"

@@ -10,6 +10,7 @@ import json
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from datetime import datetime
 from typing import Any, TypeVar
 
 import msgspec
@@ -211,18 +212,20 @@ def prepare_messages(messages: Sequence[NewMessage]) -> Sequence[NewMessage]:
 
 
 def _eta_to_delay(message: NewMessage, now: float) -> NewMessage:
-    """Replace the message's `eta` with the delay from now until that time, by the local clock.
-
-    Raises ValueError if the delay exceeds DELAY_SECONDS_MAX.
-    """
+    """Replace the message's `eta` with the delay from now until that time. Raises like `delay_until`."""
     eta = getattr(message, "eta", None)
     if eta is None:
         return message
+    return structs.replace(message, eta=None, delay_seconds=delay_until(eta, now))
+
+
+def delay_until(eta: datetime, now: float) -> float:
+    """Return the seconds until `eta`, or 0 if it has passed. Raises ValueError if they exceed DELAY_SECONDS_MAX."""
     # Subtract timestamps: subtracting two datetimes of the same time zone would ignore daylight saving changes.
     delay = max(eta.timestamp() - now, 0.0)
     if delay > DELAY_SECONDS_MAX:
         raise ValueError(f"eta is too far ahead ({eta}): a message can wait for {DELAY_SECONDS_MAX // 86_400} days")
-    return structs.replace(message, eta=None, delay_seconds=delay)
+    return delay
 
 
 def _with_trace(message: M, trace: Mapping[str, str]) -> M:

@@ -1,19 +1,33 @@
-"""The client's methods that follow or cancel jobs, and list batches."""
+"""The client's methods that find, follow, reschedule or cancel jobs, and list batches."""
 
 from __future__ import annotations
 
+import time
 from collections.abc import AsyncIterator, Sequence
+from datetime import datetime
 from functools import partial
+from typing import Unpack
 from urllib.parse import quote
 
 from raftq.client.connection.api_request import ApiRequest
+from raftq.client.connection.request_ids import RequestOptions, request_fields
+from raftq.client.encoding.body_encoding import delay_until
 from raftq.client.errors import OutcomeUnknown, Refused, is_missing
-from raftq.client.models import BatchState, Cancelled, Job, MessageStory, with_checkpoints
-from raftq.client.operations.base import BaseOperations, Consistency, message_path, queue_path
+from raftq.client.models import (
+    BatchState,
+    Cancelled,
+    Job,
+    JobLookup,
+    MessageStory,
+    RescheduledMessage,
+    with_checkpoints,
+)
+from raftq.client.operations.base import BaseOperations, Consistency, message_path, needing_release, queue_path
 from raftq.client.producing.batches import wait_for_completion, wait_for_jobs
 from raftq.client.producing.job_poller import JobPoller
 from raftq.client.producing.watch import Watch
-from raftq.client.validation import check_list, check_message_id
+from raftq.client.validation import check_eta, check_list, check_message_id
+from raftq.requests import DedupUntil
 
 
 class JobOperations(BaseOperations):
@@ -40,6 +54,42 @@ class JobOperations(BaseOperations):
             # The leader is too old to know the `wait` parameter. No waiting was requested, so retry without it.
             job = await self._get(message_path(queue, message_id), Job, "linearizable")
         return with_checkpoints(job)
+
+    async def job_by_key(
+        self,
+        queue: str,
+        *,
+        dedup_id: str | None = None,
+        dedup_until: DedupUntil | None = None,
+        replace_key: str | None = None,
+    ) -> Job | None:
+        """Return the unfinished job that holds a dedup id or a replace key, or None.
+
+        That is the job that an enqueue with this key would meet, in any partition. None does not prove that no such
+        job runs: a job gives up its key when it starts under `dedup_until="leased"`, when the window of a plain dedup
+        id ends, and when a newer job replaces it.
+
+        Args:
+            dedup_id: The job's dedup id. Give either this or `replace_key`.
+            dedup_until: Find only a job that was enqueued with this value. By default, any holder of the id is found.
+            replace_key: The job's replace key.
+
+        Raises:
+            NotFound: The queue does not exist.
+            Refused: The node is older than 0.13.0.
+
+        Example::
+
+            if job := await client.job_by_key("exports", dedup_id="ada"):
+                print(job.id, job.state)
+        """
+        _check_key(dedup_id, dedup_until, replace_key)
+        path = queue_path(queue, "/jobs/lookup")
+        with needing_release("Finding a job by its key", "0.13.0"):
+            found = await self._get(
+                path, JobLookup, dedup_id=dedup_id, dedup_until=dedup_until, replace_key=replace_key
+            )
+        return None if found.job is None else with_checkpoints(found.job)
 
     async def story(self, message_id: str) -> MessageStory:
         """Return the history of a message: its sender, its attempts, when it was dead-lettered or redriven, and its
@@ -84,6 +134,43 @@ class JobOperations(BaseOperations):
         jobs = await wait_for_jobs(self._exchange, queue_path(queue, "/jobs"), ids, wait_seconds)
         return [with_checkpoints(job) for job in jobs]
 
+    async def reschedule_message(
+        self,
+        queue: str,
+        message_id: str,
+        *,
+        delay_seconds: float | None = None,
+        eta: datetime | None = None,
+        **request: Unpack[RequestOptions],
+    ) -> RescheduledMessage:
+        """Move a delayed message to an earlier or later time, atomically.
+
+        It keeps its id, next steps, batch, keys and failures. Its expiry does not move.
+
+        Args:
+            delay_seconds: The new delay, counted from now. 0 makes the message ready.
+            eta: Instead of a delay, the new time: a datetime with a time zone. A time in the past means now.
+
+        Raises:
+            NotFound: The message has finished, or does not exist.
+            Refused: `fields["reason"]` is `ready`, `leased` or `waits_for_signal` for a message in that state,
+                `expires_first` if it would expire by the new time, and `version` if a node is older than 0.13.0.
+
+        Example::
+
+            await client.reschedule_message("reminders", message_id, delay_seconds=3600)
+        """
+        if eta is not None:
+            check_eta(eta, delay_seconds)
+            delay_seconds = delay_until(eta, time.time())
+        if delay_seconds is None:
+            raise ValueError("the new time is missing: pass delay_seconds or eta")
+
+        path = f"{message_path(queue, message_id)}/reschedule"
+        body = {"delay_seconds": delay_seconds, **request_fields(**request)}
+        with needing_release("Rescheduling a message", "0.13.0"):
+            return await self._post(path, body, RescheduledMessage)
+
     async def cancel_message(self, queue: str, message_id: str) -> bool:
         """Cancel a message, so that it is not delivered again.
 
@@ -109,6 +196,20 @@ class JobOperations(BaseOperations):
         A completed batch is listed for a day, or for a longer `result_seconds`.
         """
         return await self._list("/v1/batches", "batches", BatchState, consistency, prefix=prefix)
+
+
+def _check_key(dedup_id: object, dedup_until: object, replace_key: object) -> None:
+    """Raises TypeError or ValueError. A query would turn any value into text, and so find nothing."""
+    if (dedup_id is None) == (replace_key is None):
+        raise ValueError("give either dedup_id or replace_key")
+    if dedup_until is not None and dedup_id is None:
+        raise ValueError("dedup_until needs a dedup_id")
+
+    key = replace_key if dedup_id is None else dedup_id
+    if not isinstance(key, str):
+        raise TypeError(f"a dedup_id or replace_key must be a string, not {repr(key)[:60]}")
+    if not key:
+        raise ValueError("a dedup_id or replace_key must not be empty")
 
 
 def job_poller(queue: str, message_id: str) -> JobPoller:

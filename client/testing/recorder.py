@@ -3,7 +3,7 @@ node.
 
 The recorder replaces the HTTP transport of all clients in the process. So arguments are validated and bodies are
 encoded as they are for a real node. Requests that define queues and the like are accepted, and `simulated_routes.py`
-responds to those that read or cancel jobs and batches. All other requests fail, since there is no cluster.
+responds to those that read or change jobs and batches. All other requests fail, since there is no cluster.
 
 Some invalid requests raise errors. Every other refusal of a node is a warning, so that users' tests keep passing.
 """
@@ -43,12 +43,13 @@ from raftq.client.testing.simulated_worker import SimulatedWorker
 from raftq.client.validation import check_seconds
 from raftq.client.worker.failures.circuit_breaker import CircuitBreakers
 from raftq.client.worker.worker import Worker
-from raftq.requests import ID_BYTES_MAX, PERIOD_SECONDS_MAX, SIGNAL_KEEP_SECONDS
+from raftq.requests import ID_BYTES_MAX, PERIOD_SECONDS_MAX, SIGNAL_KEEP_SECONDS, Delay
 
 _NEW_MESSAGES = re.compile(r"/v1/(queue|topic)s/([^/]+)/messages")
 _QUEUE = re.compile(r"/v1/queues/([^/?]+)(\?.*)?")
 _SUBSCRIPTION = re.compile(r"/v1/topics/([^/]+)/subscriptions/([^/]+)")
 _SIGNALS = re.compile(r"/v1/queues/([^/]+)/signals")
+_RESCHEDULE = re.compile(r"/v1/queues/([^/]+)/messages/([^/]+)/reschedule")
 _PAUSE = re.compile(r"/v1/queues/([^/]+)/(pause|resume)")
 _BATCH = re.compile(r"/v1/batches/([^/?]+)(/close)?")
 
@@ -229,6 +230,9 @@ class Recorder:
             return self._jobs.settings.get(queue, {})
         if method == "POST" and (found := _SIGNALS.fullmatch(path)):
             return {"outcome": self._signal(self._jobs.names.key(namespace, found[1]), body)}
+        if method == "POST" and (found := _RESCHEDULE.fullmatch(path)):
+            delay_seconds = msgspec.convert(body["delay_seconds"], Delay)
+            return self._routes.reschedule(self._jobs.names.key(namespace, found[1]), found[2], delay_seconds)
         if method == "PATCH" and (found := _QUEUE.fullmatch(path)):
             self._routes.store_messages()  # earlier messages get the earlier settings
             return self._jobs.change_queue(self._jobs.names.key(namespace, found[1]), body)

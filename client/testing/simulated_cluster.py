@@ -10,7 +10,7 @@ import math
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Literal, get_args
 
 from msgspec import structs
@@ -36,6 +36,8 @@ class Job:
     due_seconds: float = 0.0
     #: Simulated time at which the message was stored in its queue.
     stored_seconds: float = 0.0
+    #: The length of the first delay, once the job has been rescheduled in its present queue.
+    rescheduled_delay_seconds: float | None = None
     #: For a follow-up message: the attributes that the cluster adds, and the results of the batch that it follows.
     attributes: dict[str, Attribute] = field(default_factory=dict)
     batch_results: list[Any] | None = None
@@ -168,6 +170,8 @@ class SimulatedCluster:
         self.unsimulated.check_message(job.message)
 
     def _delay_seconds(self, job: Job) -> float:
+        if job.rescheduled_delay_seconds is not None:
+            return job.rescheduled_delay_seconds
         if job.message.delay_seconds is None and job.dead_letter is None:
             return self.settings_of(job.message).get("delay_seconds") or 0.0
         return job.message.delay_seconds or 0.0
@@ -181,6 +185,18 @@ class SimulatedCluster:
         if retention_seconds := self.settings_of(message).get("retention_seconds"):
             times.append(self._delay_seconds(job) + retention_seconds)
         return self.wall_ms(job.stored_seconds + min(times)) if times else None
+
+    def reschedule(self, job: Job, delay_seconds: float) -> bool:
+        """Give a delayed job a new delay. Return False instead if a node would expire the job by then."""
+        due_seconds = self.now_seconds + delay_seconds
+        first_delay_seconds = self._delay_seconds(job) if job.deliveries else due_seconds - job.stored_seconds
+        expires_at_ms = self.expires_at_ms(replace(job, rescheduled_delay_seconds=first_delay_seconds))
+        if expires_at_ms is not None and expires_at_ms <= self.wall_ms(due_seconds):
+            return False
+
+        job.due_seconds = due_seconds
+        job.rescheduled_delay_seconds = first_delay_seconds
+        return True
 
     def pending(self, message: RecordedMessage) -> Job | None:
         """Return the job of a message, or None if the message has completed.
@@ -375,6 +391,7 @@ class SimulatedCluster:
 
     def _store(self, job: Job) -> None:
         job.stored_seconds = self.now_seconds
+        job.rescheduled_delay_seconds = None
         job.due_seconds = self.now_seconds + self._delay_seconds(job)
         self.created_queues.add(self.names.queue_of(job.message))
         self._jobs[job.message.id] = job

@@ -117,6 +117,12 @@ class MessageTtls(Feature):
             if count > 0:
                 yield key, record, count
 
+    def expires_ms(self, queue: QueueRecord, message: MessageRange) -> int | None:
+        """Return when the TTL of one message ends, or None if it has none. The present can stand for a past time."""
+        for _, record, _ in self._overlapping_records(queue, message):
+            return self._state.cluster.wall_ms if record.due_ms is None else record.due_ms
+        return None
+
     @override
     def on_ready(self, queue: QueueRecord, message_range: MessageRange) -> bool:
         """Set a timer to discard messages that become ready after their TTL has passed.

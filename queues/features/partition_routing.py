@@ -52,13 +52,19 @@ def split_by_partition(
         for offset, message in enumerate(stored):
             key = _partition_key(part, offset, message)
             used_round_robin = used_round_robin or key is None
-            indexes_by_partition.setdefault((turn if key is None else crc32(key)) % record.count, []).append(offset)
+            partition = turn % record.count if key is None else partition_of(key, record.count)
+            indexes_by_partition.setdefault(partition, []).append(offset)
         for partition, indexes in indexes_by_partition.items():
             partition_slice = found.setdefault(partition, PartitionSlice(partition, [], []))
             partition_slice.parts.append(replace(subset(part, indexes, len(stored)), request_indexes=None))
             partition_slice.request_indexes.extend(before + offset for offset in indexes)
         before += len(stored)
     return [found[partition] for partition in sorted(found)], used_round_robin
+
+
+def partition_of(key: bytes, count: int) -> int:
+    """Return the index of the partition for a group key, replace key or dedup id."""
+    return crc32(key) % count
 
 
 def _partition_key(part: EnqueuePart, offset: int, message: bytes) -> bytes | None:

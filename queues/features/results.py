@@ -581,6 +581,11 @@ class ResultReads(Reads):
         """Return the progress and cancellation state of a live message, or None if nothing is recorded."""
         return self._state.component(Results).find(position)
 
+    def is_unfinished(self, position: MessagePosition) -> bool:
+        """Return whether the message is in its queue, or is known to live on under another id."""
+        outcome = self.outcome(position)
+        return self.is_live(position) if outcome is None else outcome.state == "moved"
+
     def outcome(self, position: MessagePosition) -> MessageOutcome | None:
         """Return the outcome of a message, if its queue retains it.
 

@@ -32,6 +32,7 @@ VALID: dict[str, list[Any]] = {
     "release": [RECEIPTS | {"request_id": "s"}],
     "reject": [RECEIPTS | {"request_id": "j", "reason": "bad é"}],
     "extend": [RECEIPTS | {"lease_seconds": 1, "request_id": "x"}],
+    "reschedule": [{"delay_seconds": 1, "request_id": "d"}],
     "leader": [{"node": None}],
     "{queue}": [QUEUE, MESSAGE],
 }

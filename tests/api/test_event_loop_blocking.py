@@ -35,7 +35,7 @@ from raftq.api.state import incremental_scans
 from raftq.chaos.simulation.checkers import command_encoding
 from raftq.node.archive.archive import Archive
 from raftq.node.archive.store import Budget
-from raftq.queues import commands
+from raftq.queues import commands, message_format
 from raftq.queues.commands import Enqueue, EnqueuePart, Grant, QueueSettings
 from raftq.queues.machine import Machine
 from raftq.queues.message_format import pack, pack_message
@@ -260,6 +260,7 @@ QUERIES = {
     "/v1/queues/{queue}/archive/messages": "limit=500&text=" + TEXT,
     "/v1/messages": "limit=500&text=" + TEXT,
     "/v1/jobs": "limit=500",
+    "/v1/queues/{queue}/jobs/lookup": "dedup_id=d",
     "/v1/queues/{queue}/groups": "limit=500",
     "/v1/queues/{queue}/history": "range=86400",
     "/v1/history": "range=86400",
@@ -279,6 +280,8 @@ def body_of(route: Route, held: Held) -> dict[str, Any]:
             return {"messages": [message] * held.batch}
         case _, "/topics/{topic}/messages":
             return message
+        case _, "/messages/{id}/reschedule":
+            return {"delay_seconds": 60}
         case _, "/messages/{id}/edit":
             return {**message, "reorder": True}
         case _, "/messages/delete" | "/messages/ready" | "/messages/redrive":
@@ -369,6 +372,13 @@ async def _held(node: LocalNode, body: bytes) -> Held:
     return Held(ids[len(ids) // 2 :], receipts, msgspec.Raw(body), 1 if is_large else 20, replica.clock_ms)
 
 
+async def _delay_first(node: LocalNode, held: Held) -> None:
+    """Let the first of the ids be that of a new delayed message."""
+    part = commands.EnqueuePart(0, 60_000, message_format.pack([message_format.pack_message(bytes(held.body))]))
+    [(*position, _)] = node.replica.apply(commands.Enqueue("default/jobs", [part])).reply.messages()
+    held.ids[0] = identifiers.message_id(*position)
+
+
 async def _prepare(node: LocalNode, route: Route, folder: Path) -> Archive | None:
     """Quarantine the queue `jobs`, or purge it into an archive, if the route needs that. Return the archive."""
     replica = node.replica
@@ -396,6 +406,8 @@ def _longest(apart: Apart, tables: Tables, route: Route, body: bytes) -> float:
     node, folder, archive = apart.run(_started(tables)), tempfile.TemporaryDirectory(), None
     try:
         held = apart.run(_held(node, body))
+        if route.pattern.endswith("/reschedule"):
+            apart.run(_delay_first(node, held))
         archive = apart.run(_prepare(node, route, Path(folder.name)))
         given = None if route.request_schema is None else msgspec.json.encode(body_of(route, held))
         headers = {"Content-Type": "application/json"} if given else {}

@@ -26,6 +26,7 @@ COMMANDS = [
     "messages release jobs RECEIPT", "messages reject jobs RECEIPT", "messages extend jobs RECEIPT",
     "messages edit jobs READY edited --yes", "messages cancel jobs READY --yes", "messages delete jobs READY --yes",
     "messages delete paused --group bob --yes", "messages ready jobs DELAYED", "messages redrive dead DEAD",
+    "messages reschedule jobs DELAYED --delay 2h", "messages lookup jobs --dedup-id ada",
     "messages find acked", "messages show jobs ACKED", "leases end jobs --group ada --yes",
     "queues create new", "queues create jobs --lease-seconds 7", "queues set jobs --lease-seconds 7",
     "queues pause jobs", "queues resume paused", "queues redrive dead", "queues purge jobs --yes",

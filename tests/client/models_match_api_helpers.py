@@ -73,6 +73,8 @@ PAIRS: list[tuple[Any, Any, set[str]]] = [
     (models.Reason, failure_reasons.ReasonCount, set()),
     (models.Origins, dead_letter_origins.OriginCounts, set()),
     (models.EditedMessage, shown.EditResponse, set()),
+    (models.RescheduledMessage, shown.RescheduleResponse, set()),
+    (models.JobLookup, shown.JobLookup, set()),
     (models.Reasons, failure_reasons.ReasonList, set()),
     (models.GroupState, group_stats.Group, set()),
     (models.MessageStory, message_history.MessageHistory, set()),

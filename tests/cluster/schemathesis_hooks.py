@@ -43,6 +43,7 @@ BEYOND_SCHEMAS = (
     "cron: ",
     "time_zone: ",
     "dedup_id: leave it out",
+    "give either dedup_id or replace_key",
     "dedup_until: ",  # it needs a dedup_id
     "wait_for: needs delay_seconds",
     "signal_json: ",  # it is JSON text, and needs wait_for

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 from unittest import mock
 
+import pytest
 import tomli_w
 
-from raftq import DeadLetter, Grant, NewMessage, Refused
+from raftq import DeadLetter, Grant, Message, NewMessage, Refused
 from raftq.cli.check.scan import check_workers
 from raftq.client.worker.jobs.isolation import record_lone_attempt
 from raftq.node.local.polling import wait_until
@@ -295,6 +298,39 @@ def watch_and_cancel(scenario: Scenario, queue: str) -> None:
             assert [(job.state, job.reason) for job in watch] == [("dead", "cancelled")]
 
 
+def look_up_and_reschedule(scenario: Scenario, queue: str) -> None:
+    """Move the scenario's long delays away and back. Also add jobs, move them, look them up, and cancel them."""
+    client = scenario.receiver
+    group = scenario.options(0).get("group")
+    for key in {"dedup_id": "moved", "dedup_until": "done"}, {"replace_key": "moved"}:
+        message = NewMessage(body="moved", delay_seconds=NEVER_SECONDS, group=group, **key)
+        [sent] = client.enqueue(scenario.queue, [message]).messages
+        due_ms = client.reschedule_message(scenario.queue, sent.id, delay_seconds=2 * NEVER_SECONDS).due_ms
+        job = client.job_by_key(scenario.queue, **key)
+        assert job is not None, f"no job has {key}"
+        assert (job.id, job.body, job.due_ms) == (sent.id, "moved", due_ms), job
+
+        assert client.cancel_message(scenario.queue, sent.id)
+        assert client.job_by_key(scenario.queue, **key) is None
+
+    if scenario.rows["option"] in ("delay", "eta", "signal") and scenario.rows["handler"] != "Recorder":
+        for delayed in list(client.find(scenario.queue, state="delayed")):
+            if delayed.due_ms / 1000 > time.time() + WAIT_SECONDS:  # a short delay could end between two requests
+                _move_away_and_back(scenario, delayed)
+
+
+def _move_away_and_back(scenario: Scenario, message: Message) -> None:
+    move_to = partial(scenario.receiver.reschedule_message, scenario.queue, message.id)
+    if message.waiting:
+        with pytest.raises(Refused, match="waits for a signal"):
+            move_to(delay_seconds=NEVER_SECONDS)
+        return
+
+    for seconds in 2 * NEVER_SECONDS, NEVER_SECONDS:
+        due_ms = move_to(delay_seconds=seconds).due_ms
+        assert scenario.receiver.job(scenario.queue, message.id).due_ms == due_ms
+
+
 #: The steps come before the event and after it.
 FAILURE = {
     "none": Steps(),
@@ -330,6 +366,7 @@ MEANWHILE = {
     "later producer": Steps(second=send_late),
     "cancelled batch": Steps(second=cancel_batch),
     "cancelled job": Steps(second=watch_and_cancel),
+    "rescheduled job": Steps(second=look_up_and_reschedule),
     "waiting poll": Steps(waiting_poll.start, waiting_poll.finish),
     "waiting consumer": Steps(waiting_poll.start_consumer, waiting_poll.finish_consumer),
     "check": Steps(check, check),

@@ -84,6 +84,7 @@ def test_every_sending_method_has_a_row() -> None:
     tested.add("AsyncClient.enqueue_copies")  # by the rows of EVENT that restore a backup
     tested |= {f"HandlerFunction.{name}" for name in ("watch", "cancel", "acancel")}  # by a row of MEANWHILE
     found -= {"HandlerFunction.signal", "HandlerFunction.asignal"}  # they send no message: see the option `signal`
+    found.remove("raftq messages lookup")  # its --dedup-id sends no message
     assert found == tested, "add a row to SEND in tests/pairs/sending.py"
 
 

@@ -114,6 +114,7 @@ from tests.queues.model.message_option_rules import OptionRules
 from tests.queues.model.pause_rules import PauseRules
 from tests.queues.model.quarantine_rules import QuarantineRules
 from tests.queues.model.replica import Outcome, Replica
+from tests.queues.model.reschedule_rules import RescheduleRules
 from tests.queues.model.retried_deletion_rules import RetriedDeletionRules
 from tests.queues.model.signal_rules import SignalRules
 from tests.queues.model.strategies import (
@@ -155,6 +156,7 @@ class MachineModel(
     PauseRules,
     SignalRules,
     QuarantineRules,
+    RescheduleRules,
     RetriedDeletionRules,
     TimerTurnRules,
     TopicRules,

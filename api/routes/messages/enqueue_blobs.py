@@ -150,12 +150,18 @@ def _ids(messages: Sequence[MessageRequest], name: Literal["dedup_id", "replace_
         if value is not None:
             field = name if len(messages) == 1 else f"messages[{position}].{name}"
             value = identifiers.checked_id(field, value)
-            if name == "dedup_id" and value.startswith(HELD_PREFIX):
-                raise problems.invalid(field, "must not begin with U+FFFF U+FDD0, which raftq uses itself")
+            if name == "dedup_id":
+                check_unreserved(field, value)
             if name == "dedup_id" and message.dedup_until is not None:
                 value = PREFIXES[message.dedup_until] + value
         ids.append(value)
     return ids if any(ids) else None
+
+
+def check_unreserved(field: str, dedup_id: str) -> None:
+    """Raises Problem 422 for a dedup id that would pass for the id of a unique job."""
+    if dedup_id.startswith(HELD_PREFIX):
+        raise problems.invalid(field, "must not begin with U+FFFF U+FDD0, which raftq uses itself")
 
 
 def _delay_ms(delay_seconds: float | None) -> int | None:

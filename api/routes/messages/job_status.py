@@ -106,13 +106,19 @@ def is_live(ctx: RequestContext, position: MessagePosition) -> bool:
 
     This reads no message body, because many waiting requests call it.
     """
-    view = ctx.node.replica.stale()
-    end = view.outcome(position)
-    return end.state == "moved" if end is not None else view.is_live(position)
+    return ctx.node.replica.stale().is_unfinished(position)
 
 
 async def _status(ctx: RequestContext, key: str, position: MessagePosition) -> MessageStatus:
-    """Return the current status of a message, following it to other queues. Raises Problem 404."""
+    """Like `current_status`, but raises Problem 404 for an unknown message."""
+    status = await current_status(ctx, key, position)
+    if status is None:
+        raise problems.unknown_message()
+    return status
+
+
+async def current_status(ctx: RequestContext, key: str, position: MessagePosition) -> MessageStatus | None:
+    """Return the current status of a message, following it to other queues. None if the message is unknown."""
     message_id = identifiers.message_id(*position)
     for _ in range(_SEARCHES_MAX):
         if ctx.node.replica.stale().key_of(position[0]) != key:  # the queue was purged, or deleted and recreated
@@ -128,7 +134,7 @@ async def _status(ctx: RequestContext, key: str, position: MessagePosition) -> M
             return await _completed_status(ctx, message_id, end, moved)
         if moved is not None:
             return await _live_status(ctx, message_id, *moved)
-    raise problems.unknown_message()
+    return None
 
 
 async def _find_moved(ctx: RequestContext, end: MessageOutcome) -> tuple[MessagePosition, PeekedMessage] | None:

@@ -21,6 +21,7 @@ BODIES: dict[str, Any] = {
     f"POST {QUEUE}/messages/{{id}}/cancel": {},
     f"DELETE {QUEUE}/messages/{{id}}": None,
     f"POST {QUEUE}/messages/{{id}}/edit": {"body": 2},
+    f"POST {QUEUE}/messages/{{id}}/reschedule": {"delay_seconds": 5},
     f"POST {QUEUE}/messages/delete": {"ids": ["{id}"]},
     f"POST {QUEUE}/messages/ready": {"ids": ["{id}"]},
     f"POST {QUEUE}/messages/redrive": {"ids": ["{id}"], "to": "other"},
@@ -104,6 +105,9 @@ async def prepare(client: Client, route: str) -> tuple[str, str, Any]:
         await client("PUT", "/v1/topics/jobs")
         await client("PUT", "/v1/topics/jobs/subscriptions/jobs")
         await client("PUT", "/v1/schedules/jobs", BODIES[f"PUT {SCHEDULE}"])
+    if route.endswith("/reschedule"):
+        await client("POST", "/v1/queues/jobs/nack", {"receipts": [leased["receipt"]], "delay_seconds": 60})
+        values["{id}"] = leased["id"]
     if route == f"DELETE {QUEUE}/redrive":
         await client("POST", "/v1/queues/jobs/redrive", {"to": "other"})
     if route.endswith("/move") or "/quarantines/" in route:

@@ -137,6 +137,22 @@ def edit(load: Workload, kind: Any) -> Any:
     return kind(queue, *position, load.pick(queue, load.queue()), *changes, load.request())
 
 
+@generates(c.RescheduleMessage, weight=4)
+def reschedule(load: Workload, kind: Any) -> Any:
+    queue = any_queue(load)
+    if count := load.view.partitions(queue):
+        queue = f"{queue}.{load.random.randrange(count)}"
+    if load.view.queue(queue) is None:
+        return None
+
+    found, _ = load.view.peek(queue, load.pick("delayed", "delayed", "any"), 12)
+    places = [(message.priority, message.number) for message in found] or [(0, 1)]
+    position = load.view.number_of(queue), *load.pick(*places)
+    return kind(
+        load.pick(queue, queue, load.queue()), position, queue, position, load.pick(0, 1, 30, 2_000), load.request()
+    )
+
+
 @generates(c.Expire, weight=14, essential=True)
 def expire(load: Workload, kind: Any) -> Any:
     return kind(1_000 if load.uses("long steps") else load.pick(2, 3))

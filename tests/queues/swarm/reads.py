@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from raftq.queues.features.unique_jobs import PREFIXES
 from raftq.queues.views.trackers.failure_streaks import FailureReads
 from tests.queues.swarm.workload import Workload
 
@@ -14,6 +15,7 @@ def read_all(load: Workload) -> None:
         view.timings(key, view.wall_ms)
         view.lookahead(key).size(0, 30, 1 << 20)
         view.ready(key, [load.group()], whole_groups=True)
+        _look_up_keys(load, key)
         if view.partitions(key) is None:
             _read_queue(load, key)
     for batch in view.batches("default")[0]:
@@ -29,6 +31,14 @@ def read_all(load: Workload) -> None:
         failures.failure_reason(key)
     view.all_active_leases(10)
     view.counters_page("default")
+
+
+def _look_up_keys(load: Workload, key: str) -> None:
+    view = load.view
+    dedup_ids = ["id1", *(f"{prefix}1" for prefix in PREFIXES.values())]
+    holders = [view.dedup_id_holder(key, dedup_id, view.wall_ms) for dedup_id in dedup_ids]
+    for position in filter(None, [*holders, view.replace_key_holder(key, "id1")]):
+        assert view.is_unfinished(position), (key, position)
 
 
 def _read_queue(load: Workload, key: str) -> None:

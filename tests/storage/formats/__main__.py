@@ -219,6 +219,7 @@ class Story:
         await self._paused_groups()
         await self._revoked_attempts()
         await self._backups()
+        await self._rescheduled()
         await self._large()
         await self._do(SkipIds())
         await self._do(RestartRetention())
@@ -291,6 +292,14 @@ class Story:
             original = commands.Original(10**13, (1, 0, 1), 5)
             request = RequestKey(f"repair-{index}", 60 * MINUTE_MS)
             await self._do(commands.EnqueueRepair(name, [part], request, False, [], [origin], source, True, [original]))
+
+    async def _rescheduled(self) -> None:
+        """A delayed message that has another due time than its two neighbours."""
+        name = "default/reminders"
+        sent = await self._do(Enqueue(name, [_part("a", "b", "c", delay_ms=MONTH_MS)]))
+        position = sent.queue_number, 0, 2
+        request = RequestKey("reschedule-1", 60 * MINUTE_MS)
+        await self._do(commands.RescheduleMessage(name, position, name, position, MONTH_MS // 2, request))
 
     async def _retried_deletions(self) -> None:
         """Cached replies that have outlived their queue, topic, subscription and schedule."""

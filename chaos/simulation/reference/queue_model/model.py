@@ -43,6 +43,7 @@ from raftq.chaos.simulation.reference.queue_model.queue_settings import (
 from raftq.chaos.simulation.reference.queue_model.redrives import start_redrive
 from raftq.chaos.simulation.reference.queue_model.refusals import TOO_EARLY, UNKNOWN_QUEUE
 from raftq.chaos.simulation.reference.queue_model.repeated_requests import cache_ids, subject_of
+from raftq.chaos.simulation.reference.queue_model.rescheduling import reschedule_message
 from raftq.chaos.simulation.reference.queue_model.schedules import apply_to_schedule, pause_or_resume_schedule
 from raftq.chaos.simulation.reference.queue_model.signals import copy_signals, delete_signal, send_signal
 from raftq.chaos.simulation.reference.queue_model.tokens import apply_to_token
@@ -325,6 +326,8 @@ class Model(ModelState):
                 return remove_message(self, meta, command, queue)
             case commands.EditMessage():
                 return edit_message(self, meta, command, queue)
+            case commands.RescheduleMessage():
+                return reschedule_message(self, meta, command)
             case commands.ManageMessages():
                 return manage_messages(self, meta, command, queue)
             case Redrive():

@@ -35,7 +35,7 @@ def is_partition(model: ModelState, key: str) -> bool:
 def apply_to_partitioned(model: ModelState, meta: Meta, command: Any, partitioned: Partitioned) -> Reply:
     partitions = [model.queues[key] for key in partitioned.keys]
     match command:
-        case Redrive() | commands.CancelRedrive() | commands.ManageMessages():
+        case Redrive() | commands.CancelRedrive() | commands.ManageMessages() | commands.RescheduleMessage():
             return Refused("partitioned")
         case DefineQueue():
             return _define_partitions(command, partitioned, partitions)

@@ -48,6 +48,8 @@ def subject_of(version: int, command: Any, reply: Any) -> object:
             return command.target
         case commands.EditMessage():
             return command.queue_number, command.priority, command.number
+        case commands.RescheduleMessage():
+            return command.position
         case commands.ManageMessages():
             return command.action, command.target, Counter(zip(command.messages, reply.results, strict=False))
     return None
