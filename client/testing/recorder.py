@@ -13,7 +13,7 @@ from __future__ import annotations
 import json
 import math
 import re
-from collections.abc import Awaitable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from itertools import chain, count, product
 from typing import Any, NamedTuple, NoReturn
 from unittest.mock import patch
@@ -24,6 +24,7 @@ from raftq.client.connection.request_ids import reply_cache_seconds
 from raftq.client.connection.transport import AiohttpTransport, Exchange, Response
 from raftq.client.encoding.body_encoding import THEN_MAX, encode
 from raftq.client.encoding.codec import PayloadCodec
+from raftq.client.encoding.kinds import KIND
 from raftq.client.errors import NODE_TYPES, Refused
 from raftq.client.models import (
     Cluster,
@@ -41,6 +42,7 @@ from raftq.client.testing.simulated_namespaces import Key
 from raftq.client.testing.simulated_routes import SimulatedRoutes
 from raftq.client.testing.simulated_worker import SimulatedWorker
 from raftq.client.validation import check_seconds
+from raftq.client.worker.enqueuing.method_objects import target_of
 from raftq.client.worker.failures.circuit_breaker import CircuitBreakers
 from raftq.client.worker.worker import Worker
 from raftq.requests import ID_BYTES_MAX, PERIOD_SECONDS_MAX, SIGNAL_KEEP_SECONDS, Delay
@@ -104,12 +106,25 @@ class Recorder:
             patch.object(RecordedLease, "find_signal", self._signal_of),
         )
 
-    def enqueued(self, queue: str) -> list[RecordedMessage]:
-        """Return the messages that were enqueued into this queue."""
-        return [message for message in self.messages if message.queue == queue]
+    def enqueued(self, queue: str | Callable[..., Any]) -> list[RecordedMessage]:
+        """Return the messages that were enqueued into the `queue` of this name, or for this handler.
+
+        Raises:
+            TypeError: The argument is neither a name, nor a handler of one queue.
+        """
+        if isinstance(queue, str):
+            return [message for message in self.messages if message.queue == queue]
+
+        target = target_of(queue)
+        if target is None:
+            raise TypeError(f"enqueued() takes the name of a queue, or a handler of one queue, not {queue!r}")
+        kind = target.kind()
+        return [each for each in self.enqueued(target.queue) if kind is None or each.attributes.get(KIND, kind) == kind]
 
     def published(self, topic: str) -> list[RecordedMessage]:
         """Return the messages that were published to this topic."""
+        if not isinstance(topic, str):
+            raise TypeError(f"published() takes the name of a topic, not {topic!r}")
         return [message for message in self.messages if message.topic == topic]
 
     def record(self, queue: str, message: NewMessage, namespace: str | None = None) -> None:

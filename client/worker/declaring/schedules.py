@@ -25,7 +25,7 @@ from raftq.client.models import NextMessage
 from raftq.client.settings import Schedule, ScheduleState
 from raftq.client.validation import queue_name
 from raftq.client.worker.enqueuing.enqueue_target import EnqueueTarget
-from raftq.client.worker.enqueuing.method_objects import HandlerMethod
+from raftq.client.worker.enqueuing.method_objects import target_of
 from raftq.client.worker.enqueuing.worker_client import WorkerClient
 from raftq.client.worker.failures import queue_setup
 from raftq.client.worker.handler_function import ScheduledFunction
@@ -85,9 +85,8 @@ class DeclaredSchedules:
         return declare
 
     def _target_of(self, function: Any) -> EnqueueTarget:
-        method = getattr(function, "message", None)
-        if isinstance(method, HandlerMethod) and method.args[0].recipient is self._worker_client:
-            target: EnqueueTarget = method.args[0]
+        target = target_of(function)
+        if target is not None and target.recipient is self._worker_client:
             return target
         raise TypeError(
             f"{name_of(function)} is no handler of one queue of this worker: write @worker.schedule directly above "

@@ -100,6 +100,12 @@ class _Proxy(partial[Any]):
         return hash(self.func)
 
 
+def target_of(function: object) -> EnqueueTarget | None:
+    """Return where a decorated function sends its messages, or None if it is no handler of exactly one queue."""
+    method = getattr(function, "message", None)
+    return method.args[0] if isinstance(method, HandlerMethod) else None
+
+
 def add_attribute(function: Callable[..., Any], name: str, value: object) -> None:
     """Set the attribute, unless the callable's class has a read-only property of that name."""
     with suppress(AttributeError):
