@@ -26,6 +26,7 @@ from raftq.api.diagnosis import (
     recovery_rules,
     signal_store_rules,
     token_rules,
+    unfit_rules,
 )
 from raftq.api.diagnosis.cause_types import Finding
 from raftq.api.diagnosis.consumer_activity import QUEUES_PER_REQUEST, UNKNOWN_ACTIVITY, query_consumer_activity
@@ -322,7 +323,13 @@ class CauseFinder:
             return findings
 
         findings = await self._scanner.map_in_steps(queues, evaluate, RECORDS_PER_STEP)
+        findings += await self._scanner.map_in_steps([queue for queue in queues if queue.delayed], self._find_unfit, 1)
         return findings + await self._find_waits(queues, detailed=detailed)
+
+    def _find_unfit(self, queues: Sequence[QueueDiagnostics]) -> list[Finding]:
+        view = self._node.replica.stale()
+        now_ms = self._node.replica.wall_ms()
+        return [found for queue in queues if (found := unfit_rules.find(view, queue.key, now_ms))]
 
     async def _find_waits(self, queues: Sequence[QueueDiagnostics], *, detailed: bool) -> list[Finding]:
         def find(chunk: Sequence[QueueDiagnostics]) -> list[Finding]:

@@ -3,6 +3,8 @@
 Without checkpoints, that value is the reported progress itself. With them, it is
 `{"raftq_checkpoints": {name: result}, "progress": reported}`. Nodes do not know this format, and each write replaces
 the whole value. A call whose result was not saved has the marker `{"raftq_no_result": true}` instead.
+
+The record of a job that waits for another release of its program also has the key `raftq_unfit`.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from raftq.client.encoding import body_encoding
 from raftq.client.encoding.codec import CodecFailure
 from raftq.client.errors import OutcomeUnknown, RaftqError, Refused, Unavailable
 from raftq.client.models import CHECKPOINTS_KEY, split_progress
-from raftq.requests import PROGRESS_BYTES_MAX
+from raftq.requests import PROGRESS_BYTES_MAX, UNFIT_KEY, UnfitWait
 
 _MARKER = {"raftq_no_result": True}
 NO_RESULT = msgspec.msgpack.encode(_MARKER)
@@ -42,6 +44,8 @@ class ProgressRecord:
         self._leases = leases
         self._checkpoints, reported = split_progress(stored)
         self._reported = deepcopy(reported)  # the handler may change its `delivery.progress`
+        #: The value that an earlier delivery has passed to `save_unfit_wait`. Any other write removes it.
+        self.unfit_wait = None if reported is stored else stored.get(UNFIT_KEY)
         #: The names in `_checkpoints` that no confirmed write has contained.
         self._unconfirmed: set[str] = set()
         #: The names whose calls are running. Each write leaves room for their markers.
@@ -101,6 +105,16 @@ class ProgressRecord:
         self._checkpoints = checkpoints
         self._unconfirmed.add(name)
         await self._confirm(delivery, name)
+
+    async def save_unfit_wait(self, delivery: Holder, wait: UnfitWait) -> None:
+        """Store since when the job waits for another release. Raises ValueError if there is no room, and RaftqError."""
+        record = {CHECKPOINTS_KEY: self._checkpoints, "progress": self._reported, UNFIT_KEY: wait}
+        encoded = msgspec.msgpack.decode(self._leases.coding.encode_checkpoints(record, PROGRESS_BYTES_MAX))
+
+        # Nodes cannot read what a codec has encoded, and clients read nothing else.
+        data = body_encoding.encode_limited(encoded | {UNFIT_KEY: wait}, PROGRESS_BYTES_MAX)
+        async with self._lock:
+            await self._leases.extend([delivery], data)
 
     async def flush(self, delivery: Holder) -> None:
         """Try once to write the unconfirmed results, before the message returns to a queue.

@@ -9,7 +9,6 @@ without a handler for a marked kind is probably older than the producer, and lea
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping, Sequence
 from types import UnionType
 from typing import Annotated, Any, Protocol, TypeVar, Union, get_args, get_origin
@@ -21,11 +20,6 @@ from raftq.client.encoding.body_encoding import ATTRIBUTES_BYTES_MAX, ATTRIBUTES
 from raftq.client.encoding.kinds import KIND, MARK
 from raftq.client.models import Attribute
 from raftq.client.worker.delivery import Rejected
-
-#: A message whose `kind` attribute matches no handler is released with this delay, so that a newer worker can take it.
-#: After UNKNOWN_SECONDS_MAX, each further delivery counts as a failure.
-UNKNOWN_DELAY_SECONDS = 10.0
-UNKNOWN_SECONDS_MAX = 3600.0
 
 
 class UnknownKind(Rejected):
@@ -97,17 +91,6 @@ def select_handler(queue: str, handlers: Sequence[H], delivery: Delivery) -> H:
         return found[0]
     known = ", ".join(candidate.kind or "messages without a kind" for candidate in handlers)
     raise (UnknownKind if is_marked else Rejected)(f"{queue} has handlers for {known}, and the message {why}")
-
-
-def may_wait(delivery: Delivery) -> bool:
-    """Return whether a message for which this worker has no handler may keep waiting for a newer worker.
-
-    The wait ends when two measures have both reached UNKNOWN_SECONDS_MAX: the message's age, and its number of releases
-    times the delay of each. The age alone is not enough, since the message may have been delayed or queued behind many
-    others. The releases alone are not enough, since old nodes ignore the delay of a release.
-    """
-    released_seconds = (delivery.deliveries - delivery.failures - 1) * UNKNOWN_DELAY_SECONDS
-    return min(released_seconds, time.time() - delivery.enqueued_at_ms / 1000) < UNKNOWN_SECONDS_MAX
 
 
 def with_kind(attributes: Mapping[str, Attribute] | None, kind: str | None, queue: str) -> dict[str, Attribute]:

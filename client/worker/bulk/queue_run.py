@@ -192,8 +192,6 @@ class BulkQueueRun:
         try:
             kind_routing.select_handler(self._queue, [handler], delivery)
             handler.parameters.body(delivery)
-        except kind_routing.UnknownKind:
-            message.settle(partial(self._services.handle, delivery, _do_nothing))
         except Exception as error:  # Rejected, or an error of the program's own validators
             message.settle(partial(handler.settler.fail, delivery, error, self._context))
         else:

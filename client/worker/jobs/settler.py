@@ -24,10 +24,11 @@ from raftq.client.errors import (
     failure_text,
     is_foreign,
 )
-from raftq.client.log import Log
+from raftq.client.log import Log, RateLimitedLog
+from raftq.client.worker.arguments.kind_routing import UnknownKind
 from raftq.client.worker.arguments.parameters import check_intact
 from raftq.client.worker.delivery import HandlerDelivery, Rejected
-from raftq.client.worker.failures import queue_setup
+from raftq.client.worker.failures import queue_setup, unfit_jobs
 from raftq.client.worker.failures.circuit_breaker import release
 from raftq.client.worker.failures.decision import DeliveryOutcome, Retries, decide
 from raftq.client.worker.failures.failure_log import label
@@ -71,6 +72,7 @@ class Settler:
     def __init__(self, handler: SettlingHandler) -> None:
         self._handler = handler
         self._has_warned = False
+        self._unfit_log = RateLimitedLog(_log)
         #: A failure without a reason would look like a crash.
         self._default_nack_reason = f"nacked by {handler.name}"
 
@@ -118,12 +120,27 @@ class Settler:
         if delivery.settling:
             context.failures.log(delivery, error, is_retried=False)
             return "settled"
+        if isinstance(error, UnknownKind):
+            return await self._leave_to_another_release(delivery, error, context)
         if isinstance(error, BatchCancelled) and delivery.batch is not None:
             with suppress(RaftqError):  # the cancellation may not have reached this part yet
                 if (await context.client.batch(delivery.batch).wait(0)).is_cancelled:
                     await context.client.cancel_message(delivery.queue, delivery.id)
             await delivery.extend()  # raises LeaseLost if this part was cancelled too, which is not a failure
         return await self._retry_or_reject(delivery, failure_text(error), context, error, retries)
+
+    async def _leave_to_another_release(
+        self, delivery: Delivery, error: UnknownKind, context: HandlerContext
+    ) -> DeliveryOutcome:
+        delay_seconds = await unfit_jobs.next_delay_seconds(delivery)
+        if delay_seconds is None:
+            retries, _ = await self._handler.options(delivery, context)
+            # No handler has raised this error, so `retry_on` does not apply.
+            return await self.fail(delivery, LookupError(str(error)), context, retries._replace(rule=None))
+
+        self._unfit_log.warning(f"{error}: it is left to newer workers, and fails after an hour")
+        await release(delivery, delay_seconds)
+        return "released"
 
     async def give_up(self, delivery: Delivery, reason: str, context: HandlerContext) -> DeliveryOutcome:
         """End a message without a job, as if its handler had raised `Rejected`."""

@@ -150,7 +150,6 @@ class WorkerRun:
         #: The process pool adds a slot for each process that is ready.
         self._process_limit = ConcurrencyLimit(0)
         self._loop = asyncio.get_running_loop()
-        self._unknown_kinds = RateLimitedLog(_log)
         self._consumers: set[Consumer] = set()
         self._tasks: set[asyncio.Task[None]] = set()
         #: (queue, group keys) -> names of the queue settings that the handlers need, such as `dead_letter_queue`, and
@@ -518,17 +517,8 @@ class WorkerRun:
         context = self._context_of(binding)
         try:
             handler = kind_routing.select_handler(binding.queue, binding.handlers, delivery)
-        except kind_routing.UnknownKind as error:
-            if not kind_routing.may_wait(delivery):
-                first = binding.handlers[0]
-                retries, _ = await first.options(delivery, context)
-                # No handler has raised this error, so `retry_on` does not apply.
-                return await first.settler.fail(delivery, LookupError(str(error)), context, retries._replace(rule=None))
-            self._unknown_kinds.warning(f"{error}: it is left to newer workers, and fails after an hour")
-            await on_work_done()
-            await delivery.release(delay_seconds=kind_routing.UNKNOWN_DELAY_SECONDS)
-            return "released"
         except Rejected as error:
+            await on_work_done()
             return await binding.handlers[0].settler.fail(delivery, error, context)
         if not delivery.failures:
             return await JobAttempt(handler, delivery, context, on_work_done).run()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from dataclasses import dataclass
 from typing import Annotated, Any
 from unittest.mock import Mock
@@ -15,6 +14,7 @@ from pydantic import BaseModel
 from raftq import AsyncClient, Delivery, Worker
 from raftq.client.models import NewMessage
 from raftq.client.worker.arguments import kind_routing as kinds_module
+from raftq.client.worker.failures import unfit_jobs
 from raftq.queues.commands import ReleaseLater
 from raftq.testing import Recorder
 from tests.client.fake_nodes import Node
@@ -262,7 +262,8 @@ async def test_an_old_worker_leaves_a_new_kind_to_newer_ones(node: Node, client:
 
 
 async def test_a_kind_that_stays_unknown_fails(client: AsyncClient, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(kinds_module, "UNKNOWN_SECONDS_MAX", -float("inf"))
+    monkeypatch.setattr(unfit_jobs, "WAIT_SECONDS", 0)
+    monkeypatch.setattr(unfit_jobs, "RELEASES_MIN", 0)
     worker, *_ = worker_of(client, [], retries=1, backoff_seconds=0)
     await client.queue(QUEUE).enqueue({}, attributes={"kind": "Chargeback", **MARKED})
     await worker.run(until_empty=True)
@@ -270,15 +271,6 @@ async def test_a_kind_that_stays_unknown_fails(client: AsyncClient, monkeypatch:
     assert await rejections(client) == [
         "rejected: LookupError: payments has handlers for Charge, Refund, and the message has the kind Chargeback"
     ]
-
-
-@pytest.mark.parametrize(
-    ("age_seconds", "releases", "waits"),
-    [(86_400, 0, True), (86_400, 359, True), (60, 9_000, True), (3_700, 360, False)],
-)
-def test_an_unknown_kind_waits_until_it_was_released_for_an_hour(age_seconds: int, releases: int, waits: bool) -> None:
-    delivery = Mock(enqueued_at_ms=(time.time() - age_seconds) * 1000, deliveries=releases + 3, failures=2)
-    assert kinds_module.may_wait(delivery) == waits
 
 
 async def test_handlers_of_dead_letters_and_of_whole_deliveries_take_every_kind(client: AsyncClient) -> None:

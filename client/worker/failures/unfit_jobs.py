@@ -1,0 +1,68 @@
+"""Lets a job that does not fit this release of the program wait for a worker of another release, for an hour.
+
+A released message keeps its position. So the delay doubles, or a few such jobs would use up all leases of the queue.
+
+Neither a message's age nor its deliveries tell how long it has waited: it may have been delayed for days, and workers
+up to 0.12.0 release it every 10 seconds. So the start of the wait is stored with the job's progress, where
+`raftq why` reads it too.
+"""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+
+import msgspec
+from msgspec import structs
+
+from raftq.client.consuming.delivery import Delivery
+from raftq.client.encoding.codec import CodecFailure
+from raftq.client.encoding.kinds import KIND
+from raftq.client.errors import RaftqError
+from raftq.requests import UnfitWait
+
+DELAY_SECONDS_MIN = 10.0
+DELAY_SECONDS_MAX = 600.0
+WAIT_SECONDS = 3600.0
+#: The delays of this many releases add up to WAIT_SECONDS. So neither a paused queue nor a wrong clock ends the wait.
+RELEASES_MIN = 11
+
+
+async def next_delay_seconds(delivery: Delivery) -> float | None:
+    """Return the delay with which to release the message, or None if the wait is over, and the delivery must fail."""
+    now_ms = int(time.time() * 1000)
+    wait = _current_wait(delivery, now_ms)
+    releases = delivery.deliveries - wait.first_delivery
+    is_over = releases >= RELEASES_MIN and now_ms - wait.since_ms >= WAIT_SECONDS * 1000
+
+    failures = wait.failures + is_over  # this worker's own failure must not begin a new wait
+    is_stored = await _store(delivery, structs.replace(wait, failures=failures, last_delivery=delivery.deliveries))
+    if not is_stored and not releases:
+        is_over = _waited_seconds_min(delivery, now_ms) >= WAIT_SECONDS
+
+    return None if is_over else min(DELAY_SECONDS_MIN * 2.0 ** min(releases, 64), DELAY_SECONDS_MAX)
+
+
+def _current_wait(delivery: Delivery, now_ms: int) -> UnfitWait:
+    with suppress(msgspec.ValidationError):
+        wait = msgspec.convert(delivery._progress_record().unfit_wait, UnfitWait)
+        if wait.id == delivery.id and wait.failures == delivery.failures and wait.last_delivery < delivery.deliveries:
+            return wait
+
+    kind = str(delivery.attributes.get(KIND))
+    return UnfitWait(kind, delivery.id, delivery.failures, now_ms, delivery.deliveries, delivery.deliveries)
+
+
+async def _store(delivery: Delivery, wait: UnfitWait) -> bool:
+    """Return False if that has failed, as when checkpoints leave no room or a disk is full."""
+    try:
+        await delivery._progress_record().save_unfit_wait(delivery, wait)
+    except (RaftqError, CodecFailure, ValueError):
+        return False
+    return True
+
+
+def _waited_seconds_min(delivery: Delivery, now_ms: int) -> float:
+    """Estimate a wait whose start cannot be stored. The age counts too, since old nodes ignore a release's delay."""
+    releases = delivery.deliveries - delivery.failures - 1
+    return min(releases * DELAY_SECONDS_MIN, (now_ms - delivery.enqueued_at_ms) / 1000)
