@@ -57,3 +57,18 @@ def is_cancelled(context, blocks):
 def sets_metadata(context):
     context.metadata["rows"] = 3
     context.save_metadata()
+
+
+@task
+@task_options(retry_on=lambda error: isinstance(error.__cause__, ConnectionError))
+def raises_with_a_cause(is_temporary):
+    raise LookupError from (ConnectionError() if is_temporary else KeyError())
+
+
+@task
+@task_options(retry_on=ConnectionError, timeout_seconds=0.1)
+def converts_its_timeout():
+    try:
+        released.wait()
+    except TimeoutError:
+        raise LookupError from None

@@ -82,6 +82,26 @@ def test_a_failed_task_finishes_once_with_its_times_and_workers(run, finished, t
     assert "unknown" not in result.worker_ids
 
 
+@pytest.mark.parametrize(("is_temporary", "attempts"), [(True, 2), (False, 1)])
+def test_retry_on_decides_when_a_task_finishes(run, finished, is_temporary, attempts):
+    result = tasks.raises_with_a_cause.enqueue(is_temporary)
+    run("default")
+    check_failed(result, finished, LookupError, attempts)
+
+
+@pytest.mark.long
+def test_retry_on_judges_the_original_exception_in_a_process_and_spares_a_timeout(client, monkeypatch):
+    monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "tests.django.settings")
+    worker = TaskWorker()
+    monkeypatch.setitem(vars(raftq.django), "worker", worker)
+    worker.processes = 1
+    results = [*map(tasks.raises_with_a_cause.enqueue, [True, False]), tasks.converts_its_timeout.enqueue()]
+    asyncio.run(worker.run(until_empty=True, queues=["default"]))
+    for result in results:
+        result.refresh()
+    assert [result.attempts for result in results] == [2, 1, 2]
+
+
 def test_a_successful_retry_keeps_the_start_of_the_first_attempt(run):
     result = fail.enqueue(1)
     run("default")

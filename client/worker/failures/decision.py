@@ -11,6 +11,7 @@ from typing import Any, Literal, NamedTuple, Protocol, TypeAlias
 
 from raftq.client.errors import is_rejection
 from raftq.client.pauses import asks_for_group_pause, requested_pause_seconds
+from raftq.client.worker.processes.messages import Verdict
 
 #: Maximum retry delay for a handler with `backoff_seconds`.
 BACKOFF_SECONDS_MAX = 3600.0
@@ -54,6 +55,12 @@ class Retries(NamedTuple):
         if self.rule is None or attempt._has_timed_out:
             return is_rejection(error)
         return self.rule.rejects(error)
+
+    def judge(self, error: BaseException, attempt: FailedAttempt) -> Verdict | None:
+        """Apply the program's own rules to the original exception, in a handler process."""
+        if self.rule is None:
+            return None
+        return Verdict(self.rejects(error, attempt))
 
     def are_used_up(self, failures: int) -> bool:
         """Return whether the attempt that follows this many failures is the last."""

@@ -12,7 +12,7 @@ from raftq.client.log import Log, RateLimitedLog
 from raftq.client.pauses import PauseQueue
 from raftq.client.worker.arguments.parameters import signature_of
 from raftq.client.worker.failures.decision import RetryOn, Unfinished
-from raftq.client.worker.processes.messages import JobCrashed
+from raftq.client.worker.processes.messages import JobCrashed, Verdict
 from raftq.client.worker.processes.pickling import UnknownErrorClass
 
 #: These say nothing about the message, so `retry_on` does not apply to them.
@@ -34,14 +34,17 @@ class RetryRule:
             _check_predicate(retry_on)
             self._is_retried = retry_on
 
-    def rejects(self, error: BaseException) -> bool:
+    def rejects(self, error: BaseException, verdict_of_group: Verdict | None = None) -> bool:
         """Return whether the exception ends its job at once. If in doubt, the job is retried."""
+        verdict = Verdict.of(error) or verdict_of_group
         if isinstance(error, BaseExceptionGroup):
-            return all(map(self.rejects, error.exceptions))
+            return all(self.rejects(member, verdict) for member in error.exceptions)
         if is_rejection(error):
             return True
         if isinstance(error, _EXEMPT) or not isinstance(error, Exception):
             return False
+        if verdict is not None:
+            return verdict.is_rejected
 
         try:
             return not self._is_retried(error)

@@ -28,6 +28,7 @@ from raftq.client.worker.failures.decision import Retries
 from raftq.client.worker.failures.settings_cache import SettingsCache
 from raftq.client.worker.jobs.handler_context import HandlerContext
 from raftq.client.worker.options import HandlerOptions
+from raftq.client.worker.processes.messages import JobResult
 from raftq.client.worker.threads import thread_timeouts
 from raftq.client.worker.threads.thread_pool import (
     Outcome,
@@ -115,6 +116,12 @@ class Handler:
     def call(self, delivery: HandlerDelivery) -> Any:
         """Call the function directly, in the current thread. Used in handler processes."""
         return self._function(*self._arguments(delivery))
+
+    def failure_result(self, delivery: HandlerDelivery, error: BaseException) -> JobResult:
+        """Return how a handler process reports this exception to the worker."""
+        from raftq.client.worker.processes.remote_errors import RemoteError  # few workers use processes
+
+        return JobResult(failure=RemoteError.of(error), verdict=self.retries.judge(error, delivery))
 
     def _arguments(self, delivery: HandlerDelivery) -> list[Any]:
         if not self.parameters.takes_delivery:

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 
 #: Identifies a handler: its queue, and the group keys that it consumes.
 HandlerKey = tuple[str, tuple[str, ...]]
+_VERDICT = "_raftq_verdict"
 
 
 class Job(NamedTuple):
@@ -68,6 +69,24 @@ class ForwardedLogRecord(NamedTuple):
     handled_by: str | None
 
 
+class Verdict(NamedTuple):
+    """What the handler's retry policy says of an exception, in the process that has raised it.
+
+    The worker gets only a copy of the exception, which may lack the class, the cause or some attributes.
+    """
+
+    is_rejected: bool
+
+    def attach_to(self, copy: BaseException) -> None:
+        vars(copy)[_VERDICT] = id(copy), self
+
+    @staticmethod
+    def of(error: BaseException) -> Verdict | None:
+        """Return the verdict on this very exception, and not on one whose attributes a middleware has copied."""
+        owner, verdict = vars(error).get(_VERDICT, (None, None))
+        return verdict if owner == id(error) else None
+
+
 class JobResult(NamedTuple):
     """Sent to the worker when the handler has finished: its pickled return value, or its exception.
 
@@ -76,6 +95,15 @@ class JobResult(NamedTuple):
 
     value: bytes = b""
     failure: RemoteError | None = None
+    verdict: Verdict | None = None
+
+    def error(self) -> BaseException:
+        """Return the copy of the job's exception, with its verdict."""
+        assert self.failure is not None
+        copy = self.failure.error()
+        if self.verdict is not None:
+            self.verdict.attach_to(copy)
+        return copy
 
 
 class JobCrashed(Exception):

@@ -24,7 +24,7 @@ from raftq.client.errors import NotFound
 from raftq.client.log import Log
 from raftq.client.models import EnqueuedMessage
 from raftq.client.sync import Client
-from raftq.client.validation import check_circuit_breaker
+from raftq.client.worker.options import HandlerOptions
 from raftq.django.jobs import Job, new_result, result_from_message, update_result
 from raftq.django.options import RaftqTask
 from raftq.django.tasks_api import (
@@ -60,6 +60,7 @@ class Options(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     #: Arguments of `Worker.handler`. With these defaults, a failing task is retried for about 12 minutes.
     retries: int = 10
     backoff_seconds: float | None = None
+    retry_on: Any = None
     timeout_seconds: float | None = None
     circuit_breaker_seconds: float | None = None
     #: How long a result can be read after the task has finished. None: results are not stored.
@@ -71,7 +72,13 @@ class Options(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     relay_databases: list[str] = []
 
     def __post_init__(self) -> None:
-        check_circuit_breaker(self.circuit_breaker_seconds)
+        HandlerOptions.from_arguments(
+            {"retry_on": self.retry_on, "circuit_breaker_seconds": self.circuit_breaker_seconds}
+        )
+
+    def handler_options(self) -> HandlerOptions:
+        """Return the options of the tasks that have none of their own. Raises TypeError or ValueError."""
+        return HandlerOptions.from_arguments(msgspec.structs.asdict(self))
 
     def access(self) -> dict[str, Any]:
         """Return the keyword arguments for `Client`: these options, with defaults from the environment."""

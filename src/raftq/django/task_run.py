@@ -8,11 +8,10 @@ from typing import Any
 from django.utils import timezone
 
 from raftq.client.consuming.delivery import Delivery
-from raftq.client.errors import is_rejection
 from raftq.client.log import Log
 from raftq.client.worker.delivery import Rejected
 from raftq.client.worker.failures.circuit_breaker import LastAttemptFailed
-from raftq.client.worker.failures.decision import Retries, decide
+from raftq.client.worker.failures.decision import decide
 from raftq.client.worker.threads.thread_pool import Outcome
 from raftq.django.attempts import Attempts
 from raftq.django.backend import RaftqBackend
@@ -71,10 +70,10 @@ def run_task_once(backend: RaftqBackend, queue: str, delivery: Delivery, job: Jo
                 f"the task did its work, but its return value is not JSON of up to 64 KiB: {invalid}"
             ) from invalid
     except Exception as error:
-        retries = Retries(get_task_options(result.task).get("retries", backend.settings.retries))
+        retries = backend.settings.handler_options()._replace(**get_task_options(task)).retry_policy()
         if decide(error, delivery, retries, is_outage=delivery.circuit_breaker_open).action != "dead letter":
             raise
-        rejected = (Rejected if is_rejection(error) else LastAttemptFailed)(failure_reason(error))
+        rejected = (Rejected if retries.rejects(error, delivery) else LastAttemptFailed)(failure_reason(error))
         if _is_first(Outcome(error=rejected)):
             _finish(backend, result, status=TaskResultStatus.FAILED, errors=[task_error(error)])
         raise rejected from error

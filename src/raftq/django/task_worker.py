@@ -16,6 +16,7 @@ from raftq.client.client import AsyncClient
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.log import Log
 from raftq.client.sync import Client
+from raftq.client.validation import queue_name
 from raftq.client.worker.declaring.bindings import QueueBinding
 from raftq.client.worker.processes.messages import HandlerKey
 from raftq.client.worker.processes.worker_import import ChildProgram
@@ -38,8 +39,6 @@ class TaskWorker(Worker):
 
     aliases: names of the backends in TASKS to serve; by default, all raftq backends.
     """
-
-    _handler_type = TaskHandler
 
     def __init__(self, *aliases: str) -> None:
         super().__init__()
@@ -170,16 +169,8 @@ class TaskWorker(Worker):
                 return run_task_once(own, queue, delivery, job)
 
             vars(run_task)["backend"] = backend  # for TaskHandler
-            options = backend.settings
-            self.handler(
-                queue,
-                retries=options.retries,
-                backoff_seconds=options.backoff_seconds,
-                timeout_seconds=options.timeout_seconds,
-                circuit_breaker_seconds=options.circuit_breaker_seconds,
-                dead_letter_queue=f"{queue}.dead",
-                result_seconds=options.result_seconds,
-            )(run_task)
+            options = backend.settings.handler_options()._replace(dead_letter_queue=queue_name(f"{queue}.dead"))
+            self._decorator(TaskHandler, queue, options)(run_task)
 
 
 def _backends(aliases: Sequence[str]) -> list[RaftqBackend]:

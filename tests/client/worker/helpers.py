@@ -62,3 +62,21 @@ async def at_work(worker: Worker) -> AsyncIterator[asyncio.Task[None]]:
 
 async def enqueued(client: AsyncClient, *bodies: Any) -> None:
     await client.enqueue(QUEUE, [NewMessage(body=body) for body in bodies])
+
+
+#: A value for each handler option, which differs from its default.
+OPTION_VALUES = {
+    "retries": 3,
+    "backoff_seconds": 7.0,
+    "retry_on": OSError,
+    "circuit_breaker_seconds": 60.0,
+    "dead_letter_queue": "elsewhere",
+    "timeout_seconds": 9.0,
+    "result_seconds": 600.0,
+    "process": True,
+    "kind": "other",
+    "concurrency": 2,
+    "prefetch": 4,
+    "lease_seconds": 11.0,
+    "groups": ["ada"],
+}

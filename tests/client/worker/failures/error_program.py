@@ -89,6 +89,8 @@ def fail_in_group(message, *make_errors):
 
 
 TASKS = "unhandled errors in a TaskGroup"
+#: If this environment variable is set, the handler has `retry_on`.
+RETRY_ON_VARIABLE = "TEST_RETRY_ON"
 #: Name -> a function that raises, the class that catches its exception, and the reason of the dead letter.
 ERRORS = {
     "plain": (lambda: fail(lambda: ConnectionError("no route")), ConnectionError, "ConnectionError: no route"),
@@ -125,7 +127,8 @@ def job(body, settle):
         return settle(action)
 
 
-def build(handler, client=None, retry_on=None):
+def build(handler, client=None):
+    retry_on = (ConnectionError, StatusError) if RETRY_ON_VARIABLE in os.environ else None
     worker = Worker(client, retries=1, dead_letter_queue="dead")
     worker.place = WorkerLocation(__name__, "worker")
 

@@ -10,7 +10,7 @@ from raftq.client.encoding.codec import CodecFailure
 from raftq.client.worker.processes.messages import JobCrashed
 from raftq.testing import Recorder
 from tests.client.fake_nodes import IMPATIENT, FaultyTransport
-from tests.client.worker.failures import error_program
+from tests.client.worker.failures import error_program, verdict_program
 from tests.client.worker.failures.error_program import ERRORS, QUEUE, ApiError
 from tests.client.worker.helpers import enqueued
 from tests.client.worker.memory_worker import drain, with_memory_node
@@ -34,7 +34,8 @@ async def dead_letters(client):
 @HANDLERS
 async def test_only_listed_exceptions_are_retried_in_each_kind_of_handler(client, handler, monkeypatch):
     monkeypatch.setenv(error_program.VARIABLE, handler)
-    worker = error_program.build(handler, client, retry_on=(ConnectionError, error_program.StatusError))
+    monkeypatch.setenv(error_program.RETRY_ON_VARIABLE, "1")
+    worker = error_program.build(handler, client)
     await enqueued(client, ["last attempt"], *([name, "raise"] for name in ERRORS))
     await drain(worker)
 
@@ -46,6 +47,22 @@ async def test_only_listed_exceptions_are_retried_in_each_kind_of_handler(client
         name: f"rejected: {reason}" for name, (_, _, reason) in ERRORS.items()
     }
     assert all(letter.traceback.endswith(error_program.traceback_end(name)) for name, letter in letters.items())
+
+
+@pytest.mark.long
+async def test_retry_on_judges_the_original_exception_of_a_process_unless_a_middleware_replaces_it(client, monkeypatch):
+    everywhere = {"throttled": 1, "caused": 1, "grouped": 1, "unlisted": 0}
+    retries = {"single": everywhere | {"translated": 1, "copied": 0}, "bulk": everywhere, "slow": {"timed out": 1}}
+    for queue, names in retries.items():
+        for name in names:
+            await client.queue(queue).enqueue(name)
+    monkeypatch.setattr(verdict_program.worker, "urls", client)
+    await drain(verdict_program.worker)
+
+    found = {queue: {} for queue in retries}
+    for letter in await dead_letters(client):
+        found[letter.dead_letter.queue][letter.body] = letter.dead_letter.failures
+    assert found == retries
 
 
 async def count_attempts(client, error, **options):

@@ -41,6 +41,12 @@ HANDLER_OPTIONS = {
     "wait_seconds": ("wait", [0.5, 2.0]),
     "result_seconds": ("results", [86_400.0]),
 }
+#: Option -> why it has no row.
+OTHER_HANDLER_OPTIONS = {
+    "process": "the feature `processes` sets it",
+    "kind": "the feature `tasks` sets it",
+    "groups": "not simulated: the checks assume that each worker may lease each message",
+}
 QUEUE_SETTINGS = {
     "dead_letter_queue": (None, ["dead"]),
     "max_leased": ("max-leased", range(1, 9)),
