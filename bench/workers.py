@@ -22,9 +22,11 @@ from raftq.bench.system_stats import medians
 from raftq.bench.thresholds import at_least
 from raftq.common.free_ports import free_port
 
+TASKS: Final = "raftq, 5 threads, a task with three arguments"
 #: Worker configuration -> options of the handler, and whether the handler is async.
 RAFTQ: Final[Mapping[str, tuple[str, bool]]] = {
     "raftq, 5 threads (the default)": ("", False),
+    TASKS: ("", False),
     "raftq, 50 threads": ("concurrency=50", False),
     "raftq, 2 processes": ("process=True, concurrency=2", False),
     "raftq, asyncio, 50 at a time": ("concurrency=50", True),
@@ -43,6 +45,14 @@ worker = Worker("{url}", processes=2 if {processes} else None)
 
 @worker.handler("{queue}", {options})
 {kind} job(number: int) -> None: ...
+"""
+_TASK_PROGRAM = """
+from raftq import Worker
+
+worker = Worker("{url}", task_queue="{queue}")
+
+@worker.task(name="job")
+def job(number: int, language: str, *, is_urgent: bool = False) -> None: ...
 """
 _CELERY_PROGRAM = """
 import sys
@@ -129,6 +139,7 @@ def build_result(results: Mapping[str, Sequence[WorkerResult]], jobs: int) -> Be
     thresholds = [
         at_least(f"{threads}, lowest round", min(ratios(threads, DRAMATIQ)), 2.0, "of Dramatiq's rate"),
         at_least(processes, system_stats.median(ratios(processes, CELERY)), 3.0, "of Celery's rate"),
+        at_least(TASKS, system_stats.median(ratios(TASKS, threads)), 0.9, "of the handler's rate"),
         at_least(CELERY_ON_RAFTQ, system_stats.median(ratios(CELERY_ON_RAFTQ, CELERY_8)), 0.8, "of its rate on Redis"),
     ]
     return BenchmarkResult([Table(head, rows), text], thresholds)
@@ -173,7 +184,8 @@ def _raftq(nodes: Cluster, name: str, round_index: int, jobs: int) -> WorkerResu
     options, is_async = RAFTQ[name]
     queue = f"jobs-{list(RAFTQ).index(name)}-{round_index}"
     leader = nodes.leader()
-    program = _RAFTQ_PROGRAM.format(
+    template = _TASK_PROGRAM if name == TASKS else _RAFTQ_PROGRAM
+    program = template.format(
         url=leader.api_url,
         processes="process" in options,
         queue=queue,
@@ -182,10 +194,17 @@ def _raftq(nodes: Cluster, name: str, round_index: int, jobs: int) -> WorkerResu
     )
     (nodes.folder / "raftq_jobs.py").write_text(program)
     for first in range(0, jobs, 1000):
-        messages = [{"body": number} for number in range(first, min(first + 1000, jobs))]
+        messages = [_message(name, queue, number) for number in range(first, min(first + 1000, jobs))]
         nodes.request("POST", f"/v1/queues/{queue}/messages", {"messages": messages})
     command = [cluster.find_command("raftq"), "worker", "raftq_jobs:worker"]
     return _measure_worker(command, nodes.folder, lambda: _unfinished(nodes, leader, queue), jobs)
+
+
+def _message(name: str, queue: str, number: int) -> dict[str, object]:
+    if name != TASKS:
+        return {"body": number}
+    arguments = {"number": number, "language": "en", "is_urgent": True}
+    return {"body": arguments, "attributes": {"kind": "job", "raftq_kind_for": queue}}
 
 
 def _unfinished(nodes: Cluster, leader: cluster.Node, queue: str) -> int:

@@ -50,10 +50,13 @@ from raftq.client.sync import Client, SyncBatch, SyncDelivery, SyncQueue
 from raftq.client.transactions import Ack, Enqueue, Nack, Reject, Release
 from raftq.client.worker.bulk.result import BulkResult
 from raftq.client.worker.checkpoints import acheckpoint, acheckpoint_call, checkpoint, checkpoint_call
-from raftq.client.worker.delivery import Rejected
+from raftq.client.worker.delivery import Rejected, current_async_delivery, current_delivery
+from raftq.client.worker.failures.retry_later import RetryLater
 from raftq.client.worker.handler_function import HandlerFunction
 from raftq.client.worker.lifespan import Lifespan
 from raftq.client.worker.log_fields import LogFields
+from raftq.client.worker.task_function import TaskCaller, TaskFunction
+from raftq.client.worker.task_job import TaskJob
 from raftq.client.worker.worker import Worker
 
 __all__ = [
@@ -106,12 +109,16 @@ __all__ = [
     "Reject",
     "Rejected",
     "Release",
+    "RetryLater",
     "Schedule",
     "Settled",
     "Stats",
     "SyncBatch",
     "SyncDelivery",
     "SyncQueue",
+    "TaskCaller",
+    "TaskFunction",
+    "TaskJob",
     "Unauthorized",
     "Unavailable",
     "Worker",
@@ -119,4 +126,6 @@ __all__ = [
     "acheckpoint_call",
     "checkpoint",
     "checkpoint_call",
+    "current_async_delivery",
+    "current_delivery",
 ]

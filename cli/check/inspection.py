@@ -8,20 +8,21 @@ from collections.abc import Collection, Mapping, Sequence
 from types import NoneType, UnionType
 from typing import Any, Protocol, Union, cast, get_args, get_origin, runtime_checkable
 
-from raftq.cli.check.error_texts import describe, safe_name
-from raftq.cli.check.ignored_fields import declared_names, ignored_fields
 from raftq.cli.check.report import Problem, Verdict
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.encoding.kinds import KIND
 from raftq.client.errors import one_line
 from raftq.client.models import Message
 from raftq.client.worker.arguments import wait_for_warnings
+from raftq.client.worker.arguments.error_texts import describe, safe_name
+from raftq.client.worker.arguments.ignored_fields import declared_names, ignored_fields
 from raftq.client.worker.arguments.kind_routing import select_handler
 from raftq.client.worker.arguments.parameters import interpretations, is_deterministic, may_pass_elsewhere
 from raftq.client.worker.bulk.handler import BulkHandler
 from raftq.client.worker.declaring.bindings import QueueBinding
 from raftq.client.worker.delivery import HandlerDelivery, Rejected
 from raftq.client.worker.jobs.handler import Handler
+from raftq.client.worker.tasks.handler import TaskHandler
 from raftq.client.worker.worker import Worker
 
 _CONTAINERS = (dict, Mapping, list, Sequence, tuple)
@@ -123,6 +124,8 @@ class Inspector:
     def _body_problems(
         self, binding: QueueBinding, handler: Handler, message: Message, delivery: HandlerDelivery
     ) -> list[Problem]:
+        if isinstance(handler, TaskHandler):
+            return _call_problems(handler, message)
         try:
             arguments = handler.parameters.arguments(delivery)
         except Exception as error:
@@ -152,6 +155,14 @@ class Inspector:
             unless = ", unless its validator decides differently in the worker"
         text = f"`{handler.name}` would reject the body{unless}: {reason}"
         return Problem("warning" if unless else "error", text, str(error) if cause else one_line(error), rejects=True)
+
+
+def _call_problems(task: TaskHandler, message: Message) -> list[Problem]:
+    try:
+        task.decode(message.body, message.attributes)
+    except Rejected as misfit:
+        return [Problem("error", str(misfit), one_line(misfit.__cause__ or misfit), rejects=True)]
+    return []
 
 
 def _is_untyped(kind: Any) -> bool:
@@ -186,6 +197,7 @@ def _is_certain(detail: Mapping[str, Any]) -> bool:
 
 def _routing_text(handlers: Sequence[Handler], message: Message) -> str:
     if (kind := message.attributes.get(KIND)) is not None:
-        return f"no handler has the kind `{safe_name(kind)}`"
+        missing = "no task has the name" if handlers[0].is_task else "no handler has the kind"
+        return f"{missing} `{safe_name(kind)}`"
     fitting = " and ".join(f"`{handler.name}`" for handler in handlers if handler.fits(message.body))
     return f"the message has no kind, and its body fits {fitting or 'no handler'}"

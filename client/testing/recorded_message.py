@@ -16,10 +16,12 @@ from raftq.client.encoding.body_encoding import encode
 from raftq.client.encoding.codec import PayloadCodec
 from raftq.client.encoding.recipients import check_namespaces, named_namespaces
 from raftq.client.models import Attribute, LeasedMessage, Transacted
+from raftq.client.testing.simulated_checkpoints import call_as_job
 from raftq.client.transactions import to_api_operation
 from raftq.client.worker.arguments.parameters import BULK_MARK, Parameters
 from raftq.client.worker.bulk.signature import BulkParameters
 from raftq.client.worker.delivery import HandlerDelivery, WorkerLoop
+from raftq.client.worker.task_function import TaskFunction
 from raftq.requests import MessageFields, When
 
 T = TypeVar("T")
@@ -59,7 +61,7 @@ class RecordedMessage(MessageFields, kw_only=True, forbid_unknown_fields=True):
         async handler, await the result. The handler's errors propagate. A bulk handler gets a list of one.
 
         Args:
-            handler: The function to call.
+            handler: The handler or the task to call.
             progress: The progress that an earlier attempt reported.
             results: The results of the parts of the batch that the message follows.
             signal: The value of the signal for which the message has waited. By default, it is the value that the
@@ -74,6 +76,9 @@ class RecordedMessage(MessageFields, kw_only=True, forbid_unknown_fields=True):
         delivery = self.delivery(
             RecordedLease(results, self.namespace), attributes=self.attributes | ended, progress=progress, signal=signal
         )
+        if isinstance(handler, TaskFunction):
+            return cast("T", call_as_job(handler._definition.handlers[handler.queue].call, delivery))
+
         parameters = BulkParameters if getattr(handler, BULK_MARK, False) is True else Parameters
         return handler(*parameters(handler, sys._getframe(1).f_locals).arguments(delivery))
 

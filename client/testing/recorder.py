@@ -14,6 +14,7 @@ import json
 import math
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from itertools import chain, count, product
 from typing import Any, NamedTuple, NoReturn
 from unittest.mock import patch
@@ -36,14 +37,18 @@ from raftq.client.models import (
     PublishedMessage,
     Transacted,
 )
+from raftq.client.testing.eager_runs import eager_patches
+from raftq.client.testing.recorded_call import RecordedCall, call_of
 from raftq.client.testing.recorded_message import NEEDS_A_NODE, RecordedLease, RecordedMessage
 from raftq.client.testing.simulated_cluster import SimulatedCluster
 from raftq.client.testing.simulated_namespaces import Key
 from raftq.client.testing.simulated_routes import SimulatedRoutes
 from raftq.client.testing.simulated_worker import SimulatedWorker
 from raftq.client.validation import check_seconds
+from raftq.client.worker.delivery import CompletedAwaitable
 from raftq.client.worker.enqueuing.method_objects import target_of
 from raftq.client.worker.failures.circuit_breaker import CircuitBreakers
+from raftq.client.worker.task_function import TaskFunction
 from raftq.client.worker.worker import Worker
 from raftq.requests import ID_BYTES_MAX, PERIOD_SECONDS_MAX, SIGNAL_KEEP_SECONDS, Delay
 
@@ -69,6 +74,12 @@ class _CachedResponse(NamedTuple):
 class Recorder:
     """Records new messages instead of sending them. The `raftq_recorder` fixture keeps one active during a test.
 
+    Recorders may nest: only the innermost records.
+
+    Args:
+        run: After each `enqueue` of a task or a handler, run this worker's jobs that are due, as `work` does. The error
+            of a job propagates from that `enqueue`. Retries and delayed jobs wait for a call of `work`.
+
     Example::
 
         with Recorder() as recorder:
@@ -79,8 +90,11 @@ class Recorder:
 
     running: Recorder | None = None
 
-    def __init__(self) -> None:
+    def __init__(self, *, run: Worker | None = None) -> None:
         from raftq.node.dry_run import DryRun  # slow to import, and users of `Server` do not need it
+
+        if run is not None and not isinstance(run, Worker):
+            raise TypeError(f"run takes the Worker whose jobs run, not {run!r}")
 
         #: All recorded messages, in the order in which they were sent.
         self.messages: list[RecordedMessage] = []
@@ -104,20 +118,36 @@ class Recorder:
             patch.object(RecordedLease, "record_transaction", self.transacted),
             patch.object(RecordedLease, "refuse", self._jobs.unsimulated.refuse),
             patch.object(RecordedLease, "find_signal", self._signal_of),
+            patch.object(Recorder, "running", self),
+            *eager_patches(None if run is None else partial(self._work_eagerly, run)),
         )
 
+    def calls(self, task: TaskFunction[..., Any]) -> list[RecordedCall]:
+        """Return the calls that were enqueued for this `task`, with their arguments, queue and options.
+
+        Example::
+
+            assert [call.arguments for call in recorder.calls(welcome)] == [{"user": 7}]
+        """
+        if not isinstance(task, TaskFunction):
+            raise TypeError(f"calls() takes a task, not {task!r}: for a handler or a queue, call enqueued()")
+        return [call_of(task, message) for message in self.enqueued(task)]
+
     def enqueued(self, queue: str | Callable[..., Any]) -> list[RecordedMessage]:
-        """Return the messages that were enqueued into the `queue` of this name, or for this handler.
+        """Return the messages that were enqueued into the `queue` of this name, or for this task or handler.
 
         Raises:
-            TypeError: The argument is neither a name, nor a handler of one queue.
+            TypeError: The argument is neither a name, nor a task, nor a handler of one queue.
         """
         if isinstance(queue, str):
             return [message for message in self.messages if message.queue == queue]
+        if isinstance(queue, TaskFunction):
+            queues = queue._definition.handlers
+            return [each for each in self.messages if each.queue in queues and each.attributes.get(KIND) == queue.name]
 
         target = target_of(queue)
         if target is None:
-            raise TypeError(f"enqueued() takes the name of a queue, or a handler of one queue, not {queue!r}")
+            raise TypeError(f"enqueued() takes the name of a queue, a task, or a handler of one queue, not {queue!r}")
         kind = target.kind()
         return [each for each in self.enqueued(target.queue) if kind is None or each.attributes.get(KIND, kind) == kind]
 
@@ -164,14 +194,21 @@ class Recorder:
         )
         return simulated.run(seconds)
 
+    def _work_eagerly(self, worker: Worker) -> Awaitable[None]:
+        if self._jobs.running_workers:  # the running worker finds the new message after its current job
+            return CompletedAwaitable()
+
+        simulated = SimulatedWorker(
+            worker, self._jobs, self.messages, self._breakers, follow_failures=False, interrupt=False, retry=False
+        )
+        return simulated.run(0.0)
+
     def __enter__(self) -> Recorder:
         for patcher in self._patches:
             patcher.start()
-        Recorder.running = self
         return self
 
     def __exit__(self, *_: object) -> None:
-        Recorder.running = None
         for patcher in self._patches:
             patcher.stop()
 

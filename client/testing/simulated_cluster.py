@@ -97,6 +97,8 @@ class SimulatedCluster:
         self.created_queues: set[Key] = set()
         self.topics = SimulatedTopics(new_id)
         self.unsimulated = Unsimulated()
+        #: The number of `SimulatedWorker`s that are running jobs.
+        self.running_workers = 0
         #: (queue, group key) -> id of the message of this group that was leased last.
         self._last_leased: dict[tuple[Key, str | None], str] = {}
         self.pauses = SimulatedPauses(self.settings)

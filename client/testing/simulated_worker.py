@@ -124,6 +124,7 @@ class SimulatedWorker:
         *,
         follow_failures: bool,
         interrupt: bool,
+        retry: bool = True,
     ) -> None:
         self._worker = worker
         self._jobs = jobs
@@ -132,6 +133,8 @@ class SimulatedWorker:
         self._namespace = worker._client.namespace
         self._breakers = breakers
         self._follow_failures = follow_failures
+        #: If False, messages that have failed are left alone.
+        self._retry = retry
         self._lease_type = _InterruptingLease if interrupt else _Lease
         #: Message id -> number of handler runs that led to this message, each caused by the previous one, during the
         #: current `Recorder.work` call. Used to detect endless loops.
@@ -148,7 +151,7 @@ class SimulatedWorker:
         """
         self._set_up()
         until_seconds = math.inf if seconds is None else self._jobs.now_seconds + seconds
-        steps = self._within_lifespans(self._worker._lifespans.runners, self._steps(until_seconds))
+        steps = self._all_steps(until_seconds)
         with _outside_of_the_loop() as has_loop:
             step = next(steps, None)
         if has_loop and step is not None:
@@ -170,12 +173,24 @@ class SimulatedWorker:
             settings = self._jobs.settings.get(self._jobs.names.key(self._namespace, queue)) if groups else None
             if settings is not None and not settings.get("max_leased_per_group"):
                 self._jobs.unsimulated.refuse(f"a lease of groups from {queue}", "it has no max_leased_per_group")
+            retries = queue_setup.most_retries(cast("list[Handler]", handlers))
             for handler in cast("list[Handler]", handlers):
                 if handler.work.timeout_seconds:
                     warn(["timeout_seconds"], f"the handler {handler.name}")
                 if (dead := handler.dead_letter_queue) is not None:
-                    self._wanted.setdefault(queue, queue_setup.dead_letter_settings(dead, handler.retries.maximum))
+                    self._wanted.setdefault(queue, queue_setup.dead_letter_settings(dead, retries))
                     self._jobs.created_queues |= {self._jobs.names.key(self._namespace, name) for name in (queue, dead)}
+
+    def _all_steps(self, until_seconds: float) -> Steps:
+        self._jobs.running_workers += 1
+        try:
+            yield from self._within_lifespans(self._worker._lifespans.runners, self._steps(until_seconds))
+        finally:
+            self._jobs.running_workers -= 1
+
+    def _pending(self, message: RecordedMessage) -> Job | None:
+        job = self._jobs.pending(message)
+        return job if job is not None and (self._retry or not job.failures) else None
 
     def _within_lifespans(self, runners: Sequence[LifespanRunner], steps: Steps) -> Steps:
         if not runners:
@@ -213,7 +228,7 @@ class SimulatedWorker:
             # The groups with a limit in which this pass has left a ready message behind. No later one may overtake it.
             blocked = set[_Group]()
             for index, message in jobs.topics.with_copies(self._messages):  # handlers append to this list
-                job = jobs.pending(message)
+                job = self._pending(message)
                 handlers = self._handlers_of(message)
                 if job is None or not handlers or jobs.group_of(message) in blocked:
                     continue
@@ -302,7 +317,7 @@ class SimulatedWorker:
         size = min(size, self._jobs.settings_of(first).get("max_leased") or size)
         taken = Counter[_Group]()
         for _, message in self._jobs.topics.with_copies(self._messages, start):
-            job = self._jobs.pending(message) if handler in self._handlers_of(message) else None
+            job = self._pending(message) if handler in self._handlers_of(message) else None
             group = self._jobs.group_of(message)
             has_room = group not in blocked and taken[group] < self._jobs.group_limit(message)
             if job is not None and has_room and self._jobs.leasable_seconds(job) <= self._jobs.now_seconds:

@@ -4,7 +4,7 @@ Start with `worker.py` (`Worker` and its decorators) and `options.py`. Each fold
 
 - `running/` consumes the queues.
 - `declaring/` holds what the decorators have registered.
-- `bulk/` has the handlers that take a list of messages.
+- `bulk/` has the handlers that take a list of messages, and `tasks/` those that take the arguments of a call.
 - `enqueuing/` gives a decorated function its `enqueue`, and `jobs/` runs one job up to its settlement.
 - `failures/` decides on failed jobs.
 - `processes/` runs synchronous handlers in child processes.

@@ -27,6 +27,7 @@ MENU = {
         "docs/getting-started/proof",
     ),
     "Writing jobs": (
+        "docs/writing-jobs/tasks",
         "docs/writing-jobs/workers",
         "docs/writing-jobs/bodies",
         "docs/writing-jobs/client",
@@ -92,6 +93,7 @@ MENU = {
         "docs/reference/words",
         "docs/reference/python-api",
         "docs/reference/python-rules",
+        "docs/reference/task-rules",
         "docs/reference/celery-transport",
         "docs/reference/api",
         "docs/reference/api-queues",

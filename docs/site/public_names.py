@@ -6,7 +6,7 @@ import inspect
 import re
 import typing
 from collections.abc import Iterator
-from functools import cache
+from functools import cache, partial
 from types import SimpleNamespace
 from typing import Any
 
@@ -56,17 +56,26 @@ def members(owner: Any) -> dict[str, Any]:
         return {}
     found: dict[str, Any] = {}
     for base in (owner,) if issubclass(owner, Exception) else (owner, *reversed(owner.__mro__[1:])):
-        if base.__module__.startswith("raftq.") and base.__name__ != "Model":
+        if base.__module__.startswith("raftq.") and base.__name__ != "Model" and not _has_own_entry(base, owner):
             documented = re.findall(r"#:.*\n +self\.(\w+)\b[^,=]*=", inspect.getsource(base)) if _is_plain(base) else []
             for name in (*inspect.get_annotations(base), *documented, *vars(base)):
                 if not name.startswith("_") and name not in INTERNAL.get(owner.__name__, ()):
-                    found.setdefault(name, last_overload(base, name) or vars(base).get(name))
+                    found.setdefault(name, last_overload(base, name) or _member(base, name))
     return found
+
+
+def _member(owner: type, name: str) -> Any:
+    member = vars(owner).get(name)
+    return member.func if isinstance(member, partial) else member  # see `guarded_method`
 
 
 def _is_plain(owner: type) -> bool:
     """Return whether the attributes that the constructor sets and comments on are part of the public API."""
     return issubclass(owner, Exception) or owner.__name__ == "Recorder"
+
+
+def _has_own_entry(base: type, owner: type) -> bool:
+    return base is not owner and base.__name__ == "TaskCaller"
 
 
 def last_overload(owner: type, name: str) -> Any:

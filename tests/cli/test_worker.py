@@ -390,7 +390,7 @@ async def test_a_failure_is_one_line_of_json(raftq: Raftq, program: Path, node: 
     lines = [msgspec.json.decode(line) for line in said.splitlines()]
     [failure] = [line for line in lines if line["level"] == "error"]
     assert code == 0
-    assert failure["event"].endswith("of broken, delivery 1 failed: LookupError: no such thing")
+    assert "of broken, delivery 1 failed: LookupError: no such thing (" in failure["event"]
     assert (failure["queue"], failure["delivery"]) == ("broken", 1)
     assert "LookupError" in failure["exception"]
 

@@ -49,6 +49,7 @@ PROGRAM_PAGES = (
     "docs/writing-jobs/retries.md",
     "docs/writing-jobs/schedules.md",
     "docs/writing-jobs/signals.md",
+    "docs/writing-jobs/tasks.md",
     "docs/writing-jobs/testing.md",
     "docs/writing-jobs/topics.md",
     "docs/writing-jobs/worker-monitoring.md",

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.cluster
 
 PROGRAMS = [program for page in PROGRAM_PAGES for program in programs_of(page)]
 #: Heading of a program that is a test file -> the number of its tests.
-TEST_FILES = {"Test without a cluster": 4, "Test with a real node": 2}
+TEST_FILES = {"Test tasks": 2, "Test without a cluster": 4, "Test with a real node": 2}
 
 
 def run(folder: Path, *arguments: str | Path) -> subprocess.CompletedProcess[str]:

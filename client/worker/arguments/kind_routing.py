@@ -23,13 +23,15 @@ from raftq.client.worker.delivery import Rejected
 
 
 class UnknownKind(Rejected):
-    """This worker has no handler for the message's `kind` attribute, but a newer worker may have one.
+    """The message does not fit this worker, but may fit a worker of another release.
 
-    Raised only if raftq itself set that attribute, when the message was enqueued through a handler function.
+    Raised for an unknown task, and for a message that raftq has built for another kind or signature.
     """
 
 
 class KindHandler(Protocol):
+    #: True for a task. A queue has either tasks or other handlers.
+    is_task: bool
     #: The value of the message attribute `kind` that routes messages to this handler. None: the handler has no such
     #: value, and must be the only handler of its queue.
     kind: str | None
@@ -74,6 +76,9 @@ def select_handler(queue: str, handlers: Sequence[H], delivery: Delivery) -> H:
     Raises Rejected if no handler or several handlers match, or its subclass UnknownKind if a newer worker may have one.
     """
     kind = delivery.attributes.get(KIND)
+    if handlers[0].is_task:
+        return _select_task(queue, handlers, kind)
+
     is_marked = kind is not None and delivery.attributes.get(MARK) == queue
     if len(handlers) == 1:
         [only] = handlers
@@ -91,6 +96,19 @@ def select_handler(queue: str, handlers: Sequence[H], delivery: Delivery) -> H:
         return found[0]
     known = ", ".join(candidate.kind or "messages without a kind" for candidate in handlers)
     raise (UnknownKind if is_marked else Rejected)(f"{queue} has handlers for {known}, and the message {why}")
+
+
+def _select_task(queue: str, tasks: Sequence[H], name: Attribute | None) -> H:
+    for task in tasks:
+        if task.kind == name:
+            return task
+
+    if name is None:  # `{}` would fit any function without parameters
+        raise Rejected(f"{queue} has tasks, and the message has no attribute `{KIND}` with the name of one")
+    raise UnknownKind(
+        f"this worker has no task {name} in {queue}. Check that it imports that module, and that no other application "
+        "uses this queue (see task_queue of Worker)"
+    )
 
 
 def with_kind(attributes: Mapping[str, Attribute] | None, kind: str | None, queue: str) -> dict[str, Attribute]:

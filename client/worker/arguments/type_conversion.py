@@ -70,6 +70,28 @@ def reader_with_paths(kind: Any) -> Callable[[Any], Any]:
     return functools.partial(msgspec.convert, type=kind, str_keys=True, dec_hook=lambda path, text: path(text))
 
 
+def task_reader(kind: Any) -> Callable[[Any], Any]:
+    """Like `reader_with_paths`, but only the type decides whether pydantic converts it.
+
+    The caller of a task must convert as its worker does, even if only one of them has imported pydantic.
+    """
+    import msgspec.inspect
+
+    if pydantic_types.has_rules(kind):
+        return reader(kind)
+
+    for custom in _custom_types(msgspec.inspect.type_info(kind), set()):
+        is_path = isinstance(custom, type) and issubclass(custom, PurePath)
+        if not is_path and not _accepts_body(custom):
+            raise TypeError(f"JSON cannot be converted into {getattr(custom, '__name__', custom)}")
+    return functools.partial(msgspec.convert, type=kind, str_keys=True, dec_hook=_decode_path)
+
+
+def _decode_path(kind: type, value: Any) -> Any:
+    """msgspec refuses a returned value that is no instance of `kind`."""
+    return kind(value) if issubclass(kind, PurePath) and isinstance(value, str) else value
+
+
 def _with_pydantic_rules(kind: Any, convert: Callable[[Any], Any]) -> Callable[[Any], Any]:
     """Return msgspec's converter `convert`, or pydantic's if the type contains rules that msgspec would skip."""
     if not imported("pydantic") or not pydantic_types.has_rules(kind):

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
 from raftq.client.client import AsyncClient
 from raftq.client.consuming.leases import WorkSpec
 from raftq.client.worker.jobs.handler import Handler
+
+_OF_CONSUMERS = ("concurrency", "prefetch", "lease_seconds")
 
 
 class QueueBinding(NamedTuple):
@@ -37,6 +40,81 @@ class QueueBinding(NamedTuple):
     @property
     def key(self) -> tuple[str, tuple[str, ...]]:
         return self.queue, tuple(self.options["groups"] or ())
+
+
+def add_handler(bindings: list[QueueBinding], queue: str, handler: Handler) -> QueueBinding:
+    """Register a handler for a queue, next to any handlers that the queue has for other values of the `kind` attribute.
+
+    Raises ValueError if the same messages already have a handler. In a notebook, running the same cell again replaces
+    the handler instead.
+    """
+    options = handler.declared_options
+    new = QueueBinding(queue, [handler], options.concurrency, options.consumer_arguments())
+    groups = options.groups
+
+    for index, binding in enumerate(bindings):
+        others = binding.options["groups"]
+        if binding.queue != queue or (groups and others and set(groups).isdisjoint(others)):
+            continue
+
+        remaining = [other for other in binding.handlers if groups != others or not handler.replaces(other)]
+        if remaining:
+            refuse_mixing(queue, handler, remaining)
+            check = _check_tasks_share if handler.is_task else _check_handlers_share
+            check(queue, handler, remaining)
+
+        # Update the list in place: a running worker reads it, and so calls the new function. New options apply from
+        # the worker's next run.
+        binding.handlers[:] = [*remaining, handler]
+        bindings[index] = new._replace(handlers=binding.handlers)
+        return bindings[index]
+
+    bindings.append(new)
+    return new
+
+
+def refuse_mixing(queue: str, handler: Handler, others: Iterable[Handler]) -> None:
+    for other in others:
+        if other.is_task != handler.is_task:
+            raise ValueError(
+                f"{other.name} and {handler.name} both use {queue}, but tasks and handlers would take each other's "
+                "messages: give one of them another queue"
+            )
+
+
+def _check_tasks_share(queue: str, task: Handler, others: Sequence[Handler]) -> None:
+    if any(other.kind == task.kind for other in others):
+        raise ValueError(f"{queue} already has a task {task.name}: rename one function, or pass name=")
+
+    for option in (*_OF_CONSUMERS, "process", "dead_letter_queue"):
+        if getattr(task.declared_options, option) != getattr(others[0].declared_options, option):
+            raise ValueError(
+                f"{others[0].name} and {task.name} share the queue {queue}: give them the same {option}, or "
+                "different queues"
+            )
+
+
+def _check_handlers_share(queue: str, handler: Handler, others: Sequence[Handler]) -> None:
+    names = ", ".join(other.name for other in others)
+    if any(each.takes_lists for each in (handler, *others)):
+        raise ValueError(
+            f"{queue} already has the handler {names}, and a bulk handler cannot share its messages: give "
+            f"{handler.name} another queue"
+        )
+
+    own = handler.declared_options
+    earlier = others[0].declared_options
+    kinds = {other.kind for other in others}
+    if own.groups != earlier.groups or None in {*kinds, handler.kind} or handler.kind in kinds:
+        raise ValueError(
+            f"{queue} already has the handler {names}, which would share the messages. Give {handler.name} "
+            "another queue, or a dataclass or a `kind` of its own, or subscribe both queues to a topic"
+        )
+    if any(getattr(own, option) != getattr(earlier, option) for option in _OF_CONSUMERS):
+        raise ValueError(
+            f"{names} and {handler.name} share the messages of {queue}: give them the same concurrency, "
+            "prefetch and lease_seconds"
+        )
 
 
 class Limits(NamedTuple):

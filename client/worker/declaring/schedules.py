@@ -24,11 +24,11 @@ from raftq.client.log import Log, RateLimitedLog
 from raftq.client.models import NextMessage
 from raftq.client.settings import Schedule, ScheduleState
 from raftq.client.validation import queue_name
-from raftq.client.worker.enqueuing.enqueue_target import EnqueueTarget
 from raftq.client.worker.enqueuing.method_objects import target_of
 from raftq.client.worker.enqueuing.worker_client import WorkerClient
 from raftq.client.worker.failures import queue_setup
 from raftq.client.worker.handler_function import ScheduledFunction
+from raftq.client.worker.task_function import TaskFunction
 from raftq.client.worker.threads.thread_pool import name_of
 from raftq.common import cron_syntax
 from raftq.requests import SCHEDULE_FILE_ATTRIBUTE, DedupUntil, GenericSchedule
@@ -45,7 +45,7 @@ S = TypeVar("S", bound=ScheduledFunction)
 
 class _Declaration(NamedTuple):
     function: Any
-    target: EnqueueTarget
+    queue: str
     #: The fields of a `Schedule`, except for the message and its queue.
     fields: Mapping[str, Any]
     #: The message is built late, because its `kind` depends on the handlers that are registered later.
@@ -72,32 +72,37 @@ class DeclaredSchedules:
             raise ValueError(f'dedup_until must be "done" or "leased", not {dedup_until!r}')
 
         def declare(function: S) -> S:
-            target = self._target_of(function)
+            queue, build_message = self._messages_of(function, body)
             earlier = self._declarations.get(name)
             if earlier is not None and not _is_redefined_in_notebook(earlier.function, function):
                 raise ValueError(f"the worker already declares the schedule {name}: choose another name")
 
-            declaration = _Declaration(function, target, fields, partial(target.message, body, dedup_until=dedup_until))
+            declaration = _Declaration(function, queue, fields, partial(build_message, dedup_until=dedup_until))
             declaration.schedule()  # raises if the body does not fit
             self._declarations[name] = declaration
             return function
 
         return declare
 
-    def _target_of(self, function: Any) -> EnqueueTarget:
+    def _messages_of(self, function: Any, body: Any) -> tuple[str, Callable[..., NextMessage]]:
+        """Return the queue of a task or a handler, and a function that builds its message from further options."""
+        if isinstance(function, TaskFunction) and function._definition.client is self._worker_client:
+            arguments = {} if body is msgspec.UNSET else body
+            return function.queue, partial(function._definition.message_of_schedule, function._options, arguments)
+
         target = target_of(function)
         if target is not None and target.recipient is self._worker_client:
-            return target
+            return target.queue, partial(target.message, body)
         raise TypeError(
             f"{name_of(function)} is no handler of one queue of this worker: write @worker.schedule directly above "
-            "its innermost @worker.handler"
+            "its @worker.task, or its innermost @worker.handler"
         )
 
     async def define(self, client: AsyncClient, queues: Container[str]) -> None:
         """Define the schedules that send to these queues, and wait for the cluster. Raises ValueError or Refused."""
         has_codec = self._worker_client.codec is not None
         for name, declaration in self._declarations.items():
-            if declaration.target.queue in queues:
+            if declaration.queue in queues:
                 await _define_with_retries(client, name, declaration.schedule(), has_codec=has_codec)
 
     def is_undeclared(self, name: object, attributes: Mapping[str, Any]) -> bool:

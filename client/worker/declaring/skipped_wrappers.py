@@ -20,7 +20,7 @@ _log = Log("raftq.worker")
 def warn_of_skipped_wrappers(bindings: Iterable[QueueBinding]) -> None:
     for binding in bindings:
         for handler in binding.handlers:
-            if _has_skipped_wrapper(handler._function):
+            if _has_skipped_wrapper(handler.declared_function):
                 _log.warning(
                     "the jobs of %s skip the decorator above the worker's: put the worker's decorator on top",
                     handler.name,

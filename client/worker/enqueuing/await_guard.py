@@ -10,13 +10,15 @@ import asyncio
 import sys
 import threading
 import weakref
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
+from functools import partial, update_wrapper
 from types import FrameType
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from raftq.client.log import Log
 
 T = TypeVar("T")
+F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 #: How long a notebook may keep a coroutine without awaiting it, before a warning is logged.
 UNAWAITED_SECONDS = 1.0
@@ -32,7 +34,7 @@ def guarded(coroutine: Coroutine[Any, Any, T], call: str, instead: str | None = 
     call: what the program has called, such as "welcome.enqueue".
     instead: what the program should await, if that is another method, such as "welcome.aenqueue".
     """
-    caller = _calling_frame()
+    caller = calling_frame()
     guard = _Guard(coroutine, call, instead or call, f"{caller.f_code.co_filename}:{caller.f_lineno}")
 
     # A notebook keeps its variables and outputs, so its coroutines are not freed.
@@ -42,6 +44,23 @@ def guarded(coroutine: Coroutine[Any, Any, T], call: str, instead: str | None = 
     outer = guard.run()
     outer.__qualname__ = call  # for Python's warning, and for the failure of a job that drops the call
     return outer
+
+
+def guarded_method(method: F) -> F:
+    """Decorate an async method, so that its coroutines are `guarded`."""
+    return cast("F", update_wrapper(_GuardedPartial(method), method))
+
+
+class _GuardedPartial(partial[Any]):
+    """`inspect.iscoroutinefunction` looks through a `partial`, so mocks and frameworks still await the method."""
+
+    def __get__(self, instance: object, _owner: type | None = None) -> Any:
+        return self.func if instance is None else _GuardedPartial(self.func, instance)
+
+    def __call__(self, /, *arguments: Any, **options: Any) -> Any:
+        [instance] = self.args
+        owner = getattr(instance, "name", type(instance).__name__)
+        return guarded(super().__call__(*arguments, **options), f"{owner}.{self.func.__name__}")
 
 
 class _Guard:
@@ -90,7 +109,7 @@ def _warn_if_kept(reference: weakref.ref[_Guard]) -> None:
         guard.warn_if_unstarted()
 
 
-def _calling_frame() -> FrameType:
+def calling_frame() -> FrameType:
     """Return the innermost frame outside raftq."""
     frame = sys._getframe(1)
     while frame.f_back is not None and str(frame.f_globals.get("__name__")).startswith("raftq."):

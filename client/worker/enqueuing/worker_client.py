@@ -12,7 +12,7 @@ import os
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Sequence, Sized
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import Any, NoReturn
+from typing import Any, NoReturn, TypeVar
 
 import msgspec
 
@@ -22,13 +22,14 @@ from raftq.client.connection.event_loop_binding import can_await
 from raftq.client.connection.request_retries import Patience
 from raftq.client.encoding.codec import Codec, require_decoded
 from raftq.client.errors import JobFailed, NotFound
+from raftq.client.log import Log
 from raftq.client.models import EnqueuedMessage, Job
 from raftq.client.operations.jobs import job_poller
 from raftq.client.producing.watch import JobWatch
 from raftq.client.sync import Client
 from raftq.client.worker.arguments.parameters import Parameters
 from raftq.client.worker.delivery import CompletedAwaitable, WorkerLoop
-from raftq.client.worker.enqueuing.await_guard import guarded
+from raftq.client.worker.enqueuing.await_guard import calling_frame, guarded
 from raftq.client.worker.enqueuing.enqueue_target import EnqueueTarget
 from raftq.client.worker.enqueuing.method_objects import NAMES, HandlerMethod, add_attribute
 from raftq.client.worker.threads.thread_pool import name_of
@@ -41,6 +42,10 @@ FOREIGN_NAMES = ("delay", "apply_async", "send")
 RESULT_NAMES = ("result", "results", "aresult", "aresults")
 #: The methods of a handler that follow, cancel or wake a job. They never replace a program's own attribute.
 JOB_NAMES = ("watch", "cancel", "acancel", "signal", "asignal")
+
+T = TypeVar("T")
+
+_log = Log("raftq.worker")
 
 
 class WorkerClient:
@@ -278,10 +283,8 @@ class WorkerClient:
 
         def read_blocking(wait_seconds: float) -> Any:
             if can_await() or self._is_in_workers_loop:
-                raise RuntimeError("`for` would block this event loop: write `async for job in handler.watch(id)`")
-            if (running := self._running) is not None and running[0].arguments is None:
-                return running[1].run(poll(wait_seconds)(running[0]))
-            return self._separate_client()._call(poll(wait_seconds))
+                raise RuntimeError("`for` would block this event loop: write `async for` instead")
+            return self.run_blocking(poll(wait_seconds))
 
         return JobWatch(lambda wait_seconds: self._with_client(poll(wait_seconds)), read_blocking)
 
@@ -315,6 +318,28 @@ class WorkerClient:
         if (running := self._running) is not None and running[0].arguments is None:
             return running[1].run(operation(running[0]))
         return operation(self._separate_client())
+
+    def run_blocking(self, operation: Callable[[AsyncClient], Coroutine[Any, Any, T]]) -> T:
+        """Like `_with_client_blocking`, for an operation that needs an AsyncClient."""
+        if (running := self._running) is not None and running[0].arguments is None:
+            return running[1].run(operation(running[0]))
+        return self._separate_client()._call(operation)
+
+    def check_blocking_call(self, owner: str, method: str) -> None:
+        """Warn once for each place that blocks an event loop. Raises RuntimeError if no blocking client can exist."""
+        if self.needs_loop:
+            raise RuntimeError(
+                f"{owner}.{method}() cannot block, since the worker's AsyncClient has a transport of its own: "
+                f"write `await {owner}.a{method}(...)`"
+            )
+        if can_await():
+            caller = calling_frame()
+            place = f"{caller.f_code.co_filename}:{caller.f_lineno}"
+            _log.warning_once(
+                f"{owner}.{method}() at {place} blocks the event loop until the cluster responds: "
+                f"write `await {owner}.a{method}(...)`",
+                key=place,
+            )
 
     def _separate_client(self) -> Client:
         """Return the separate client. This takes no lock, since a signal handler may interrupt it and call it again."""

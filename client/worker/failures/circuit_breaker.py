@@ -32,6 +32,7 @@ from raftq.client.log import Log
 from raftq.client.pauses import requested_pause_seconds
 from raftq.client.worker.delivery import Rejected
 from raftq.client.worker.failures.decision import RELEASE_SECONDS_MAX, Retries, release_seconds
+from raftq.client.worker.failures.retry_later import retry_request
 
 #: The breaker opens when this many messages in a row fail at their first attempt.
 FAILURES_TO_OPEN = 5
@@ -208,7 +209,7 @@ class CircuitBreaker:
         """Record the outcome of a job. Return True if its message must be released instead of counting a failure.
 
         A handler that nacks, releases or rejects its message itself, or raises PauseQueue, has neither succeeded nor
-        failed.
+        failed. RetryLater has its own delay, and uses a retry.
         """
         if error is None:
             # A long job may have made its calls before the outage. If its success closed the breaker, the released
@@ -217,7 +218,7 @@ class CircuitBreaker:
             if (delivery.acked or not delivery.settling) and not predates_opening:
                 self._close(ends_sparing=not self._predates_failures(delivery))
             return False
-        if requested_pause_seconds(error):
+        if requested_pause_seconds(error) or retry_request(error) is not None:
             return False
         is_rejected = retries.rejects(error, delivery)
         if delivery.settling or delivery.lost or (is_rejected and not isinstance(error, LastAttemptFailed)):

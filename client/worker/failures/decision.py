@@ -11,6 +11,7 @@ from typing import Any, Literal, NamedTuple, Protocol, TypeAlias
 
 from raftq.client.errors import is_rejection
 from raftq.client.pauses import asks_for_group_pause, requested_pause_seconds
+from raftq.client.worker.failures.retry_later import retry_request
 from raftq.client.worker.processes.messages import Verdict
 
 #: Maximum retry delay for a handler with `backoff_seconds`.
@@ -26,6 +27,8 @@ RELEASE_SECONDS_MAX = 30.0
 
 #: Exception classes, or a function that returns whether an exception is worth a retry.
 RetryOn: TypeAlias = type[Exception] | tuple[type[Exception], ...] | Callable[[Any], bool]
+#: The delay before the first retry, or a function from the failed attempt's number and its exception to the delay.
+BackoffOption: TypeAlias = float | Callable[[int, Any], float]
 #: How a delivery has ended, for the metrics. `settled`: by the handler itself. `paused`: released by `PauseQueue`.
 DeliveryOutcome = Literal["acked", "nacked", "rejected", "released", "paused", "settled"]
 
@@ -49,6 +52,8 @@ class Retries(NamedTuple):
     circuit_breaker_seconds: float | None = None
     #: The handler's `retry_on`. None: every exception but `Rejected` is retried.
     rule: RejectionRule | None = None
+    #: The handler's `backoff_seconds`, if that is a function. It returns None if the program's function has failed.
+    backoff_rule: Callable[[int, BaseException], float | None] | None = None
 
     def rejects(self, error: BaseException, attempt: FailedAttempt) -> bool:
         """Return whether a job's exception ends its message at once. A timeout may surface as any exception."""
@@ -58,9 +63,21 @@ class Retries(NamedTuple):
 
     def judge(self, error: BaseException, attempt: FailedAttempt) -> Verdict | None:
         """Apply the program's own rules to the original exception, in a handler process."""
-        if self.rule is None:
+        if self.rule is None and self.backoff_rule is None:
             return None
-        return Verdict(self.rejects(error, attempt))
+
+        is_rejected = self.rejects(error, attempt)
+        is_retried = not (is_rejected or self.are_used_up(attempt.failures) or requested_pause_seconds(error))
+        return Verdict(is_rejected, self.chosen_delay_seconds(error, attempt) if is_retried else None)
+
+    def chosen_delay_seconds(self, error: BaseException, attempt: FailedAttempt) -> float | None:
+        """Return the delay that the program has chosen for this failure, if any."""
+        request = retry_request(error)
+        if request is not None and request.delay_seconds is not None:
+            return request.delay_seconds
+        if (verdict := Verdict.of(error)) is not None:
+            return verdict.delay_seconds
+        return None if self.backoff_rule is None else self.backoff_rule(attempt.failures + 1, error)
 
     def are_used_up(self, failures: int) -> bool:
         """Return whether the attempt that follows this many failures is the last."""
@@ -117,12 +134,14 @@ def decide(
     if pause_seconds := requested_pause_seconds(error):
         return Decision("release", pause_seconds=pause_seconds, pause_group=asks_for_group_pause(error))
     is_rejected = retries.rejects(error, attempt)
-    if is_outage and not is_rejected:
+    if is_outage and not is_rejected and retry_request(error) is None:
         return Decision("release", release_seconds(attempt))
     # Without a dead-letter queue, a reject would discard the message.
     has_dead_letter_queue = settings is None or settings.get("dead_letter_queue") is not None
     if has_dead_letter_queue and (is_rejected or retries.are_used_up(attempt.failures)):
         return Decision("dead letter")
+    if (chosen_seconds := retries.chosen_delay_seconds(error, attempt)) is not None:
+        return Decision("retry", chosen_seconds)
     if retries.backoff_seconds is None and settings and settings.get("backoff"):
         return Decision("retry")
     return Decision("retry", retries.delay_seconds(attempt.failures, jitter))

@@ -45,7 +45,8 @@ class FailureLog:
         #: Queue and id of each message that was already reported as being retried forever, oldest first.
         self._stuck: dict[tuple[str, str], None] = {}
 
-    def log(self, delivery: Delivery, error: BaseException, *, is_retried: bool) -> None:
+    def log(self, delivery: Delivery, error: BaseException, attempt: str, *, is_retried: bool) -> None:
+        """attempt: the number of the attempt, and what happens next."""
         level = logging.WARNING if is_retried else logging.ERROR
         kind = level, delivery.queue, type(error).__name__, _raise_location(error)
         is_new = kind not in self._periods
@@ -53,7 +54,9 @@ class FailureLog:
             return
         has_trace = (is_new or not is_retried) and not isinstance(error, Rejected | JobCrashed)
         trace = error if has_trace else None
-        _log.log(level, "%s failed: %s", label(delivery), failure_text(error), exc_info=_exc_info(trace))
+        if delivery._job_name is not None:
+            attempt = f"{delivery._job_name}, {attempt}"
+        _log.log(level, "%s failed: %s (%s)", label(delivery), failure_text(error), attempt, exc_info=_exc_info(trace))
 
     def log_stuck(self, delivery: Delivery, reason: str, error: BaseException | None) -> None:
         """Log an error, once per message, that the message keeps failing and will be retried forever."""

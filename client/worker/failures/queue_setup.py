@@ -10,13 +10,14 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Awaitable, Callable, Collection
-from typing import Any
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from typing import Any, Protocol
 
 from raftq.client.client import AsyncClient
 from raftq.client.errors import NotFound, OutcomeUnknown, RaftqError, Refused, Unavailable, is_foreign
 from raftq.client.log import Log
 from raftq.client.settings import QueueState
+from raftq.client.worker.failures.decision import Retries
 
 #: Default `max_failures` of a queue with a dead-letter queue.
 FAILURES_MAX = 20
@@ -31,20 +32,65 @@ _PROXY_REFUSALS_MAX = 10
 _log = Log("raftq.worker")
 
 
-async def ensure_dead_letter_queue(client: AsyncClient, queue: str, dead: str, retries: int | None) -> str | None:
+class QueueHandler(Protocol):
+    """The part of `Handler` that says what it needs of its queue."""
+
+    name: str
+    retries: Retries
+    dead_letter_queue: str | None
+    result_seconds: float | None
+    fallback_options: frozenset[str]
+
+
+async def set_up(client: AsyncClient, queue: str, handlers: Sequence[QueueHandler]) -> set[str]:
+    """Set the queue up for the most demanding of its handlers, and return the settings that are now in place."""
+    settings = set[str]()
+    fallbacks = frozenset.intersection(*(handler.fallback_options for handler in handlers))
+    for dead in dict.fromkeys(handler.dead_letter_queue for handler in handlers):
+        if dead is not None and await ensure_dead_letter_queue(client, queue, dead, most_retries(handlers), fallbacks):
+            settings.add("dead_letter_queue")
+
+    seconds = max((each.result_seconds for each in handlers if each.result_seconds is not None), default=None)
+    if seconds is not None and await ensure_result_retention(client, queue, seconds):
+        settings.add("result_seconds")
+
+    if "dead_letter_queue" not in settings:
+        for handler in handlers:
+            if handler.retries.maximum is not None and handler.dead_letter_queue is None:
+                await warn_of_unlimited_retries(client, queue, handler.name, handler.retries.maximum)
+    return settings
+
+
+def most_retries(handlers: Iterable[QueueHandler]) -> int | None:
+    return max((each.retries.maximum for each in handlers if each.retries.maximum is not None), default=None)
+
+
+async def ensure_dead_letter_queue(
+    client: AsyncClient, queue: str, dead: str, retries: int | None, fallbacks: Collection[str] = ()
+) -> str | None:
     """Make `dead` the dead-letter queue of `queue`, unless it already has one. Creates both queues if they are missing.
 
     Returns the dead-letter queue that `queue` has afterwards, or None if a node refused the change. Retries until a
     node responds, and never raises: without a dead-letter queue, the worker retries failed messages forever.
 
     retries: the queue must allow at least this many failures.
+    fallbacks: see `Handler.fallback_options`.
     """
+    command = _command_for(client, queue, dead_letter_settings(dead, retries))
     state = await _with_retries(
-        f"make {dead} the dead-letter queue of {queue}", lambda: _set_dead_letter_queue(client, queue, dead, retries)
+        f"make {dead} the dead-letter queue of {queue}",
+        lambda: _set_dead_letter_queue(client, queue, dead, retries),
+        f" Without one, failed jobs are retried beyond their `retries`. To set it, run: {command}",
     )
     if state is None:
         return None
-    _warn_of_differences(state, dead, retries, f"to change that: {settings_command(client, queue)}")
+
+    _warn_of_differences(
+        state,
+        None if "dead_letter_queue" in fallbacks else dead,
+        None if "retries" in fallbacks else retries,
+        f"to change that: {settings_command(client, queue)}",
+    )
     return state["dead_letter_queue"]
 
 
@@ -59,7 +105,8 @@ async def ensure_result_retention(client: AsyncClient, queue: str, seconds: floa
         is_set = state.get("result_seconds") is not None
         return state if is_set else await client.change_queue(queue, {"result_seconds": seconds})
 
-    state = await _with_retries(f"keep the results of {queue}", ensure)
+    command = _command_for(client, queue, {"result_seconds": f"{seconds:.12g}"})
+    state = await _with_retries(f"keep the results of {queue}", ensure, f" To keep them, run: {command}")
     actual = None if state is None else state.get("result_seconds")
     if actual is not None and not math.isclose(actual, seconds, abs_tol=0.001):  # nodes store milliseconds
         _log.warning(
@@ -95,7 +142,7 @@ async def lacks_settings(client: AsyncClient, queue: str, settings: Collection[s
     return state is not None and any(state.get(name) is None for name in settings)
 
 
-async def _with_retries(what: str, request: Callable[[], Awaitable[QueueState]]) -> QueueState | None:
+async def _with_retries(what: str, request: Callable[[], Awaitable[QueueState]], advice: str = "") -> QueueState | None:
     """Retry `request` until a node responds. Return None if a node refuses it, or if a proxy keeps doing so."""
     last_error = ""
     proxy_refusals = 0
@@ -106,7 +153,7 @@ async def _with_retries(what: str, request: Callable[[], Awaitable[QueueState]])
             if not isinstance(error, Unavailable | OutcomeUnknown):
                 proxy_refusals += 1
                 if not is_foreign(error) or proxy_refusals > _PROXY_REFUSALS_MAX:
-                    _log.warning("cannot %s: %s", what, error)
+                    _log.warning("cannot %s: %s%s", what, error, advice)
                     return None
             if str(error) != last_error:
                 last_error = str(error)
@@ -117,6 +164,11 @@ async def _with_retries(what: str, request: Callable[[], Awaitable[QueueState]])
 def settings_command(client: AsyncClient, queue: str) -> str:
     """Return the start of the CLI command that changes the queue's settings, for use in log messages."""
     return f"raftq queues set {f'--namespace {client.namespace} ' if client.namespace else ''}{queue}"
+
+
+def _command_for(client: AsyncClient, queue: str, settings: Mapping[str, Any]) -> str:
+    flags = (f"--{name.replace('_', '-')} {value}" for name, value in settings.items())
+    return " ".join([settings_command(client, queue), *flags])
 
 
 def dead_letter_settings(dead: str, retries: int | None) -> dict[str, Any]:
@@ -146,11 +198,11 @@ async def _set_dead_letter_queue(client: AsyncClient, queue: str, dead: str, ret
     return state
 
 
-def _warn_of_differences(state: QueueState, dead: str, retries: int | None, change: str) -> None:
+def _warn_of_differences(state: QueueState, dead: str | None, retries: int | None, change: str) -> None:
     queue = state["name"]
     actual = state["dead_letter_queue"]
     max_failures = state["max_failures"]
-    if actual != dead:
+    if dead not in (None, actual):
         _log.warning(
             "the dead-letter queue of %s is %s, not %s; %s --dead-letter-queue %s", queue, actual, dead, change, dead
         )

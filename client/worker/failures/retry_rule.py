@@ -1,4 +1,4 @@
-"""`RetryRule`: a handler's `retry_on`, which says which exceptions are worth a retry."""
+"""A program's own rules for failed jobs: which exceptions are worth a retry, and how long a retry waits."""
 
 from __future__ import annotations
 
@@ -12,12 +12,14 @@ from raftq.client.log import Log, RateLimitedLog
 from raftq.client.pauses import PauseQueue
 from raftq.client.worker.arguments.parameters import signature_of
 from raftq.client.worker.failures.decision import RetryOn, Unfinished
+from raftq.client.worker.failures.retry_later import RetryLater, checked_delay
 from raftq.client.worker.processes.messages import JobCrashed, Verdict
 from raftq.client.worker.processes.pickling import UnknownErrorClass
 
-#: These say nothing about the message, so `retry_on` does not apply to them.
-_EXEMPT = (TimeoutError, JobCrashed, PauseQueue, RaftqError, CodecFailure, UnknownErrorClass, Unfinished)
+#: These say nothing about the message, or ask for a retry, so `retry_on` does not apply to them.
+_EXEMPT = (TimeoutError, JobCrashed, PauseQueue, RaftqError, CodecFailure, UnknownErrorClass, Unfinished, RetryLater)
 _USAGE = "retry_on takes an exception class, a tuple of them, or a function that takes the exception and returns a bool"
+_BACKOFF_USAGE = "backoff_seconds takes a number, or a function that takes the attempt and the exception"
 
 _log = RateLimitedLog(Log("raftq.worker"))
 
@@ -31,7 +33,7 @@ class RetryRule:
             classes = _checked_classes(retry_on if isinstance(retry_on, tuple) else (retry_on,))
             self._is_retried = lambda error: isinstance(error, classes)
         else:
-            _check_predicate(retry_on)
+            _check_function(retry_on, 1, "retry_on", _USAGE)
             self._is_retried = retry_on
 
     def rejects(self, error: BaseException, verdict_of_group: Verdict | None = None) -> bool:
@@ -49,8 +51,25 @@ class RetryRule:
         try:
             return not self._is_retried(error)
         except Exception as failure:
-            _log.warning(f"retry_on has raised {type(failure).__name__}, so the job is retried", one_line(failure))
+            _log.warning(
+                f"retry_on has raised {type(failure).__name__}, so the job is retried", f": {one_line(failure)}"
+            )
             return False
+
+
+class BackoffRule:
+    """A `backoff_seconds` that is a function. Raises TypeError if it is unusable."""
+
+    def __init__(self, function: Callable[[int, Any], float]) -> None:
+        _check_function(function, 2, "backoff_seconds", _BACKOFF_USAGE)
+        self._function = function
+
+    def __call__(self, attempt: int, error: BaseException) -> float | None:
+        try:
+            return checked_delay(self._function(attempt, error))
+        except Exception as failure:
+            _log.warning("backoff_seconds has returned no number, so the default applies", f": {one_line(failure)}")
+            return None
 
 
 def _checked_classes(classes: tuple[Any, ...]) -> tuple[type[Exception], ...]:
@@ -64,12 +83,12 @@ def _checked_classes(classes: tuple[Any, ...]) -> tuple[type[Exception], ...]:
     return classes
 
 
-def _check_predicate(predicate: Any) -> None:
-    if not callable(predicate):
-        raise TypeError(f"{_USAGE}, not {type(predicate).__name__}")
-    if inspect.iscoroutinefunction(predicate) or inspect.iscoroutinefunction(type(predicate).__call__):
-        raise TypeError("retry_on cannot await its function: write `def`")
+def _check_function(function: Any, argument_count: int, option: str, usage: str) -> None:
+    if not callable(function):
+        raise TypeError(f"{usage}, not {type(function).__name__}")
+    if inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__):
+        raise TypeError(f"{option} cannot await its function: write `def`")
     try:
-        signature_of(predicate).bind(None)
+        signature_of(function).bind(*[None] * argument_count)
     except TypeError as error:
-        raise TypeError(f"{_USAGE}: {error}") from None
+        raise TypeError(f"{usage}: {error}") from None

@@ -29,7 +29,6 @@ from raftq.client.worker.failures.settings_cache import SettingsCache
 from raftq.client.worker.jobs.handler_context import HandlerContext
 from raftq.client.worker.options import HandlerOptions
 from raftq.client.worker.processes.messages import JobResult
-from raftq.client.worker.threads import thread_timeouts
 from raftq.client.worker.threads.thread_pool import (
     Outcome,
     name_of,
@@ -51,6 +50,9 @@ class Handler:
     has_options_per_message = False
     #: True for a bulk handler.
     takes_lists = False
+    is_task = False
+    #: The options that the program has not set, and for which raftq has a fallback. The queue's settings may differ.
+    fallback_options: frozenset[str] = frozenset()
     _parameters_type = Parameters
 
     def __init__(self, function: Callable[..., Any], options: HandlerOptions, names: Mapping[str, Any]) -> None:
@@ -61,6 +63,8 @@ class Handler:
         self.name = name_of(function)
         self.declared_options = options
         self.work = WorkSpec(self.name, options.timeout_seconds)
+        #: The program's function. A subclass may call it through an adapter, which then is `_function`.
+        self.declared_function = function
         self._function = function
         self._is_coroutine_function = inspect.iscoroutinefunction(function)
         self.retries = options.retry_policy()
@@ -76,6 +80,8 @@ class Handler:
         #: Whether the function runs in a child process. None: it does if the worker has `processes` and the function is
         #: not async.
         self.process = options.process
+        if options.process and self.is_async:
+            raise TypeError(f"{self.name} is async, so it cannot run in a process: write `def`")
         #: `kind` is the value of the message attribute `kind` that routes messages to this handler. `has_own_kind` is
         #: true if the program has set it explicitly, and false if it is derived from the body's type.
         self.has_own_kind = options.kind is not None
@@ -113,6 +119,9 @@ class Handler:
     def fits(self, body: Any) -> bool:
         return self.parameters.body is not None and self.parameters.body.fits(body)
 
+    def check_fit(self, _delivery: Delivery, /) -> None:
+        """A subclass raises Rejected for a message that must reach neither the middlewares nor the circuit breaker."""
+
     def call(self, delivery: HandlerDelivery) -> Any:
         """Call the function directly, in the current thread. Used in handler processes."""
         return self._function(*self._arguments(delivery))
@@ -127,6 +136,12 @@ class Handler:
         if not self.parameters.takes_delivery:
             wait_for_warnings.warn_of_job(self.name, delivery)
         return self.parameters.arguments(delivery)
+
+    @property
+    def is_global(self) -> bool:
+        """Whether a module's file declares the function at its top level, unlike a test or a notebook."""
+        module = sys.modules.get(getattr(self._function, "__module__", None) or "")
+        return hasattr(module, "__file__") and "<locals>" not in getattr(self._function, "__qualname__", "<locals>")
 
     def replaces(self, other: Handler) -> bool:
         """Return whether this handler's function redefines the other's in an interactive session, such
@@ -143,6 +158,8 @@ class Handler:
         )
 
     async def warn_of_thread_timeout(self, queue: str, work: WorkSpec, context: HandlerContext) -> None:
+        from raftq.client.worker.threads import thread_timeouts  # a program that only enqueues does not need it
+
         if not self.is_async and not self.runs_in_process(context):
             await thread_timeouts.warn_if_limited(context.client, queue, work)
 

@@ -31,6 +31,7 @@ from raftq.client.worker.failures.decision import DeliveryOutcome, Retries
 from raftq.client.worker.failures.failure_log import label
 from raftq.client.worker.jobs.handler import Handler
 from raftq.client.worker.jobs.handler_context import HandlerContext, Middleware
+from raftq.client.worker.jobs.job_log import log_finished
 from raftq.client.worker.processes.messages import JobCrashed, JobNotStarted
 from raftq.client.worker.threads.thread_pool import (
     CLEAN_UP_SECONDS,
@@ -84,6 +85,7 @@ class JobAttempt:
         delivery = self._delivery
         context = self._context
         self._retries, self._work = await handler.options(delivery, context)
+        delivery._job_name = self._work.name
 
         breaker = self._circuit_breaker()
         if breaker is not None:
@@ -171,6 +173,7 @@ class JobAttempt:
             return Outcome(error=self._cause_of_failure(outcome.error, wait_end))
 
         handler.run_times[work.name].add_success(run_seconds)
+        log_finished([delivery], run_seconds)
         if handler_delivery.was_called and not delivery.settling:
             await asyncio.sleep(0)  # yield once: a task that the function started may be about to settle the message
         return outcome

@@ -30,7 +30,7 @@ from raftq.client.worker.arguments.parameters import check_intact
 from raftq.client.worker.delivery import HandlerDelivery, Rejected
 from raftq.client.worker.failures import queue_setup, unfit_jobs
 from raftq.client.worker.failures.circuit_breaker import release
-from raftq.client.worker.failures.decision import DeliveryOutcome, Retries, decide
+from raftq.client.worker.failures.decision import Decision, DeliveryOutcome, Retries, decide
 from raftq.client.worker.failures.failure_log import label
 from raftq.client.worker.failures.poison import failure_limit
 from raftq.client.worker.failures.settings_cache import SettingsCache
@@ -96,7 +96,7 @@ class Settler:
         await on_work_done()
         if error is not None:
             if decision.action == "release" and not delivery.settling:
-                context.failures.log(delivery, error, is_retried=True)
+                context.failures.log(delivery, error, f"no retry is used, {_next_attempt(decision)}", is_retried=True)
                 await release(delivery, decision.delay_seconds, reason=failure_text(error))
                 return "released"
             return await self.fail(delivery, error, context, retries)
@@ -118,7 +118,7 @@ class Settler:
         if isinstance(error, LeaseLost) and delivery.lost:
             raise error  # not a failure: the job was stopped, for example because the message was cancelled
         if delivery.settling:
-            context.failures.log(delivery, error, is_retried=False)
+            context.failures.log(delivery, error, "after its settlement", is_retried=False)
             return "settled"
         if isinstance(error, UnknownKind):
             return await self._leave_to_another_release(delivery, error, context)
@@ -215,7 +215,12 @@ class Settler:
         decision = decide(cause, delivery, retries, settings, jitter=handler.retry_jitter())
         if error is not None:
             is_last = delivery.failures + 1 >= (settings.get("max_failures") or math.inf)
-            context.failures.log(delivery, error, is_retried=decision.action == "retry" and not is_last)
+            is_retried = decision.action == "retry" and not is_last
+            details = [
+                _attempt_number(delivery, retries, settings),
+                _next_attempt(decision) if is_retried else "no retry",
+            ]
+            context.failures.log(delivery, error, ", ".join(details), is_retried=is_retried)
         traceback = handler.traceback(delivery, error)
         if decision.action == "dead letter":
             await _reject(delivery, reason, traceback, settings, logging.ERROR if error is None else logging.WARNING)
@@ -276,6 +281,21 @@ class Settler:
                 delivery.queue,
                 queue_setup.settings_command(client, delivery.queue),
             )
+
+
+def _attempt_number(delivery: Delivery, retries: Retries, settings: Mapping[str, Any]) -> str:
+    attempts = failure_limit(settings)
+    if retries.maximum is not None and settings.get("dead_letter_queue"):
+        attempts = min(attempts, retries.maximum + 1)
+
+    number = delivery.failures + 1
+    return f"attempt {number} of {attempts}" if number <= attempts < math.inf else f"attempt {number}"
+
+
+def _next_attempt(decision: Decision) -> str:
+    if decision.delay_seconds is None:
+        return "the next after the queue's backoff"
+    return f"the next in {round(decision.delay_seconds, 1):.12g} s"
 
 
 def failure_would_end(

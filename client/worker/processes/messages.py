@@ -76,6 +76,8 @@ class Verdict(NamedTuple):
     """
 
     is_rejected: bool
+    #: The delay of the retry, if the program has chosen one.
+    delay_seconds: float | None
 
     def attach_to(self, copy: BaseException) -> None:
         vars(copy)[_VERDICT] = id(copy), self

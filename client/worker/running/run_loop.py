@@ -515,11 +515,13 @@ class WorkerRun:
         is_alone: the caller has already stopped all other jobs.
         """
         context = self._context_of(binding)
+        handler = binding.handlers[0]  # it settles the messages that have no handler
         try:
             handler = kind_routing.select_handler(binding.queue, binding.handlers, delivery)
+            handler.check_fit(delivery)
         except Rejected as error:
             await on_work_done()
-            return await binding.handlers[0].settler.fail(delivery, error, context)
+            return await handler.settler.fail(delivery, error, context)
         if not delivery.failures:
             return await JobAttempt(handler, delivery, context, on_work_done).run()
         # An earlier failure may have been a crash of the worker. If so, the attempt runs without other jobs.
@@ -549,23 +551,9 @@ class WorkerRun:
                     count.outcome = log_failed_settlement(delivery, error)
 
     async def _set_up_queue(self, binding: QueueBinding) -> None:
-        client = self._client_of(binding)
-        queue = binding.queue
-        settings = set[str]()
+        settings = await queue_setup.set_up(self._client_of(binding), binding.queue, binding.handlers)
         for handler in binding.handlers:
-            dead = handler.dead_letter_queue
-            seconds = handler.result_seconds
-            if dead is not None and await queue_setup.ensure_dead_letter_queue(
-                client, queue, dead, handler.retries.maximum
-            ):
-                settings.add("dead_letter_queue")
-            if seconds is not None and await queue_setup.ensure_result_retention(client, queue, seconds):
-                settings.add("result_seconds")
-            await handler.warn_of_thread_timeout(queue, handler.work, self._context_of(binding))
-        if "dead_letter_queue" not in settings:
-            for handler in binding.handlers:
-                if handler.retries.maximum is not None:
-                    await queue_setup.warn_of_unlimited_retries(client, queue, handler.name, handler.retries.maximum)
+            await handler.warn_of_thread_timeout(binding.queue, handler.work, self._context_of(binding))
         self._settings[binding.key] = settings
 
     async def _check_settings(self, binding: QueueBinding, queue_tasks: _QueueTasks, queue_number: str) -> None:
@@ -589,8 +577,8 @@ class WorkerRun:
 
     async def _read_settings_for_deliveries(self, binding: QueueBinding) -> None:
         """`is_last_attempt` needs the queue's settings for a first attempt too. Each retry reads them anyway."""
-        has_delivery = any(handler.parameters.takes_delivery for handler in binding.handlers)
-        if not has_delivery and not self._context.middlewares:
+        first = binding.handlers[0]
+        if first.takes_lists and not first.parameters.takes_delivery:  # any other function has `current_delivery`
             return
 
         with suppress(RaftqError, TimeoutError):

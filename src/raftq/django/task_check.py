@@ -10,9 +10,9 @@ from types import ModuleType
 from django.apps import apps
 
 from raftq.cli.check.decorators import Layer, layers
-from raftq.cli.check.error_texts import safe_name
 from raftq.cli.check.report import Problem
 from raftq.client.errors import one_line
+from raftq.client.worker.arguments.error_texts import safe_name
 from raftq.client.worker.delivery import Rejected
 from raftq.django.jobs import Job
 from raftq.django.tasks_api import Task

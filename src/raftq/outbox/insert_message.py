@@ -16,12 +16,13 @@ from msgspec import UNSET
 
 from raftq.client.encoding.recipients import named_namespaces
 from raftq.client.integrations import imported
+from raftq.client.models import NextMessage
 from raftq.client.worker.bulk.function_types import BulkTarget
 from raftq.client.worker.handler_function import HandlerFunction, Options
 from raftq.outbox import message_json, row_ids, sqlalchemy_sessions
 from raftq.outbox.schema import TABLE_MISSING_TEXT, insert_statement, is_table_missing
 
-_Target = HandlerFunction[..., Any] | BulkTarget[Any] | str
+_Target = HandlerFunction[..., Any] | BulkTarget[Any] | NextMessage | str
 
 
 class _Async(Protocol):
@@ -43,8 +44,8 @@ def enqueue(connection: Any, to: Any, body: Any = UNSET, **options: Any) -> Any:
     Args:
         connection: A session or a connection of SQLAlchemy, or a connection of psycopg 3, asyncpg, sqlite3 or
             Django.
-        to: A handler of a `Worker`, whose codec and namespace the message gets. Or the name of a queue: the message
-            then gets the codec and namespace of the relay.
+        to: The result of `task.message(...)`, which has its body and options, or a handler. The message gets the codec
+            and namespace of their worker. Or the name of a queue: the message then gets those of the relay.
         body: May be left out if the handler takes none.
         **options: The options of `Queue.enqueue`, except `batch`. Delays count from this call.
 
@@ -59,7 +60,7 @@ def enqueue(connection: Any, to: Any, body: Any = UNSET, **options: Any) -> Any:
         with Session.begin() as session:
             session.add(order)
             session.flush()  # the database generates the id
-            outbox.enqueue(session, charge, order.id)
+            outbox.enqueue(session, charge.message(order.id))
     """
     store = _find_store_function(connection)
     try:

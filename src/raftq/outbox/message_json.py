@@ -17,6 +17,7 @@ from raftq.client.encoding.body_encoding import (
     ATTRIBUTES_MAX,
     DEPTH_MAX,
     THEN_MAX,
+    as_new_message,
     is_too_deep,
     prepare_messages,
     to_json_value,
@@ -36,10 +37,22 @@ class AddressedMessage(NamedTuple):
 
 
 def build_message(to: Any, body: Any, options: dict[str, Any]) -> AddressedMessage:
-    """Build the message for `to`, a handler or a queue name.
+    """Build the message for `to`: a handler, a queue name, or the result of `message`.
 
     Raises TypeError and ValueError, as a handler's `enqueue` does.
     """
+    batch = to.batch if isinstance(to, NextMessage) else options.get("batch")
+    if batch is not None:
+        raise ValueError(
+            "a message of the outbox cannot be part of a batch, which may end before the message is sent: "
+            "put one message into the outbox, and let its handler create the batch and add the parts"
+        )
+
+    if isinstance(to, NextMessage):
+        if body is not msgspec.UNSET or options:
+            raise TypeError("a message has its own body and options: pass only task.using(...).message(...)")
+        return AddressedMessage(queue_name(to.queue), as_new_message(to, to.queue))
+
     target: Any
     if isinstance(to, str):
         target = EnqueueTarget("outbox", queue_name(to), None, ())
@@ -50,12 +63,10 @@ def build_message(to: Any, body: Any, options: dict[str, Any]) -> AddressedMessa
         if target is ValueError:
             to.enqueue(body)
         if not isinstance(target, EnqueueTarget):
-            raise TypeError(f"outbox.enqueue() takes a handler of a Worker, or the name of a queue, not {to!r}")
-    if options.get("batch") is not None:
-        raise ValueError(
-            "a message of the outbox cannot be part of a batch, which may end before the message is sent: "
-            "put one message into the outbox, and let its handler create the batch and add the parts"
-        )
+            raise TypeError(
+                f"outbox.enqueue() takes a handler of a Worker, or the name of a queue, not {to!r}. "
+                "For a task, pass task.message(...)"
+            )
     found: AddressedMessage = target.prepare_enqueue((body,), options)(_Capture())
     return found
 

@@ -14,6 +14,10 @@ from tests.client.worker.simulation import plan
 OPTIONS = pytest.mark.parametrize("name", HandlerOptions._fields)
 #: Decorator -> its arguments that are no options, and the options that it refuses.
 DECORATORS = {
+    "task": (
+        {"queue": "option-tasks", "name": "job", "priority": 1, "delay_seconds": 1, "expires_seconds": 9},
+        {"kind", "groups"},
+    ),
     "handler": ({"queue": "jobs"}, set()),
     "bulk_handler": ({"queue": "jobs", "size": 2, "wait_seconds": 0, "middleware": True}, {"kind", "prefetch"}),
 }
@@ -26,7 +30,7 @@ def job(numbers: list[int]) -> None: ...
 def test_each_parameter_of_a_decorator_is_an_option_or_its_own(decorator):
     """`from_arguments` would drop any other parameter."""
     parameters = inspect.signature(getattr(Worker(), decorator)).parameters
-    assert parameters.keys() - {*HandlerOptions._fields, "function"} == DECORATORS[decorator][0].keys()
+    assert parameters.keys() - {*HandlerOptions._fields, "function", "unknown"} == DECORATORS[decorator][0].keys()
 
 
 @OPTIONS

@@ -179,7 +179,7 @@ async def test_a_message_is_dead_lettered_after_its_retries(
     assert letter.dead_letter.reason == "rejected: ConnectionError: nobody answers"
     assert (letter.dead_letter.failures, letter.dead_letter.deliveries) == (2, 3)
     failures = [record for record in caplog.records if "failed" in record.getMessage()]
-    assert [record.getMessage().partition(", ")[2] for record in failures] == [
+    assert [record.getMessage().partition(", ")[2].partition(" (")[0] for record in failures] == [
         f"delivery {number} failed: ConnectionError: nobody answers" for number in (1, 2, 3)
     ]
     assert [(record.levelname, record.exc_info is not None) for record in failures] == [
@@ -686,7 +686,7 @@ PARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
 
 async def test_a_trace_continues_from_message_to_message(client: AsyncClient, monkeypatch: pytest.MonkeyPatch) -> None:
     """Without OpenTelemetry."""
-    monkeypatch.delitem(tracing.sys.modules, "opentelemetry.trace", raising=False)
+    monkeypatch.delitem(sys.modules, "opentelemetry.trace", raising=False)
     worker, seen = Worker(client), []
 
     @worker.handler(QUEUE)
@@ -731,7 +731,7 @@ async def test_a_trace_continues_in_every_way_to_enqueue(
     client: AsyncClient, monkeypatch: pytest.MonkeyPatch, send: Callable[..., Awaitable[None]]
 ) -> None:
     """A trace in the message's own attributes stays, and the program's objects are not modified."""
-    monkeypatch.delitem(tracing.sys.modules, "opentelemetry.trace", raising=False)
+    monkeypatch.delitem(sys.modules, "opentelemetry.trace", raising=False)
     given = [NewMessage(body=1, attributes={"k": "v"}), NewMessage(body=2, attributes={"traceparent": "other"})]
     worker = Worker(client)
 
@@ -750,7 +750,7 @@ async def test_a_trace_continues_in_every_way_to_enqueue(
 async def test_a_message_without_room_for_the_trace_goes_without_it(
     client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.delitem(tracing.sys.modules, "opentelemetry.trace", raising=False)
+    monkeypatch.delitem(sys.modules, "opentelemetry.trace", raising=False)
     many: dict[str, Attribute] = {str(number): number for number in range(ATTRIBUTES_MAX)}
     long: dict[str, Attribute] = {"k": "v" * (ATTRIBUTES_BYTES_MAX - len('{"k":""}'))}
     with tracing.consumer_span(QUEUE, "1-0-1", {"traceparent": PARENT}):

@@ -18,6 +18,11 @@ def is_temporary(error):
     return isinstance(error, Throttled | ConnectionError) or isinstance(error.__cause__, ConnectionError)
 
 
+def backoff(_attempt, error):
+    """The test would wait for a day if this function got a copy."""
+    return 0 if is_temporary(error) or not isinstance(error, ServiceError) else 86_400
+
+
 def fail(name):
     if name in ("throttled", "copied"):
         raise Throttled
@@ -29,7 +34,7 @@ def fail(name):
 
 
 worker = Worker(processes=1, retries=1, dead_letter_queue="dead")
-OPTIONS = {"retry_on": is_temporary, "backoff_seconds": 0}
+OPTIONS = {"retry_on": is_temporary, "backoff_seconds": backoff}
 
 
 @worker.middleware

@@ -151,7 +151,7 @@ async def test_every_exception_is_one_failure_and_one_line(
     told = await failed(client, worker)
     assert told.endswith(reason) or (type(error) is StopIteration and told.endswith("coroutine raised StopIteration"))
     [line] = [record for record in caplog.records if record.levelno == logging.ERROR]
-    assert line.getMessage() == f"message 2-0-1 of jobs, delivery 1 failed: {told}"
+    assert line.getMessage().rpartition(" (")[0] == f"message 2-0-1 of jobs, delivery 1 failed: {told}"
 
 
 async def test_a_message_keeps_the_start_of_a_long_reason_as_valid_text(

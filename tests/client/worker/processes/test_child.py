@@ -25,7 +25,7 @@ def worker() -> Iterator[Any]:
 @pytest.mark.parametrize("error", [None, LookupError, TimeoutError])
 def test_the_timeout_of_a_job_that_has_ended_cannot_strike_the_next_job(worker: Any, error: Any) -> None:
     others = set(threading.enumerate())
-    with suppress(LookupError, TimeoutError), child._job_timeout(WorkSpec("work", 1000), worker):
+    with suppress(LookupError, TimeoutError), child._job_timeout(WorkSpec("work", 1000), SimpleNamespace(), worker):
         [timer] = set(threading.enumerate()) - others
         if error is not None:
             raise error

@@ -32,7 +32,7 @@ HANDLER_OPTIONS = {
     "concurrency": (None, [1, 2, 3, 4]),
     "retries": (None, [0, 1, 2, 3]),
     "lease_seconds": (None, [3.0, 6.0, 30.0]),
-    "backoff_seconds": (None, [BACKOFF_SECONDS]),
+    "backoff_seconds": (None, [BACKOFF_SECONDS, lambda attempt, _: BACKOFF_SECONDS * 2 ** (attempt - 1)]),
     "timeout_seconds": ("hangs", [TIMEOUT_SECONDS]),
     "circuit_breaker_seconds": ("breaker", [60.0]),
     "retry_on": ("retry-on", [OSError, lambda error: not isinstance(error, KeyError)]),
@@ -55,6 +55,8 @@ QUEUE_SETTINGS = {
     "result_seconds": ("results", [86_400.0]),
 }
 SHAPES = {
+    "tasks": "the handlers that take single jobs are tasks",
+    "retry-later": "flaky jobs raise RetryLater",
     "bulk": "the handlers take lists",
     "returns": "bulk handlers return their exceptions",
     "named": "with `returns`, bulk handlers return a BulkResult",
@@ -125,6 +127,7 @@ def features_of(seed):
     share = Random(seed).choice([0.1, 0.2, 0.35])
     shares = {
         "bulk": 0.5,
+        "tasks": 0.5,
         "returns": 0.5,
         "named": 0.5,
         "stops": 0.5,
@@ -186,6 +189,7 @@ class QueuePlan:
     calls: int = 0
     #: The number of child processes of each worker, or 0 if the handler runs in the event loop.
     processes: int = 0
+    is_task: bool = False
 
     @property
     def has_slow_rate(self):
@@ -211,6 +215,7 @@ class Plan:
         options, settings = self._choose(name, HANDLER_OPTIONS), self._choose(name, QUEUE_SETTINGS)
         batch = name if features & {"batch", "cancel-batch"} else None
         queue = QueuePlan(name, size, rng.choice([0.01, 0.2, 1.0]), options, settings, batch)
+        queue.is_task = "tasks" in features and not size and "no-retries" not in features
         common = "flaky", "slow", "expires"
         shares = {kind: rng.choice([0.03, 0.25] if kind in common else [0.01, 0.05]) for kind in KINDS}
         for index in range(rng.randint(15, 40) + 2 * size):

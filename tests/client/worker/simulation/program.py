@@ -17,8 +17,10 @@ from raftq import (
     NextMessage,
     PauseQueue,
     Rejected,
+    RetryLater,
     Worker,
     acheckpoint,
+    current_async_delivery,
 )
 from raftq.client.worker.processes.messages import NotStarted
 from tests.client.worker.simulation import plan
@@ -68,6 +70,7 @@ async def enqueue(client, queue, messages):
     new = [
         NewMessage(
             body={"number": each.number, "intact": True},
+            attributes={"kind": "job", "raftq_kind_for": queue.name} if queue.is_task else {},
             group=each.group,
             batch=each.batch,
             expires_seconds=plan.EXPIRES_SECONDS if each.kind == "expires" else None,
@@ -114,6 +117,9 @@ class Handler:
             [result] = await self._call([body], [delivery])
             return result
 
+        async def task(number: int, intact: bool) -> Any:
+            return await one({"number": number, "intact": intact}, current_async_delivery())
+
         async def many(bodies: list[Any], deliveries: list[Delivery]) -> Any:
             entries = await self._call(bodies, deliveries)
             if "named" not in self._world.features:
@@ -126,11 +132,13 @@ class Handler:
 
         queue, worker = self._queue, self._process.worker
         decorator, function = (worker.bulk_handler, many) if queue.size else (worker.handler, one)
+        if queue.is_task:
+            decorator, function = partial(worker.task, name="job", dead_letter_queue="dead"), task
         accepted = inspect.signature(decorator).parameters
         options = {name: value for name, value in (queue.options | {"size": queue.size}).items() if name in accepted}
         if "no-retries" in self._world.features:
             del options["retries"]
-        decorator(queue.name, **options)(function)
+        decorator(queue=queue.name, **options)(function)
         worker._bindings[-1].handlers[0].process = bool(queue.processes)  # the decorator refuses it for a coroutine
 
     async def _call(self, bodies, deliveries):
@@ -224,5 +232,7 @@ class Handler:
             return PauseQueue(plan.PAUSE_SECONDS, group=message.kind == "pauses-group")
         if message.kind == "rejected":
             return KeyError("never") if "retry-on" in self._world.features else Rejected("never")
+        if message.kind == "flaky" and not delivery.failures and "retry-later" in self._world.features:
+            return RetryLater(delay_seconds=plan.BACKOFF_SECONDS)
         fails = message.kind in ("bad", "poison") or (message.kind == "flaky" and not delivery.failures)
         return OSError("failed") if fails or self._world.now < self._world.dependency_down_until else None

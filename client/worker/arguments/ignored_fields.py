@@ -12,8 +12,8 @@ from typing import Any
 
 import msgspec
 
-from raftq.cli.check.error_texts import join, unknown_name
 from raftq.client.worker.arguments import pydantic_types
+from raftq.client.worker.arguments.error_texts import join, unknown_name
 
 
 def ignored_fields(body: Any, value: Any, declared: Collection[str], path: str = "") -> Iterator[str]:
@@ -23,10 +23,7 @@ def ignored_fields(body: Any, value: Any, declared: Collection[str], path: str =
     if getattr(type(value), "__pydantic_root_model__", False):
         yield from ignored_fields(body, value.root, declared, path)
     elif isinstance(body, list):
-        items = msgspec.structs.astuple(value) if isinstance(value, msgspec.Struct) else value
-        if isinstance(items, list | tuple | deque):
-            for sent, item in zip(body, items, strict=False):
-                yield from ignored_fields(sent, item, declared, f"{path}[]")
+        yield from _in_array(body, value, declared, f"{path}[]")
     elif isinstance(value, Mapping):
         for (key, sent), converted_key in zip(body.items(), [*value, *body], strict=False):
             if key in value or len(value) == len(body):  # the keys of a dict may be converted, but keep their order
@@ -41,6 +38,23 @@ def ignored_fields(body: Any, value: Any, declared: Collection[str], path: str =
                     yield join(path, unknown_name(key))
             elif isinstance(sent, dict | list) and (name := attributes[key]) is not None:
                 yield from ignored_fields(sent, getattr(value, name, None), declared, join(path, key))
+
+
+def _in_array(body: list[Any], value: Any, declared: Collection[str], path: str) -> Iterator[str]:
+    if isinstance(value, msgspec.Struct):
+        tag = value.__struct_config__.tag
+        value = ([] if tag is None else [tag]) + list(msgspec.structs.astuple(value))
+        if len(body) > len(value):
+            yield path
+
+    if isinstance(value, list | tuple | deque):
+        for sent, item in zip(body, value, strict=False):
+            yield from ignored_fields(sent, item, declared, path)
+    elif isinstance(value, set | frozenset) and value:
+        # A set has lost the order, so each item is compared with the class that suits it best.
+        samples = {type(item): item for item in value}.values()
+        for sent in body:
+            yield from min((list(ignored_fields(sent, item, declared, path)) for item in samples), key=len)
 
 
 def declared_names(kind: Any) -> frozenset[str]:

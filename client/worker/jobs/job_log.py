@@ -1,0 +1,28 @@
+"""Logs a line for each job whose function has returned. The line has no arguments, since they may be secrets."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable
+
+from raftq.client.consuming.delivery import Delivery
+from raftq.client.log import Log
+
+_log = Log("raftq.worker.jobs")
+
+
+def log_finished(deliveries: Iterable[Delivery], run_seconds: float) -> None:
+    if not _log.isEnabledFor(logging.DEBUG):
+        return
+
+    for delivery in deliveries:
+        is_done = delivery.acked or not delivery.settling
+        _log.debug(
+            "%s %s in %.3f s (message %s of %s, attempt %d)",
+            delivery._job_name,
+            "finished" if is_done else "settled its message itself",
+            run_seconds,
+            delivery.id,
+            delivery.queue,
+            delivery.failures + 1,
+        )

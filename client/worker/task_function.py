@@ -1,0 +1,252 @@
+"""`TaskFunction`: what `Worker.task` returns. It enqueues calls of the decorated function."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from datetime import datetime
+from functools import WRAPPER_ASSIGNMENTS, update_wrapper
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, Protocol, TypedDict, TypeVar, Unpack
+from uuid import UUID
+
+from raftq.client.encoding.body_encoding import as_new_message
+from raftq.client.encoding.kinds import KIND
+from raftq.client.models import Attribute, BatchName, EnqueuedMessage, NextMessage, Then
+from raftq.client.operations.signals import SignalOutcome
+from raftq.client.validation import check_message_id
+from raftq.client.worker.enqueuing.await_guard import guarded_method
+from raftq.client.worker.handler_function import Options
+from raftq.client.worker.task_job import TaskJob
+from raftq.requests import DedupUntil, When
+
+if TYPE_CHECKING:  # only programs with tasks need it
+    from raftq.client.worker.tasks.definition import TaskDefinition
+
+P = ParamSpec("P")
+R = TypeVar("R")
+R_co = TypeVar("R_co", covariant=True)
+
+#: A method of other libraries or of handlers -> what to write instead.
+_FOREIGN_METHODS = {
+    **dict.fromkeys(("delay", "send", "defer", "delay_on_commit"), "{}.enqueue(...)"),
+    **dict.fromkeys(("apply_async", "send_with_options", "schedule", "configure"), "{}.using(...).enqueue(...)"),
+    **dict.fromkeys(("s", "si", "signature"), "{}.message(...)"),
+    **dict.fromkeys(("result", "get_result", "AsyncResult"), "{}.job(id).result()"),
+    **dict.fromkeys(("apply", "call", "call_local", "run"), "{}(...)"),
+    "cancel": "{}.job(id).cancel()",
+    "retry": "raise raftq.RetryLater()",
+    "request": "raftq.current_delivery()",
+}
+
+
+class CallOptions(TypedDict, total=False):
+    """The options of `TaskCaller.using`: those of `Queue.enqueue`, `when` of a follow-up message, and the queue."""
+
+    queue: str | None
+    priority: int | None
+    delay_seconds: float | None
+    eta: datetime | None
+    expires_seconds: float | None
+    dedup_id: str | int | UUID | None
+    dedup_until: DedupUntil | None
+    replace_key: str | int | UUID | None
+    group: str | int | UUID | None
+    wait_for: str | None
+    attributes: Mapping[str, Attribute] | None
+    batch: BatchName | None
+    then: Then | None
+    when: When | None
+
+
+class TaskCaller(Generic[P, R_co]):
+    """A task with options, as `using` returns it. It is not callable, so a forgotten `enqueue` runs nothing here."""
+
+    def __init__(self, task: TaskFunction[P, R_co], options: Mapping[str, Any]) -> None:
+        self._task = task
+        self._options = options
+
+    @property
+    def name(self) -> str:
+        """The name by which a worker finds the task."""
+        return self._task._definition.name
+
+    @property
+    def queue(self) -> str:
+        """The queue to which the calls go."""
+        return self._task._definition.queue_of(self._options)
+
+    def using(self, **options: Unpack[CallOptions]) -> TaskCaller[P, R_co]:
+        """Return the task with options for its messages, which override those of the decorator. None removes one.
+
+        Args:
+            **options: The options of `Queue.enqueue`, `when` for a follow-up message, and one of the task's queues as
+                `queue`. A `dedup_id` or a `replace_key` gets the prefix `NAME:`, so it belongs to this task.
+
+        Example::
+
+            welcome.using(delay_seconds=60, dedup_id=7).enqueue(7)
+        """
+        return TaskCaller(self._task, self._task._definition.with_options(self._options, options))
+
+    def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> TaskJob[R_co]:
+        """Enqueue a call with these `args` and `kwargs`. When this returns, a majority of the nodes has it on disk.
+
+        It always blocks, also for an async function. In async code, await `aenqueue` instead.
+
+        Raises:
+            TypeError: The function would not get these arguments. Nothing was sent.
+        """
+        message = self.message(*args, **kwargs)
+        return self._job(message, self._send_blocking("enqueue", _enqueuing(message)))
+
+    @guarded_method
+    async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> TaskJob[R_co]:
+        """Like `enqueue`, with the same `args` and `kwargs`, for async code."""
+        message = self.message(*args, **kwargs)
+        return self._job(message, await self._send(_enqueuing(message)))
+
+    def enqueue_many(self, messages: Iterable[NextMessage], *, atomic: bool = True) -> list[TaskJob[R_co]]:
+        """Enqueue many calls in one request: all or none.
+
+        Args:
+            messages: Results of this task's `message`, for one queue. By default, nodes accept up to 1,000.
+            atomic: If False, any number is sent, in several requests.
+
+        Example::
+
+            welcome.enqueue_many(welcome.message(user) for user in users)
+        """
+        calls = self._own_messages(messages)
+        stored = self._send_blocking("enqueue_many", _enqueuing_many(calls, atomic)).messages if calls else []
+        return list(map(self._job, calls, stored))
+
+    @guarded_method
+    async def aenqueue_many(self, messages: Iterable[NextMessage], *, atomic: bool = True) -> list[TaskJob[R_co]]:
+        """Like `enqueue_many`, with the same `messages` and `atomic`, for async code."""
+        calls = self._own_messages(messages)
+        stored = (await self._send(_enqueuing_many(calls, atomic))).messages if calls else []
+        return list(map(self._job, calls, stored))
+
+    def message(self, /, *args: P.args, **kwargs: P.kwargs) -> NextMessage:
+        """Return a call with these `args` and `kwargs` without sending it: for `then`, the outbox, a schedule, a
+        transaction or `enqueue_many`.
+        """
+        return self._task._definition.message(self._options, args, kwargs)
+
+    def with_result(self) -> NextMessage:
+        """Return a call for `then`, whose first argument will be the result of the preceding job."""
+        return self._task._definition.message_with_result(self._options)
+
+    def job(self, job_id: str, /) -> TaskJob[R_co]:
+        """Return the job with this `job_id`, without a request.
+
+        Raises:
+            ValueError: The task has several queues, and `using` has named none.
+        """
+        check_message_id(job_id)
+        return TaskJob[R_co](self._queue_of_earlier_jobs(), job_id)._of(self._task)
+
+    def signal(
+        self, name: str, value: Any = True, *, keep_seconds: float | None = None, request_id: str | None = None
+    ) -> SignalOutcome:
+        """Call the client's `signal` for the task's queue, with the same `name`, `value`, `keep_seconds` and
+        `request_id`. All tasks of a queue share the names of signals.
+        """
+        outcome: SignalOutcome = self._send_blocking("signal", self._signalling(name, value, keep_seconds, request_id))
+        return outcome
+
+    @guarded_method
+    async def asignal(
+        self, name: str, value: Any = True, *, keep_seconds: float | None = None, request_id: str | None = None
+    ) -> SignalOutcome:
+        """Like `signal`, with the same `name`, `value`, `keep_seconds` and `request_id`, for async code."""
+        outcome: SignalOutcome = await self._send(self._signalling(name, value, keep_seconds, request_id))
+        return outcome
+
+    def _signalling(
+        self, name: str, value: Any, keep_seconds: float | None, request_id: str | None
+    ) -> Callable[[Any], Any]:
+        queue = self._queue_of_earlier_jobs()
+        return lambda client: client.signal(queue, name, value, keep_seconds=keep_seconds, request_id=request_id)
+
+    def _queue_of_earlier_jobs(self) -> str:
+        """In a wrong queue, a waiting job would pass for a finished one."""
+        if "queue" not in self._options and len(self._task._definition.handlers) > 1:
+            raise ValueError(f"{self.name} has several queues: name the job's with {self.name}.using(queue=job.queue)")
+        return self.queue
+
+    def _own_messages(self, messages: Iterable[Any]) -> list[NextMessage]:
+        calls = list(messages)
+        are_own = all(isinstance(each, NextMessage) and each.attributes.get(KIND) == self.name for each in calls)
+        if not are_own or self is not self._task:
+            raise TypeError(
+                f"enqueue_many() takes messages of {self.name}, which carry their own options: "
+                "write task.enqueue_many(task.using(...).message(item) for item in items)"
+            )
+        return calls
+
+    def _send_blocking(self, method: str, operation: Callable[[Any], Any]) -> Any:
+        client = self._task._definition.client
+        client.check_blocking_call(self.name, method)
+        return client._with_client_blocking(operation)
+
+    async def _send(self, operation: Callable[[Any], Any]) -> Any:
+        return await self._task._definition.client._with_client(operation)
+
+    def _job(self, message: NextMessage, stored: EnqueuedMessage) -> TaskJob[Any]:
+        job: TaskJob[Any] = TaskJob(message.queue, stored.id, stored.duplicate)
+        return job._of(self._task)
+
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> NoReturn:
+            advice = f": write {_FOREIGN_METHODS[name].format(self.name)}" if name in _FOREIGN_METHODS else ""
+            raise AttributeError(f"a task has no attribute {name!r}{advice}", name=name, obj=self)
+
+
+class TaskFunction(TaskCaller[P, R_co]):
+    """A function that `Worker.task` has decorated, with the methods of `TaskCaller`. A direct call runs it here.
+
+    Example::
+
+        welcome.enqueue(7, language="de")
+        await welcome.using(delay_seconds=60).aenqueue(7)
+    """
+
+    __name__: str
+    __qualname__: str
+
+    def __init__(self, function: Callable[P, R_co], definition: TaskDefinition, defaults: Mapping[str, Any]) -> None:
+        super().__init__(self, defaults)
+        self._function = function
+        self._definition = definition
+
+        # With these attributes, `inspect` and frameworks know that they must await a direct call.
+        of_coroutines = ("__code__", "__defaults__", "__kwdefaults__") if inspect.iscoroutinefunction(function) else ()
+        self.__name__ = self.__qualname__ = definition.name
+        update_wrapper(self, function, assigned=(*WRAPPER_ASSIGNMENTS, *of_coroutines), updated=())
+
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R_co:
+        return self._function(*args, **kwargs)
+
+    def __reduce__(self) -> str:
+        """Like a function, a task is pickled by its name."""
+        return self.__qualname__
+
+    def __repr__(self) -> str:
+        return f"<task {self.name}>"
+
+
+class TaskDecorator(Protocol):
+    def __call__(self, function: Callable[P, R], /) -> TaskFunction[P, R]: ...
+
+
+def _enqueuing(message: NextMessage) -> Callable[[Any], Any]:
+    """Return the request as a function of a blocking or an async client. `Queue.enqueue` coalesces single messages."""
+    new = as_new_message(message, message.queue)
+    options = {name: getattr(new, name) for name in Options.__annotations__}
+    return lambda client: client.queue(message.queue).enqueue(new.body, **options)
+
+
+def _enqueuing_many(messages: Sequence[NextMessage], atomic: bool) -> Callable[[Any], Any]:
+    return lambda client: client.queue(messages[0].queue).enqueue_many(messages, atomic=atomic)

@@ -1,0 +1,115 @@
+"""`TaskJob`: one enqueued call of a task, with which its caller awaits the result or cancels it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Generic, Protocol, Self, TypeVar, overload
+
+from raftq.client.client import AsyncClient
+from raftq.client.connection.event_loop_binding import can_await
+from raftq.client.errors import Forbidden, Refused, is_foreign
+from raftq.client.producing.watch import JobWatch
+from raftq.client.worker.enqueuing.await_guard import guarded_method
+from raftq.client.worker.enqueuing.worker_client import WorkerClient
+
+if TYPE_CHECKING:  # only programs with tasks need it
+    from raftq.client.worker.tasks.definition import TaskDefinition
+
+T = TypeVar("T")
+R_co = TypeVar("R_co", covariant=True)
+
+
+class _Task(Protocol):
+    _definition: TaskDefinition
+
+
+@dataclass(unsafe_hash=True)
+class TaskJob(Generic[R_co]):
+    """One enqueued call of a task. `task.job(id)` returns it again, also in another process.
+
+    Example::
+
+        job = export.enqueue(7)
+        print(job.id, job.result(wait_seconds=60))
+    """
+
+    #: The queue of the job.
+    queue: str
+    #: The id of the job's message. Ids can be guessed, and all tasks of a queue share them.
+    id: str
+    #: True if the queue has dropped the call for its `dedup_id`. This object then stands for the earlier job.
+    duplicate: bool = False
+
+    def _of(self, task: _Task) -> Self:
+        self._task = task  # no field, so that a view can return the job as JSON
+        return self
+
+    @property
+    def _client(self) -> WorkerClient:
+        return self._task._definition.client
+
+    @overload
+    def result(self: TaskJob[Coroutine[Any, Any, T]], *, wait_seconds: float = 0.0) -> T: ...
+    @overload
+    def result(self, *, wait_seconds: float = 0.0) -> R_co: ...
+    def result(self, *, wait_seconds: float = 0.0) -> Any:
+        """Return the function's result, as its annotated type. The task needs `result_seconds`.
+
+        Raises:
+            JobFailed: The job has failed for good, or was cancelled.
+            TimeoutError: The job is not done within `wait_seconds`.
+            NotFound: The result is no longer stored.
+            RuntimeError: The call would block an event loop.
+        """
+        if can_await() or self._client._is_in_workers_loop:
+            raise RuntimeError("result() would block this event loop: write `await job.aresult()`")
+        return self._client._result_in_a_thread(self.queue, self._result_reader(), self.id, wait_seconds=wait_seconds)
+
+    @overload
+    async def aresult(self: TaskJob[Coroutine[Any, Any, T]], *, wait_seconds: float = 0.0) -> T: ...
+    @overload
+    async def aresult(self, *, wait_seconds: float = 0.0) -> R_co: ...
+    async def aresult(self, *, wait_seconds: float = 0.0) -> Any:
+        """Like `result`, with the same `wait_seconds`, for async code."""
+        return await self._client._result(self.queue, self._result_reader(), self.id, wait_seconds=wait_seconds)
+
+    def watch(self) -> JobWatch:
+        """Yield the `Job` now, and again whenever its state or progress has changed, up to its outcome. Iterate with
+        `async for`, or outside an event loop with `for`. The task needs `result_seconds`.
+        """
+        self._result_reader()
+        return self._client._watch(self.queue, self.id)
+
+    def _result_reader(self) -> Callable[[Any], Any]:
+        definition = self._task._definition
+        if definition.handlers[self.queue].result_seconds is None:
+            raise ValueError(f"{definition.name} keeps no results: write @worker.task(result_seconds=3600)")
+        return definition.signature.read_result
+
+    def cancel(self) -> bool:
+        """Cancel the job. Return True if it was waiting, and so will not run.
+
+        Return False if it has finished, or is running. A running job is told to stop, but may still succeed.
+        """
+        self._client.check_blocking_call("job", "cancel")
+        return self._client.run_blocking(self._cancel)
+
+    @guarded_method
+    async def acancel(self) -> bool:
+        """Like `cancel`, for async code."""
+        return bool(await self._client._with_client(self._cancel))
+
+    async def _cancel(self, client: AsyncClient) -> bool:
+        try:
+            # A node would also cancel the dead letter of a failed job. A token may be allowed only to cancel.
+            with suppress(Forbidden):
+                if (await client.job(self.queue, self.id)).state in ("acked", "dead"):
+                    return False
+            return await client.cancel_message(self.queue, self.id)
+        except Refused as error:
+            has_finished = error.status in (404, 409) and not is_foreign(error)
+            if not has_finished:
+                raise
+            return False

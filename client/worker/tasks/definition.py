@@ -1,0 +1,72 @@
+"""`TaskDefinition`: what a declared task knows, and the messages that its calls become."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+from raftq.client.encoding.kinds import MARK
+from raftq.client.encoding.recipients import addressed
+from raftq.client.models import NextMessage
+from raftq.client.worker.arguments.kind_routing import with_kind
+from raftq.client.worker.enqueuing.worker_client import WorkerClient
+from raftq.client.worker.tasks.call_options import merged_options
+from raftq.client.worker.tasks.handler import RESULT_PARAMETER, TaskHandler
+from raftq.client.worker.tasks.signature import Misfit, TaskSignature
+
+
+class TaskDefinition(NamedTuple):
+    name: str
+    signature: TaskSignature
+    #: By queue. Jobs go to the first, unless the caller chooses another.
+    handlers: Mapping[str, TaskHandler]
+    client: WorkerClient
+
+    def with_options(self, earlier: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:
+        """Raises TypeError or ValueError."""
+        options = merged_options(self.name, earlier, changes)
+        if (queue := self.queue_of(options)) not in self.handlers:
+            raise ValueError(f"no worker would run {self.name} in {queue!r}: declare queue={[*self.handlers, queue]}")
+        return options
+
+    def queue_of(self, options: Mapping[str, Any]) -> str:
+        queue: str = options.get("queue", next(iter(self.handlers)))
+        return queue
+
+    def message(self, options: Mapping[str, Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> NextMessage:
+        if "dedup_until" in options and "dedup_id" not in options:
+            raise ValueError(f"dedup_until needs a key: write {self.name}.using(dedup_id=..., dedup_until=...)")
+        return self._build(options, {}, body=self.signature.encode(args, kwargs))
+
+    def message_with_result(self, options: Mapping[str, Any]) -> NextMessage:
+        parameter = self.signature.result_parameter()
+        if options.get("when") in ("failed", "always"):
+            try:
+                self.signature.decode({parameter: None})
+            except Misfit:
+                raise TypeError(
+                    f"a step that fails has no result, and {self.name} does not take None: call message(...) instead, "
+                    f"or add `| None` to the type of {parameter!r}"
+                ) from None
+        return self._build(options, {RESULT_PARAMETER: parameter}, takes_result=True)
+
+    def message_of_schedule(self, options: Mapping[str, Any], arguments: Any, **of_schedule: Any) -> NextMessage:
+        if not isinstance(arguments, Mapping):
+            raise TypeError(
+                f'the body of a schedule has the arguments of {self.name} by name, as in body={{"days": 30}}'
+            )
+        if "expires_seconds" in options:
+            raise ValueError(
+                'the job of a schedule cannot expire: to keep ticks from piling up, use dedup_until="leased"'
+            )
+        return self._build({**options, **of_schedule}, {}, body=self.signature.encode((), arguments))
+
+    def _build(self, options: Mapping[str, Any], marks: Mapping[str, str], **fields: Any) -> NextMessage:
+        queue = self.queue_of(options)
+        own = dict(options.get("attributes", {}))
+        own.pop(RESULT_PARAMETER, None)  # a job may pass its attributes on
+
+        attributes = with_kind({**own, **marks}, self.name, queue)
+        if attributes.get(MARK) != queue:
+            raise ValueError(f"the attributes leave no room for the name of {self.name}: pass fewer or shorter ones")
+        return NextMessage(**{**options, **fields, "queue": queue, "attributes": addressed(attributes, self.client)})

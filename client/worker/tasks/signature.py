@@ -1,0 +1,203 @@
+"""Converts between a call of a task and its body: a JSON object with the arguments that the caller gave, by name.
+
+Invariant: the function gets values that equal the caller's, as their annotated types, or the enqueue raises. A worker
+drops no argument, and no field of an argument.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from inspect import Parameter
+from typing import Any, NamedTuple, Optional
+
+from raftq.client.consuming.delivery import Delivery
+from raftq.client.errors import Rejected, one_line
+from raftq.client.sync import SyncDelivery
+from raftq.client.worker.arguments.error_texts import describe, unknown_name
+from raftq.client.worker.arguments.ignored_fields import declared_names, ignored_fields
+from raftq.client.worker.arguments.json_round_trip import union_members
+from raftq.client.worker.arguments.parameters import globals_of, resolve_annotation, signature_of, validation_text
+from raftq.client.worker.tasks.call_options import advice_for_keywords
+from raftq.client.worker.tasks.values import ValueType, first_change, to_plain
+
+#: Stands for the result among the names of the parameters.
+_RETURN = "return"
+
+
+class Misfit(Rejected):
+    """A body does not fit this release's signature. The text has no values: they are in the cause."""
+
+
+class Call(NamedTuple):
+    args: tuple[Any, ...]
+    kwargs: dict[str, Any]
+
+
+class TaskSignature:
+    """Raises TypeError for a function that cannot be a task. For `names`, see `Parameters`."""
+
+    def __init__(self, name: str, function: Callable[..., Any], names: Mapping[str, Any]) -> None:
+        self.name = name
+        self._function = function
+        self._names = names
+        self._globals = globals_of(function)
+        self._signature = signature_of(function)
+        self._types: dict[str, ValueType] = {}
+        #: The number of the module's global names when `_types` were resolved.
+        self._global_count = 0
+
+        parameters = self._signature.parameters
+        self._var_args = next((key for key, each in parameters.items() if each.kind is each.VAR_POSITIONAL), None)
+        self._var_kwargs = next((key for key, each in parameters.items() if each.kind is each.VAR_KEYWORD), None)
+        #: All parameters but `**kwargs`, whose items stand beside the other arguments in the body.
+        self._named = {key: each for key, each in parameters.items() if key != self._var_kwargs}
+        self._required = [
+            key for key, each in self._named.items() if each.default is each.empty and key != self._var_args
+        ]
+        self._positional = [each for each in parameters.values() if each.kind < Parameter.VAR_POSITIONAL]
+
+        self._refuse_implicit_parameters()
+
+    def _refuse_implicit_parameters(self) -> None:
+        if next(iter(self._named), None) in ("self", "cls"):
+            raise TypeError(
+                f"nothing fills the first parameter of {self.name}: a task is a plain function, which gets the ids of "
+                "its objects. For the running job, call raftq.current_delivery()"
+            )
+        for key, parameter in self._named.items():
+            if "Delivery" in str(parameter.annotation) and self._is_delivery(parameter):
+                raise TypeError(
+                    f"the caller fills all parameters of {self.name}: replace {key!r} by raftq.current_delivery()"
+                )
+
+    def _is_delivery(self, parameter: Parameter) -> bool:
+        """A name that is not defined yet may become a class of the program."""
+        with suppress(Exception):
+            names = {"Delivery": object, **self._globals, **self._names}
+            members = union_members(resolve_annotation(self._function, parameter, names))
+            return any(member in (Delivery, SyncDelivery) for member in members)
+        return False
+
+    def _type_of(self, key: str) -> ValueType:
+        """Resolve annotations late, and again while the module grows: a class may be defined further down."""
+        if self._global_count != len(self._globals):
+            self._types = {}
+            self._global_count = len(self._globals)
+
+        if (found := self._types.get(key)) is None:
+            found = self._types[key] = self._resolve(key)
+        return found
+
+    def _resolve(self, key: str) -> ValueType:
+        parameter = self._signature.parameters.get(key)
+        if parameter is None:
+            parameter = Parameter("result", Parameter.POSITIONAL_ONLY, annotation=self._signature.return_annotation)
+        if parameter.annotation is Parameter.empty:
+            return ValueType()
+
+        try:
+            kind = resolve_annotation(self._function, parameter, dict(self._names))
+            if parameter.default is None and kind is not Any:  # as in `limit: int = None`
+                kind = Optional[kind]  # noqa: UP045 - not every annotation supports `|`
+            return ValueType(tuple[kind, ...] if key == self._var_args else kind)  # type: ignore[valid-type]
+        except Exception as error:  # an annotation is arbitrary code
+            return ValueType(why_untyped=str(error))
+
+    def _parameter_for(self, key: str) -> str | None:
+        return key if key in self._named else self._var_kwargs
+
+    def encode(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the body of a call. Raises TypeError."""
+        try:
+            given = self._signature.bind(*args, **kwargs).arguments
+        except TypeError as error:
+            advice = advice_for_keywords(self.name, kwargs.keys() - self._named.keys())
+            raise TypeError(f"{self.name}(): {error}{advice}") from None
+
+        extras = given.pop(self._var_kwargs or "", {})
+        for key in extras.keys() & self._named.keys():
+            raise TypeError(f"{self.name}(): the keyword {key!r} is also the name of a positional parameter")
+
+        body = {}
+        for key, value in (given | extras).items():
+            try:
+                body[key] = self._encode_argument(key, value)
+            except Exception as error:  # the program's validators and comparisons may raise anything
+                why = validation_text(error) if isinstance(error, TypeError | ValueError) else one_line(error)
+                raise TypeError(f"{self.name}(): the argument {key!r} cannot be sent: {why}") from None
+        return body
+
+    def _encode_argument(self, key: str, value: Any) -> Any:
+        """Take the steps of a worker, and compare."""
+        value_type = self._type_of(self._parameter_for(key) or key)
+        plain = to_plain(value)
+        received = value_type.read(plain)
+
+        change = first_change(value, received, key)
+        if change is not None:
+            advice = ""
+            if change.lacks_annotation:
+                advice = ". Annotate it with its type, or pass plain JSON values"
+            if value_type.why_untyped:
+                advice = f". Pass plain JSON values, since its annotation cannot be used: {value_type.why_untyped}"
+            raise ValueError(f"{change}{advice}")
+
+        for path in _dropped_fields(plain, received, key):
+            raise ValueError(f"its type writes the field `{path}`, but does not read it")
+        return plain
+
+    def decode(self, body: Any) -> dict[str, Any]:
+        """Return the arguments in a body, as their annotated types. Raises Misfit."""
+        if not isinstance(body, dict):
+            raise Misfit(f"{self.name} takes a JSON object of arguments")
+        for key in self._required:
+            if key not in body:
+                raise Misfit(f"{self.name} needs the argument `{key}`")
+        return {key: self._decode_argument(key, plain) for key, plain in body.items()}
+
+    def _decode_argument(self, key: str, plain: Any) -> Any:
+        parameter = self._parameter_for(key)
+        if parameter is None:
+            raise Misfit(f"{self.name} has no parameter `{unknown_name(key)}`")
+        if key == self._var_args and not isinstance(plain, list):
+            raise Misfit(f"{self.name} takes a list as the argument `{key}`")
+
+        value_type = self._type_of(parameter)
+        try:
+            value = value_type.read(plain)
+        except Exception as error:
+            why = describe(error, declared_names(value_type.kind))
+            raise Misfit(f"{self.name} cannot convert the argument `{parameter}`: {why}") from error
+
+        for path in _dropped_fields(plain, value, parameter):
+            raise Misfit(f"{self.name} would drop the field `{path}`")
+        return value
+
+    def call_of(self, arguments: Mapping[str, Any]) -> Call:
+        """Pass required arguments by position and the others by name, as callers do and as decorators expect."""
+        kwargs = dict(arguments)
+        rest = () if self._var_args is None else kwargs.pop(self._var_args, ())
+        args = [
+            kwargs.pop(each.name, each.default)
+            for each in self._positional
+            if rest or each.default is each.empty or each.kind is each.POSITIONAL_ONLY
+        ]
+        return Call((*args, *rest), kwargs)
+
+    def result_parameter(self) -> str:
+        """Return the parameter that `with_result` fills. Raises TypeError if no single argument makes a call."""
+        first = next(iter(self._named), None)
+        if first is None or first == self._var_args or self._required not in ([], [first]):
+            raise TypeError(
+                f"with_result() fills the first parameter, so {self.name} must have one, and require no other"
+            )
+        return first
+
+    def read_result(self, result: Any) -> Any:
+        return self._type_of(_RETURN).read(result)
+
+
+def _dropped_fields(plain: Any, value: Any, path: str) -> Iterable[str]:
+    is_unconverted = value is plain or (type(value) is type(plain) and value == plain)
+    return () if is_unconverted else ignored_fields(plain, value, (), path)
