@@ -12,6 +12,7 @@ from pathlib import Path
 
 from raftq.cli.common.output import echo
 from raftq.cli.common.suggested_commands import suggest
+from raftq.cli.local.git_ignore import ignore_in_git
 from raftq.node.exit_codes import Exit, meaning, needs_operator
 from raftq.node.local import http_probe
 from raftq.node.local.local_cluster import LocalCluster, NodeExit
@@ -85,6 +86,7 @@ class Supervisor:
 
     def _start(self, node_id: str) -> None:
         self._restart_at.pop(node_id, None)
+        ignore_in_git(self._cluster.folder, self._cluster.nodes)  # the node may be new
         self._cluster.start(node_id)
         if node_id in self._cluster.running:
             self._started_at[node_id] = time.monotonic()

@@ -14,6 +14,7 @@ import click
 from raftq.cli.common.option_types import Number
 from raftq.cli.common.output import echo
 from raftq.cli.local.failover_tour import Tour, curl_flags
+from raftq.cli.local.git_ignore import ignore_in_git
 from raftq.cli.local.local_nodes import data_option
 from raftq.cli.local.server_extra import require_server_extra
 from raftq.cli.local.supervisor import Supervisor, print_event
@@ -79,6 +80,7 @@ def up(
 
 def _run(cluster: LocalCluster, data: Path, *, tour: bool, restart: bool) -> None:
     started_at = time.monotonic()
+    ignore_in_git(cluster.folder, cluster.nodes)
     cluster.start_all()
     echo(f"starting {_format_node_count(len(cluster.nodes))} ...")
     leader = cluster.wait_ready()
@@ -145,6 +147,13 @@ To lose no message when a worker dies, lease it, and ack it with its receipt whe
   {curl} -L --json '{{"body": {{"to": "ada"}}}}' {first}/v1/queues/jobs/messages
   {curl} -L --json '{{"lease_seconds": 60}}' {last}/v1/queues/jobs/lease
   {curl} -L --json '{{"receipts": ["THE-RECEIPT"]}}' {last}/v1/queues/jobs/ack
+
+Or let a Python worker process them. Save this as tasks.py, and run `{raftq} worker tasks`:
+  from raftq import Worker
+  worker = Worker()
+  @worker.handler("jobs", dead_letter_queue="jobs.dead")
+  def work(body: object):
+      print("working on", body)
 
 Show the cluster, kill a node, and start it again:
   {curl} {first}/v1/cluster

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import shutil
 import signal
+import subprocess
+import textwrap
 from collections.abc import Iterator
 from pathlib import Path
 from unittest.mock import Mock
@@ -10,8 +13,11 @@ from unittest.mock import Mock
 import pytest
 
 from raftq.cli.local import up
+from raftq.cli.local.git_ignore import ignore_in_git
 from raftq.cli.main import run
 from raftq.node.exit_codes import Fatal
+from raftq.node.local.local_cluster import new_state
+from tests.client.fake_nodes import client_of
 
 
 @pytest.fixture
@@ -45,3 +51,38 @@ def test_the_last_line_says_which_nodes_were_killed_and_when(
 ) -> None:
     up._stop(Mock(running=["n1", "n2"], close=Mock(side_effect=closes)))
     assert capsys.readouterr().out.rstrip().endswith(said)
+
+
+@pytest.mark.skipif(not shutil.which("git"), reason="needs Git")
+@pytest.mark.parametrize("has_own_list", [False, True])
+def test_git_ignores_the_files_of_the_cluster_and_not_those_of_the_project(tmp_path: Path, has_own_list: bool) -> None:
+    nodes = new_state(tmp_path, 2, 7701, None, secure=True).nodes
+    own = ["n1.csv", "notes/cluster.json", "products.log"]
+    for name in [*own, "cluster.json", "secure/ca.key", "n1/data.mdb", "n1.log", "n2/data.mdb", "n2.log.1"]:
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).touch()
+    if has_own_list:
+        (tmp_path / ".gitignore").write_text("dump.sql")
+        (tmp_path / "dump.sql").touch()
+        own.insert(0, ".gitignore")
+
+    ignore_in_git(tmp_path, nodes[:1])
+    ignore_in_git(tmp_path, nodes)
+
+    command = ["sh", "-c", "git init -q && git ls-files --others --exclude-per-directory=.gitignore"]
+    assert subprocess.check_output(command, cwd=tmp_path, text=True).split() == own
+    assert (tmp_path / ".gitignore").read_text().count("/n1/") == 1
+
+
+async def test_the_worker_of_the_banner_prints_the_body(node, tmp_path, capsys, monkeypatch):
+    up._show_first_steps(Mock(secure=None, nodes=[Mock(api_url=node.url)]), tmp_path)
+    source = capsys.readouterr().out.partition("worker tasks`:\n")[2].partition("\n\n")[0]
+    monkeypatch.setenv("RAFTQ_URL", node.url)
+    program = {}
+    exec(textwrap.dedent(source), program)  # noqa: S102 - our own example
+
+    async with client_of(node) as client:
+        await client.queue("jobs").enqueue({"to": "ada"})
+    await program["worker"].run(signals=False, until_empty=True)
+
+    assert capsys.readouterr().out == "working on {'to': 'ada'}\n"
