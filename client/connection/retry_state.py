@@ -20,6 +20,7 @@ _LAST_ATTEMPT_FRACTION = 0.25
 _ATTEMPT_SECONDS_MIN = 0.05
 #: After this long without a response, a node explains a slow operation better than an earlier failure does.
 _SILENT_SECONDS = 1.0
+_START_ADVICE = ": start a local cluster with `raftq up`, or name your cluster, as in RAFTQ_URL"
 
 
 class BegunAttempt(Protocol):
@@ -74,6 +75,8 @@ class RetryState:
         self.timer: asyncio.TimerHandle | None = None
         #: The next attempt, if a blocking caller has already sent it.
         self.begun: BegunAttempt | None = None
+        #: Whether the client uses the default address, and has never reached a node there.
+        self.may_lack_cluster = False
 
     def attempt_timeout(self) -> float:
         """Return the maximum duration of the next attempt, in seconds."""
@@ -96,7 +99,7 @@ class RetryState:
         """Return why the operation is slow, or None before its first attempt."""
         failure = self._clearest_failure
         if self._awaited is None:
-            return None if failure is None else failure.reason
+            return None if failure is None else failure.reason + self._advice()
 
         silence = f"{self._awaited} has not answered yet"
         if failure is None:
@@ -104,7 +107,12 @@ class RetryState:
         is_silent = loop_time() - self._awaited_since >= _SILENT_SECONDS
         if is_silent or failure.leader == self._awaited:
             return f"{silence} (before that: {failure.reason})"
-        return failure.reason
+        return failure.reason + self._advice()
+
+    def _advice(self) -> str:
+        failure = self._clearest_failure
+        is_unreachable = failure is not None and failure.reason.startswith("cannot reach")
+        return _START_ADVICE if self.may_lack_cluster and is_unreachable else ""
 
     def fall_back(self) -> ApiRequest:
         """Switch to the request's `fallback_body` for all further attempts."""
@@ -165,7 +173,7 @@ class RetryState:
             self.refuse(failure.busy)
         if self._in_doubt_since is not None:
             raise OutcomeUnknown(f"it may have happened or not: no answer in time ({failure.reason})")
-        raise Unavailable(f"no node accepted the request in time ({failure.reason})")
+        raise Unavailable(f"no node accepted the request in time ({failure.reason}){self._advice()}")
 
     def refuse(self, refused: Refused) -> NoReturn:
         """Raise the operation's final error after a node refused its last attempt."""
