@@ -25,7 +25,8 @@ from raftq.cli.common.name_arguments import queue_option
 from raftq.cli.common.option_types import Number, PastTime
 from raftq.cli.common.output import Styled, echo
 from raftq.cli.common.suggested_commands import suggest
-from raftq.cli.workers.worker import check_namespace, export_cluster_environment, load_worker
+from raftq.cli.workers.cluster_environment import cluster_defaults
+from raftq.cli.workers.loading import check_namespace, load_worker
 from raftq.node.exit_codes import Exit, Fatal
 
 NOT_CHECKED = "follow-up messages that chains and batches have not sent yet, and rows of outbox tables"
@@ -78,10 +79,10 @@ def check(
     Example:
       raftq check tasks:worker --prefix shop.
     """
-    export_cluster_environment()
     try:
         with redirect_stdout(sys.stderr):  # what the program prints must not mix with the result
-            loaded = {name: load_worker(name) for name in workers}
+            with cluster_defaults():
+                loaded = {name: load_worker(name) for name in workers}
             for worker in loaded.values():
                 check_namespace(worker)
             with errors_as_fatal(_HINTS):

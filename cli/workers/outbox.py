@@ -15,8 +15,9 @@ from raftq.cli.common.command_group import CommandGroup
 from raftq.cli.common.connection import namespace_option
 from raftq.cli.common.option_types import Number
 from raftq.cli.common.output import echo
+from raftq.cli.workers.cluster_environment import export_cluster_environment
+from raftq.cli.workers.log_setup import setup_logging
 from raftq.cli.workers.outbox_option import OUTBOX_VARIABLE, outbox_option, url_errors_as_fatal
-from raftq.cli.workers.worker import export_cluster_environment, setup_logging
 from raftq.client.log import Log
 from raftq.client.sync import Client
 from raftq.client.worker.metrics import serve_metrics

@@ -7,6 +7,7 @@ Empty variables count as unset, since Docker Compose sets a variable without a v
 from __future__ import annotations
 
 import os
+from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple, Protocol
 from urllib.request import proxy_bypass_environment  # type: ignore[attr-defined]
@@ -14,7 +15,14 @@ from weakref import WeakSet
 
 from raftq.client.log import Log
 from raftq.common import units
-from raftq.common.urls import DEFAULT_URL
+from raftq.common.urls import DEFAULT_URL, node_urls
+
+#: In these variables, `raftq worker` offers the cluster in ./data to the application and to its child processes.
+LOCAL_URL_VARIABLE = "_RAFTQ_LOCAL_URL"
+LOCAL_CA_VARIABLE = "_RAFTQ_LOCAL_CA"
+
+#: The --namespace of `raftq worker`, while it imports an application that may overwrite RAFTQ_NAMESPACE.
+forced_namespace: str | None = None
 
 _log = Log("raftq.client")
 
@@ -43,12 +51,27 @@ def reload() -> None:
 
 def urls() -> str:
     """Return one or more URLs, separated by commas. The default is the first node of `raftq up`."""
-    return os.environ.get("RAFTQ_URL") or DEFAULT_URL
+    return os.environ.get("RAFTQ_URL") or os.environ.get(LOCAL_URL_VARIABLE) or DEFAULT_URL
 
 
-def access() -> Access:
-    """Raises ValueError."""
-    return Access(*map(variable, ("RAFTQ_NAMESPACE", "RAFTQ_TOKEN", "RAFTQ_CA")))
+def access(own_urls: str | Sequence[str] | None = None) -> Access:
+    """`own_urls` are the URLs that the program has named, if any. Raises ValueError."""
+    return Access(
+        forced_namespace or variable("RAFTQ_NAMESPACE"),
+        variable("RAFTQ_TOKEN"),
+        variable("RAFTQ_CA") or _local_ca_file(own_urls),
+    )
+
+
+def _local_ca_file(own_urls: str | Sequence[str] | None) -> str | None:
+    """Return the CA file of the cluster in ./data, if the client connects to that cluster."""
+    if not (ca_file := os.environ.get(LOCAL_CA_VARIABLE)):
+        return None
+
+    local_urls = os.environ.get(LOCAL_URL_VARIABLE, "").split(",")
+    used_urls = node_urls(own_urls or urls(), secure=True)
+    is_local = any(url.replace("//localhost:", "//127.0.0.1:") in local_urls for url in used_urls)
+    return ca_file if is_local else None
 
 
 def absolute_path(file: str | Path | None) -> str | None:

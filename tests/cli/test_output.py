@@ -12,7 +12,7 @@ from raftq.cli.common.output import Styled, echo, echo_exact
 from raftq.cli.common.table_output import format_rows
 from raftq.cli.main import exit_with_error
 from raftq.cli.monitoring.terminal_screen import Line
-from raftq.cli.workers.worker import _TextFormatter
+from raftq.cli.workers.log_formats import _TextFormatter
 from raftq.node.exit_codes import Exit
 from tests.cli.conftest import Raftq
 

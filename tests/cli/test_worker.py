@@ -11,15 +11,14 @@ import sys
 import textwrap
 from pathlib import Path
 
-import click
 import msgspec
 import pytest
 
-from raftq.cli.workers.worker import export_cluster_environment, load_worker, setup_logging, worker
+from raftq.cli.workers.loading import load_worker
+from raftq.cli.workers.log_setup import setup_logging
 from raftq.client.client import AsyncClient
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.local.cluster_file import ClusterFile, LocalClusterState, LocalNode
-from raftq.node.local.local_credentials import ca_file_path
 from tests.cli.conftest import Raftq
 from tests.client.fake_nodes import Node, client_of
 
@@ -268,19 +267,6 @@ async def test_without_a_url_it_works_for_the_cluster_of_this_folder(raftq: Raft
     assert f"working on jobs, threads, executor, broken, at {node.url}" in ended.error
 
 
-def test_an_empty_variable_does_not_hide_the_authority_of_this_folder(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.chdir(tmp_path)
-    Path("data").mkdir()
-    ClusterFile(Path("data")).create(LocalClusterState(cluster_id="c", nodes=[], secure=True))
-    for name in ("RAFTQ_URL", "RAFTQ_CA", "RAFTQ_TOKEN"):
-        monkeypatch.setenv(name, "")
-    with click.Context(worker):
-        export_cluster_environment()
-    assert os.environ["RAFTQ_CA"] == str(ca_file_path(Path("data")))
-
-
 async def test_it_serves_only_the_queues_that_are_given(raftq: Raftq, program: Path, node: Node) -> None:
     ended = await raftq.process("worker", "tasks:worker", "--until-empty", "--queue", "broken", "--queue", "jobs")
     assert (ended.code, "working on jobs, broken, at" in ended.error) == (0, True)
@@ -448,7 +434,11 @@ def test_the_text_format_names_the_time_zone(monkeypatch: pytest.MonkeyPatch) ->
 @pytest.mark.parametrize(
     ("name", "says"),
     [
-        ("tasks", "'tasks' is not MODULE:NAME"),
+        ("tasks:", "'tasks:' is not MODULE or MODULE:NAME"),
+        ("json", "json has no raftq.Worker"),
+        ("two", "two has several workers: write two:a or two:b"),
+        ("in_library", "in_library.py:2)"),
+        ("imports_typo", "/typo.py:2)"),
         ("./tasks.py:worker", "./tasks.py is a file, not a module: write tasks:worker"),
         ("nowhere:worker", "cannot import nowhere: ModuleNotFoundError"),
         ("tasks:other", "tasks:other is not a raftq.Worker: tasks has no other"),
@@ -461,6 +451,10 @@ def test_a_wrong_name_is_one_line(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(sys, "path", sys.path[:])
     monkeypatch.setattr(sys, "modules", sys.modules.copy())
     Path("tasks.py").write_text(PROGRAM)
+    Path("two.py").write_text("from raftq import Worker\na = alias = Worker()\nb = Worker()")
+    Path("in_library.py").write_text("import click\nclick.style('', fg='no colour')")
+    Path("imports_typo.py").write_text("import typo")
+    Path("typo.py").write_text("\ndef (")
     Path("wrong.py").write_text("1 / 0")
     Path("unset.py").write_text("import os\nos.environ['NO SUCH VARIABLE']")
     with pytest.raises(Fatal) as caught:
@@ -468,7 +462,7 @@ def test_a_wrong_name_is_one_line(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     assert caught.value.code == Exit.USAGE
     assert says in str(caught.value)
     assert "\n" not in str(caught.value)
-    assert "cli/workers/worker.py" not in str(caught.value)
+    assert "cli/workers/" not in str(caught.value)
 
 
 async def test_processes_import_the_module_that_is_named(raftq: Raftq, node: Node) -> None:
@@ -530,3 +524,23 @@ async def test_a_token_that_is_missing(raftq: Raftq, program: Path, node: Node) 
     answer = await raftq.process("worker", "tasks:worker")
     assert answer.code == Exit.REFUSED
     assert "token" in answer.error
+
+
+async def test_flags_win_over_the_application_also_in_a_process(raftq: Raftq, node: Node) -> None:
+    (raftq.folder / "shop.py").write_text("""
+import logging, os
+from raftq import Worker
+
+os.environ["RAFTQ_NAMESPACE"] = "other"
+logging.basicConfig(level=logging.ERROR, format="own %(message)s")
+the_only_one = Worker()
+
+@the_only_one.handler("jobs", process=True)
+def work(body: int) -> None:
+    logging.getLogger("shop").debug("in %s", os.environ["RAFTQ_NAMESPACE"])
+""")
+    async with client_of(node) as client:
+        await enqueue(client, "jobs", 1)
+    flags = "--namespace=default", "--log-level=DEBUG", "--log-format=json", "--processes=1"
+    ended = await raftq.process("worker", "shop", "--until-empty", *flags)
+    assert [msgspec.json.decode(line)["event"] for line in ended.error.splitlines()].count("in default") == 1

@@ -363,7 +363,7 @@ class WorkerClient:
         return separate[1]
 
     def _arguments(self, urls: str | Sequence[str] | None) -> dict[str, Any]:
-        access = environment.access()
+        access = environment.access(urls)
         if access.ca_file is not None:
             if access.ca_file not in self._ca_files:
                 self._ca_files[access.ca_file] = environment.absolute_path(access.ca_file)

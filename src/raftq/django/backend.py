@@ -86,7 +86,7 @@ class Options(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
         overrides = {name: getattr(self, name) for name in environment.Access._fields if getattr(self, name)}
         return {
             "urls": urls if isinstance(urls, str) else ",".join(urls),
-            **environment.access()._asdict(),
+            **environment.access(urls)._asdict(),
             **overrides,
         }
 

@@ -1,0 +1,111 @@
+"""Imports the application's `Worker`, and explains why that has failed."""
+
+from __future__ import annotations
+
+import importlib
+import logging
+import sys
+from collections.abc import Iterable
+from pathlib import Path
+from traceback import walk_tb
+from types import ModuleType
+
+from raftq.cli.workers.cluster_environment import forced_namespace, namespace_flag
+from raftq.cli.workers.log_setup import LogFlags, adjust_logging
+from raftq.client.client import AsyncClient
+from raftq.client.encoding.tracebacks import frames_of
+from raftq.client.worker.processes.messages import HandlerKey
+from raftq.client.worker.processes.worker_import import ChildProgram, WorkerLocation
+from raftq.client.worker.worker import Worker
+from raftq.node.exit_codes import Exit, Fatal
+
+
+def load_worker(name: str) -> Worker:
+    """Import the `Worker` that `name` refers to: MODULE:NAME, or a MODULE with only one worker. Raises Fatal."""
+    module_name, colon, attribute = name.partition(":")
+    if not module_name or (colon and not attribute):
+        raise Fatal(Exit.USAGE, f"{name!r} is not MODULE or MODULE:NAME, such as tasks:worker")
+    if module_name.endswith(".py") or "/" in module_name:
+        suggestion = module_name.removeprefix("./").removesuffix(".py").replace("/", ".") + colon + attribute
+        raise Fatal(Exit.USAGE, f"{module_name} is a file, not a module: write {suggestion}")
+
+    sys.path.insert(0, str(Path.cwd()))
+    try:
+        module = importlib.import_module(module_name)
+        variables = [attribute] if attribute else _worker_variables(module)
+        loaded = getattr(module, variables[0], None)
+    except Exception as error:
+        where = _application_line(error, module_name)
+        raise Fatal(Exit.USAGE, f"cannot import {module_name}: {type(error).__name__}: {error}{where}") from error
+
+    if len(variables) > 1:
+        choices = " or ".join(f"{module_name}:{variable}" for variable in variables)
+        raise Fatal(Exit.USAGE, f"{module_name} has several workers: write {choices}")
+    if not isinstance(loaded, Worker):
+        if not attribute:
+            raise Fatal(Exit.USAGE, f"{module_name} has no raftq.Worker: name the module with `worker = Worker()`")
+        found_text = f"{module_name} has no {attribute}" if loaded is None else f"it is {loaded!r}"
+        raise Fatal(Exit.USAGE, f"{name} is not a raftq.Worker: {found_text}")
+
+    loaded.place = WorkerLocation(module_name, variables[0])
+    return loaded
+
+
+def _worker_variables(module: ModuleType) -> list[str]:
+    """Return a name for each worker. The default is `worker`, which a module's `__getattr__` may create."""
+    names: dict[int, str] = {}
+    for name, value in vars(module).copy().items():
+        if issubclass(type(value), Worker):  # `isinstance` would evaluate lazy objects
+            names.setdefault(id(value), name)
+    return list(names.values()) or ["worker"]
+
+
+def _application_line(error: Exception, module_name: str) -> str:
+    """Return the application's innermost file and line in parentheses, or else a library's, or else nothing."""
+    if isinstance(error, SyntaxError) and (error.filename or "").endswith(".py"):  # that file has no frame
+        return f" ({error.filename}:{error.lineno})"
+
+    package = module_name.partition(".")[0]
+    own = ""
+    of_library = ""
+    for frame, line in walk_tb(error.__traceback__):
+        file = frame.f_code.co_filename
+        found = frames_of([(frame, line)])
+        is_generated = file.startswith("<")
+        if not found or is_generated:
+            continue
+
+        if found[0].is_installed and found[0].package != package:
+            of_library = f" ({file}:{line})"
+        else:
+            own = f" ({file}:{line})"
+    return own or of_library
+
+
+def check_namespace(worker: Worker) -> None:
+    """Raise Fatal if --namespace would have no effect because the application created its own client."""
+    namespace = namespace_flag()
+    if namespace is not None and isinstance(worker.urls, AsyncClient) and worker.urls.namespace != namespace:
+        line = "--namespace has no effect, since the program gives its worker an AsyncClient: set the namespace there"
+        raise Fatal(Exit.USAGE, line)
+
+
+def pass_flags_to_processes(worker: Worker, log_flags: LogFlags) -> None:
+    """Each handler process imports the application again, and the flags must win there too."""
+    assert worker.place is not None
+    location = _LocationWithFlags(*worker.place)
+    location.namespace = namespace_flag()
+    location.log_flags = log_flags
+    worker.place = location
+
+
+class _LocationWithFlags(WorkerLocation):
+    namespace: str | None
+    log_flags: LogFlags
+
+    def program(self, keys: Iterable[HandlerKey]) -> ChildProgram:
+        with forced_namespace(self.namespace):
+            program = super().program(keys)
+        if logging.root.handlers:  # otherwise the process forwards its records to the worker
+            adjust_logging(self.log_flags)
+        return program

@@ -1,0 +1,57 @@
+"""The two formats of a worker's log: text and JSON."""
+
+from __future__ import annotations
+
+import json
+import logging
+import time
+from typing import Any
+
+from raftq.client.worker.log_fields import NAMES as FIELD_NAMES
+from raftq.client.worker.log_fields import LogFields
+from raftq.common.systemd_journal import with_priorities
+from raftq.common.terminals import escape_lines
+
+_FIELDS = LogFields()
+
+
+def set_format(handler: logging.Handler, log_format: str) -> None:
+    handler.addFilter(_FIELDS)
+    handler.setFormatter(with_priorities(_JsonFormatter() if log_format == "json" else _TextFormatter()))
+
+
+class _TextFormatter(logging.Formatter):
+    """Formats each log record as text, with the time in UTC."""
+
+    default_msec_format = "%s.%03d UTC"
+
+    def __init__(self) -> None:
+        super().__init__("%(asctime)s %(levelname)s %(name)s: %(message)s")
+        self.converter = time.gmtime
+
+    def format(self, record: logging.LogRecord) -> str:
+        """Escape raftq's own records, which quote messages and errors. The application may use colors on purpose."""
+        text = super().format(record)
+        return escape_lines(text) if record.name.partition(".")[0] == "raftq" else text
+
+
+class _JsonFormatter(logging.Formatter):
+    """Formats each log record as one line of JSON, including its traceback and the application's `extra` fields."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        timestamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created)) + f".{record.msecs:03.0f}Z"
+        level = record.levelname.lower()
+        event = record.getMessage()
+        line: dict[str, Any] = {"time": timestamp, "level": level, "logger": record.name, "event": event}
+        if record.exc_info:
+            line["exception"] = self.formatException(record.exc_info)
+        elif record.exc_text:  # a traceback that was already formatted in a handler subprocess
+            line["exception"] = record.exc_text
+        for name, value in vars(record).items():
+            if name not in _STANDARD_RECORD_FIELDS and not (value is None and name in FIELD_NAMES):
+                line[f"extra_{name}" if name in line else name] = value
+        return json.dumps(line, default=str, skipkeys=True)
+
+
+#: Attributes that every `logging.LogRecord` has. Any other attribute is logged as an extra field.
+_STANDARD_RECORD_FIELDS = {*vars(logging.makeLogRecord({})), "asctime", "message", "taskName"}

@@ -1,0 +1,70 @@
+"""Which cluster the application of `raftq worker` reaches."""
+
+import os
+from pathlib import Path
+from unittest import mock
+
+import pytest
+
+from raftq import AsyncClient, Worker
+from raftq.cli.workers.cluster_environment import cluster_defaults
+from raftq.cli.workers.worker import worker
+from raftq.client.connection import environment
+from raftq.node.exit_codes import Fatal
+from raftq.node.local.cluster_file import ClusterFile
+from raftq.node.local.local_cluster import new_state
+from raftq.node.local.local_credentials import ca_file_path
+
+LOCAL = "https://127.0.0.1:7801"
+OTHER = "https://queue.example:7701"
+
+
+@pytest.fixture(autouse=True)
+def local_ca(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    data = Path("data").absolute()
+    data.mkdir()
+    ClusterFile(data).create(new_state(data, 1, 7801, None, secure=True))
+    with mock.patch.dict(os.environ, clear=True), worker.make_context("worker", ["tasks", "--namespace=shop"]):
+        yield str(ca_file_path(data))
+
+
+def cluster():
+    return environment.urls(), environment.access().ca_file
+
+
+@pytest.mark.parametrize("empty", [(), ("RAFTQ_URL", "RAFTQ_CA", "RAFTQ_TOKEN")])
+def test_the_cluster_of_this_folder_is_the_fallback_during_and_after_the_import(local_ca, empty):
+    os.environ.update(dict.fromkeys(empty, ""))
+    with cluster_defaults():
+        assert cluster() == (LOCAL, local_ca)
+    assert cluster() == (LOCAL, local_ca)
+    assert os.environ["RAFTQ_URL"] == LOCAL
+
+
+def test_the_url_that_the_application_loads_wins_and_gets_no_local_ca():
+    with cluster_defaults():
+        os.environ.setdefault("RAFTQ_URL", OTHER)
+        assert cluster() == (OTHER, None)
+    assert cluster() == (OTHER, None)
+
+
+def test_a_worker_with_a_url_gets_the_local_ca_only_for_the_local_cluster(local_ca):
+    with cluster_defaults():
+        files = [Worker(url)._client._arguments(url)["ca_file"] for url in (OTHER, [LOCAL], "localhost:7801")]
+    assert files == [None, local_ca, local_ca]
+
+
+def test_a_foreign_cluster_file_matters_only_if_the_application_names_no_cluster():
+    Path("data/cluster.json").write_text("[]")
+    with pytest.raises(Fatal, match="set RAFTQ_URL"), cluster_defaults():
+        pass
+    with cluster_defaults():
+        os.environ["RAFTQ_URL"] = OTHER
+
+
+def test_the_namespace_flag_wins_during_and_after_the_import():
+    with cluster_defaults():
+        os.environ["RAFTQ_NAMESPACE"] = "other"
+        assert AsyncClient().namespace == "shop"
+    assert AsyncClient().namespace == "shop"
