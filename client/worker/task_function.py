@@ -5,12 +5,14 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
-from functools import WRAPPER_ASSIGNMENTS, update_wrapper
+from functools import WRAPPER_ASSIGNMENTS, partial, update_wrapper
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, Protocol, TypedDict, TypeVar, Unpack
 from uuid import UUID
 
+from raftq.client.client import AsyncClient
 from raftq.client.encoding.body_encoding import as_new_message
 from raftq.client.encoding.kinds import KIND
+from raftq.client.errors import NotFound, is_missing
 from raftq.client.models import Attribute, BatchName, EnqueuedMessage, NextMessage, Then
 from raftq.client.operations.signals import SignalOutcome
 from raftq.client.validation import check_message_id
@@ -145,6 +147,37 @@ class TaskCaller(Generic[P, R_co]):
         """
         check_message_id(job_id)
         return TaskJob[R_co](self._queue_of_earlier_jobs(), job_id)._of(self._task)
+
+    def job_by_key(
+        self, *, dedup_id: str | int | UUID | None = None, replace_key: str | int | UUID | None = None
+    ) -> TaskJob[R_co] | None:
+        """Return this task's unfinished job that holds the `dedup_id` or the `replace_key`, or None.
+
+        A running job may hold no key any more: see the client's `job_by_key`.
+        """
+        client = self._task._definition.client
+        client.check_blocking_call(self.name, "job_by_key")
+        return client.run_blocking(partial(self._find_by_key, dedup_id, replace_key))
+
+    @guarded_method
+    async def ajob_by_key(
+        self, *, dedup_id: str | int | UUID | None = None, replace_key: str | int | UUID | None = None
+    ) -> TaskJob[R_co] | None:
+        """Like `job_by_key`, with the same `dedup_id` or `replace_key`, for async code."""
+        job: TaskJob[R_co] | None = await self._send(partial(self._find_by_key, dedup_id, replace_key))
+        return job
+
+    async def _find_by_key(
+        self, dedup_id: str | int | UUID | None, replace_key: str | int | UUID | None, client: AsyncClient
+    ) -> TaskJob[R_co] | None:
+        keys = self._task._definition.with_options({}, {"dedup_id": dedup_id, "replace_key": replace_key})
+        try:
+            found = await client.job_by_key(self._queue_of_earlier_jobs(), **keys)
+        except NotFound as error:
+            if not is_missing(error):
+                raise
+            return None  # the first enqueue creates the queue
+        return None if found is None else self.job(found.id)
 
     def signal(
         self, name: str, value: Any = True, *, keep_seconds: float | None = None, request_id: str | None = None

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import dataclass
+from datetime import datetime
 from typing import TYPE_CHECKING, Any, Generic, Protocol, Self, TypeVar, overload
 
 from raftq.client.client import AsyncClient
@@ -87,6 +88,24 @@ class TaskJob(Generic[R_co]):
         if definition.handlers[self.queue].result_seconds is None:
             raise ValueError(f"{definition.name} keeps no results: write @worker.task(result_seconds=3600)")
         return definition.signature.read_result
+
+    def reschedule(self, *, delay_seconds: float | None = None, eta: datetime | None = None) -> None:
+        """Move the delayed job to another time: `delay_seconds` from now, or `eta`. It keeps its id and its follow-ups.
+
+        Raises:
+            Refused: The job is not delayed, waits for a signal, or would expire first. See `reschedule_message`.
+            NotFound: The job has finished.
+        """
+        self._client.check_blocking_call("job", "reschedule")
+        self._client._with_client_blocking(self._rescheduling(delay_seconds, eta))
+
+    @guarded_method
+    async def areschedule(self, *, delay_seconds: float | None = None, eta: datetime | None = None) -> None:
+        """Like `reschedule`, with the same `delay_seconds` or `eta`, for async code."""
+        await self._client._with_client(self._rescheduling(delay_seconds, eta))
+
+    def _rescheduling(self, delay_seconds: float | None, eta: datetime | None) -> Callable[[Any], Any]:
+        return lambda client: client.reschedule_message(self.queue, self.id, delay_seconds=delay_seconds, eta=eta)
 
     def cancel(self) -> bool:
         """Cancel the job. Return True if it was waiting, and so will not run.

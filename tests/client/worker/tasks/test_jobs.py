@@ -153,6 +153,20 @@ async def test_two_tasks_with_the_same_key_do_not_drop_each_others_jobs(client):
     assert [job.duplicate for job in jobs] == [False, False, True, True]
 
 
+@pytest.mark.parametrize("key", [{"dedup_id": 7}, {"replace_key": 7}])
+@with_memory_node
+async def test_a_task_finds_its_own_job_by_a_key_and_reschedules_it(client, key):
+    worker, attempts = Worker(client, retries=0), Counter()
+    remind, other = (failing(worker, attempts, name) for name in ("remind", "other"))
+    assert await remind.ajob_by_key(**key) is None
+
+    job = await remind.using(delay_seconds=86_400, **key).aenqueue()
+    assert [await task.ajob_by_key(**key) for task in (remind, other)] == [job, None]
+    await job.areschedule(delay_seconds=1)
+    await drain(worker)
+    assert (attempts, await remind.ajob_by_key(**key)) == ({"remind": 1}, None)
+
+
 @pytest.mark.parametrize("result_seconds", [None, 60])
 @with_memory_node
 async def test_only_a_waiting_job_is_cancelled_and_a_dead_letter_stays(client, result_seconds):
@@ -239,6 +253,7 @@ def test_enqueue_in_the_workers_own_loop_stores_the_job_and_warns_once(raftq_ser
         if number:
             count_down.enqueue(number - 1)
 
-    job = count_down.enqueue(2)
+    job = count_down.using(dedup_id=2, delay_seconds=86_400).enqueue(2)
+    count_down.job_by_key(dedup_id=2).reschedule(delay_seconds=0)
     asyncio.run(drain(worker))
     assert (seen, job.cancel(), caplog.text.count("blocks the event loop")) == ([2, 1, 0], False, 1)
