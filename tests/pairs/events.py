@@ -59,6 +59,7 @@ def _origins(scenario: Scenario) -> list[DeadLetter]:
 def redrive(scenario: Scenario, queue: str) -> None:
     for origin in _origins(scenario):
         assert "tests/pairs/program.py" in (origin.traceback or ""), f"the traceback is lost: {origin}"
+        assert "Caused by KeyError" in (origin.traceback or ""), f"the cause is lost: {origin}"
     flags = []
     if queue == scenario.dead and scenario.rows["event"] == "ack + replay":  # a replayed message has no origin
         flags = ["--to", f"{scenario.queue}.0" if scenario.settings["partitions"] else scenario.queue]

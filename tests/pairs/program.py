@@ -195,7 +195,7 @@ class Program:
         tried = self.folder / f"tried-{hashlib.sha256(fingerprint(body).encode()).hexdigest()}"
         if mode == "reject":
             tried.write_text(repr(key))
-            raise self.final_error()
+            raise self.final_error() from KeyError(SECRET)
         if tried.exists():
             metadata["kept_key"] = tried.read_text() == repr(key)
         elif mode != "succeed":
@@ -261,7 +261,7 @@ class Program:
                     return error
 
             if (self.folder / "mode").read_text() == "reject":
-                raise self.final_error()  # so the list is split
+                raise self.final_error() from KeyError(SECRET)  # so the list is split
             entries = map(entry, bodies, deliveries)
             if lifespan is None:  # an unrelated row chooses the form, so that the second form needs no more scenarios
                 return list(entries)

@@ -33,7 +33,9 @@ def fail_with_progress(scenario, queue):
 
 
 def reject(scenario, queue):
-    scenario.admin.reject(queue, lease(scenario, queue), reason="invalid", traceback="tests/pairs/program.py")
+    scenario.admin.reject(
+        queue, lease(scenario, queue), reason="invalid", traceback="tests/pairs/program.py\nCaused by KeyError"
+    )
 
 
 def send_signal(scenario, queue):
