@@ -68,7 +68,8 @@ class Inspector:
         self._declared = {
             handler: declared_names(body.kind) for handler in self.handlers if (body := handler.parameters.body)
         }
-        self._tasks = worker if isinstance(worker, RunsTasks) else None
+        dispatches = any(handler.has_options_per_message for handler in self.handlers)
+        self._tasks = worker if dispatches and isinstance(worker, RunsTasks) else None
         #: Whether several handlers or tasks share the queue.
         self.is_shared = self._tasks is not None or len(self.handlers) > 1
         uses = Counter(handler.name for handler in self.handlers)

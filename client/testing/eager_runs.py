@@ -3,36 +3,48 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 from unittest.mock import patch
 
 from raftq.client.worker.enqueuing.worker_client import WorkerClient
+from raftq.client.worker.tasks.definition import TaskDefinition
 
-_send = WorkerClient._with_client
-_send_blocking = WorkerClient._with_client_blocking
+#: The methods that send a request or store a message, without any patch. They return False if they have done neither.
+_METHODS = {
+    (owner, name): getattr(owner, name)
+    for owner, names in (
+        (WorkerClient, ("_with_client", "_with_client_blocking")),
+        (TaskDefinition, ("store_in_transaction", "astore_in_transaction")),
+    )
+    for name in names
+}
 
 
 def eager_patches(work: Callable[[], Awaitable[None]] | None) -> list[Any]:
     """Return the patches that call `work` after each request. Without `work`, they suspend an outer recorder's."""
+    return [
+        patch.object(owner, name, method if work is None else _followed_by(work, method))
+        for (owner, name), method in _METHODS.items()
+    ]
 
-    async def send(client: WorkerClient, operation: Callable[[Any], Any]) -> Any:
-        response = await _send(client, operation)
-        if work is not None:
+
+def _followed_by(work: Callable[[], Awaitable[None]], method: Callable[..., Any]) -> Callable[..., Any]:
+    async def send(*arguments: Any) -> Any:
+        response = await method(*arguments)
+        if response is not False:
             await work()
         return response
 
-    def send_blocking(client: WorkerClient, operation: Callable[[Any], Any]) -> Any:
-        response = _send_blocking(client, operation)
-        if work is not None:
+    def send_blocking(*arguments: Any) -> Any:
+        response = method(*arguments)
+        if response is not False:
             _outside_any_loop(work)
         return response
 
-    return [
-        patch.object(WorkerClient, "_with_client", send),
-        patch.object(WorkerClient, "_with_client_blocking", send_blocking),
-    ]
+    return send if inspect.iscoroutinefunction(method) else send_blocking
 
 
 def _outside_any_loop(work: Callable[[], object]) -> None:

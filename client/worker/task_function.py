@@ -6,7 +6,7 @@ import inspect
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 from functools import WRAPPER_ASSIGNMENTS, partial, update_wrapper
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, Protocol, TypedDict, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Generic, Literal, NoReturn, ParamSpec, Protocol, TypedDict, TypeVar, Unpack
 from uuid import UUID
 
 from raftq.client.client import AsyncClient
@@ -18,7 +18,7 @@ from raftq.client.operations.signals import SignalOutcome
 from raftq.client.validation import check_message_id
 from raftq.client.worker.enqueuing.await_guard import guarded_method
 from raftq.client.worker.handler_function import Options
-from raftq.client.worker.task_job import TaskJob
+from raftq.client.worker.task_job import TaskJob, UnsentJob
 from raftq.requests import DedupUntil, When
 
 if TYPE_CHECKING:  # only programs with tasks need it
@@ -42,7 +42,7 @@ _FOREIGN_METHODS = {
 
 
 class CallOptions(TypedDict, total=False):
-    """The options of `TaskCaller.using`: those of `Queue.enqueue`, `when` of a follow-up message, and the queue."""
+    """The options of `TaskCaller.using`: those of `Queue.enqueue`, and `when`, `queue` and `outbox`."""
 
     queue: str | None
     priority: int | None
@@ -58,6 +58,7 @@ class CallOptions(TypedDict, total=False):
     batch: BatchName | None
     then: Then | None
     when: When | None
+    outbox: Literal[False] | None
 
 
 class TaskCaller(Generic[P, R_co]):
@@ -83,6 +84,7 @@ class TaskCaller(Generic[P, R_co]):
         Args:
             **options: The options of `Queue.enqueue`, `when` for a follow-up message, and one of the task's queues as
                 `queue`. A `dedup_id` or a `replace_key` gets the prefix `NAME:`, so it belongs to this task.
+                `outbox=False` sends the call at once, even in a Django transaction.
 
         Example::
 
@@ -95,16 +97,22 @@ class TaskCaller(Generic[P, R_co]):
 
         It always blocks, also for an async function. In async code, await `aenqueue` instead.
 
+        In a Django transaction, a task of the project's RAFTQ_WORKER waits in the outbox until the commit.
+
         Raises:
             TypeError: The function would not get these arguments. Nothing was sent.
         """
-        message = self.message(*args, **kwargs)
+        message = self._message(args, kwargs)
+        if self._task._definition.store_in_transaction(self._options, [message]):
+            return self._unsent_job(message)
         return self._job(message, self._send_blocking("enqueue", _enqueuing(message)))
 
     @guarded_method
     async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> TaskJob[R_co]:
         """Like `enqueue`, with the same `args` and `kwargs`, for async code."""
-        message = self.message(*args, **kwargs)
+        message = self._message(args, kwargs)
+        if await self._task._definition.astore_in_transaction(self._options, [message]):
+            return self._unsent_job(message)
         return self._job(message, await self._send(_enqueuing(message)))
 
     def enqueue_many(self, messages: Iterable[NextMessage], *, atomic: bool = True) -> list[TaskJob[R_co]]:
@@ -119,20 +127,31 @@ class TaskCaller(Generic[P, R_co]):
             welcome.enqueue_many(welcome.message(user) for user in users)
         """
         calls = self._own_messages(messages)
-        stored = self._send_blocking("enqueue_many", _enqueuing_many(calls, atomic)).messages if calls else []
+        if not calls or self._task._definition.store_in_transaction(self._options, calls):
+            return list(map(self._unsent_job, calls))
+
+        stored = self._send_blocking("enqueue_many", _enqueuing_many(calls, atomic)).messages
         return list(map(self._job, calls, stored))
 
     @guarded_method
     async def aenqueue_many(self, messages: Iterable[NextMessage], *, atomic: bool = True) -> list[TaskJob[R_co]]:
         """Like `enqueue_many`, with the same `messages` and `atomic`, for async code."""
         calls = self._own_messages(messages)
-        stored = (await self._send(_enqueuing_many(calls, atomic))).messages if calls else []
+        if not calls or await self._task._definition.astore_in_transaction(self._options, calls):
+            return list(map(self._unsent_job, calls))
+
+        stored = (await self._send(_enqueuing_many(calls, atomic))).messages
         return list(map(self._job, calls, stored))
 
     def message(self, /, *args: P.args, **kwargs: P.kwargs) -> NextMessage:
         """Return a call with these `args` and `kwargs` without sending it: for `then`, the outbox, a schedule, a
         transaction or `enqueue_many`.
         """
+        if "outbox" in self._options:
+            raise TypeError("a message has no option `outbox`: write task.using(outbox=False).enqueue_many(messages)")
+        return self._message(args, kwargs)
+
+    def _message(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> NextMessage:
         return self._task._definition.message(self._options, args, kwargs)
 
     def with_result(self) -> NextMessage:
@@ -211,7 +230,8 @@ class TaskCaller(Generic[P, R_co]):
     def _own_messages(self, messages: Iterable[Any]) -> list[NextMessage]:
         calls = list(messages)
         are_own = all(isinstance(each, NextMessage) and each.attributes.get(KIND) == self.name for each in calls)
-        if not are_own or self is not self._task:
+        has_options = {**self._options, "outbox": False} != {**self._task._options, "outbox": False}
+        if not are_own or has_options:
             raise TypeError(
                 f"enqueue_many() takes messages of {self.name}, which carry their own options: "
                 "write task.enqueue_many(task.using(...).message(item) for item in items)"
@@ -229,6 +249,9 @@ class TaskCaller(Generic[P, R_co]):
     def _job(self, message: NextMessage, stored: EnqueuedMessage) -> TaskJob[Any]:
         job: TaskJob[Any] = TaskJob(message.queue, stored.id, stored.duplicate)
         return job._of(self._task)
+
+    def _unsent_job(self, message: NextMessage) -> TaskJob[Any]:
+        return UnsentJob(message.queue)._of(self._task)
 
     if not TYPE_CHECKING:
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Generic, Protocol, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, Self, TypeVar, cast, overload
 
 from raftq.client.client import AsyncClient
 from raftq.client.connection.event_loop_binding import can_await
@@ -20,6 +20,10 @@ if TYPE_CHECKING:  # only programs with tasks need it
 
 T = TypeVar("T")
 R_co = TypeVar("R_co", covariant=True)
+
+WITHOUT_OUTBOX = (
+    "To send it at once, write task.using(outbox=False).enqueue(...), or enqueue it in transaction.on_commit()"
+)
 
 
 class _Task(Protocol):
@@ -132,3 +136,20 @@ class TaskJob(Generic[R_co]):
             if not has_finished:
                 raise
             return False
+
+
+class UnsentJob(TaskJob[Any]):
+    """A call that waits in the outbox for the commit. Only the cluster knows its id, and whether it is a duplicate."""
+
+    def __init__(self, queue: str) -> None:
+        self.queue = queue
+
+    def _refuse(self) -> NoReturn:
+        raise RuntimeError(f"the job has no id, since it was enqueued in a transaction. {WITHOUT_OUTBOX}")
+
+    id = duplicate = cast("Any", property(_refuse))
+    __eq__ = object.__eq__
+    __hash__ = object.__hash__
+
+    def __repr__(self) -> str:
+        return f"<job of {self.queue} in the outbox>"

@@ -22,7 +22,8 @@ pytestmark = [pytest.mark.cluster, pytest.mark.extended]
 
 BIN = Path(sys.executable).parent
 PAGE = (blocks.ROOT / "docs/integrations/django.md").read_text(encoding="utf-8")
-BLOCKS = [block.text for block in blocks.of(blocks.ROOT / "docs/integrations/django.md")]
+ALL_BLOCKS = [block.text for block in blocks.of(blocks.ROOT / "docs/integrations/django.md")]
+WORKER_BLOCKS, BLOCKS = ALL_BLOCKS[:5], ALL_BLOCKS[5:]
 
 
 class Project:
@@ -79,13 +80,72 @@ def test_the_page(project: Project, raftq_server: Server) -> None:
         assert client.job("default", task).result["value"] == 3
 
 
+#: The files of a project from the manual of 0.12.0.
+HANDLER_FILES = {
+    "shop/jobs.py": """from django.contrib.auth.models import User
+
+from raftq import Worker
+
+worker = Worker(dead_letter_queue="signups.failed")
+
+
+@worker.handler("accounts.new")
+def welcome(user_id: int) -> None:
+    print("welcome,", User.objects.get(pk=user_id).username)
+""",
+    "view.py": """from django.contrib.auth.models import User
+from django.db import connection, transaction
+
+from raftq import outbox
+from shop.jobs import welcome
+
+with transaction.atomic():
+    user = User.objects.create_user("ada")
+    outbox.enqueue(connection, welcome, user.pk)
+""",
+    "mysite/worker.py": """import os
+
+import django
+
+os.environ.setdefault("DJANGO_SETTINGS_MODULE", "mysite.settings")
+django.setup()
+
+from shop.jobs import worker  # import your other modules with handlers here too
+""",
+}
+
+
 def test_views_enqueue_for_the_handlers_of_a_worker(project: Project) -> None:
-    _, _, commands, _, _, _, jobs, view, entry_point, work = BLOCKS
-    for name, text in {"shop/jobs.py": jobs, "view.py": view, "mysite/worker.py": entry_point}.items():
+    for name, text in HANDLER_FILES.items():
         (project.folder / name).write_text(text)
-    project.run(commands.splitlines()[0])
+    project.run("python manage.py migrate")
     project.run("python manage.py shell < view.py")
-    assert project.run(f"{work.strip()} --until-empty") == "welcome, ada\n"
+    assert (
+        project.run("raftq worker mysite.worker:worker --outbox sqlite:///db.sqlite3 --until-empty") == "welcome, ada\n"
+    )
+
+
+def test_one_setting_runs_the_tasks_of_all_apps_and_views_also_in_processes(raftq_server, tmp_path):
+    settings, jobs, tasks, view, commands = WORKER_BLOCKS
+    project = Project(tmp_path, raftq_server.url)
+    project.run("django-admin startproject mysite . && mkdir accounts")
+    without_backport = "import sys\nsys.modules['django_tasks'] = None"
+    files = {
+        "mysite/settings.py": f"{settings}INSTALLED_APPS += ['accounts']\n{without_backport}",
+        "mysite/jobs.py": jobs,
+        "mysite/urls.py": "from mysite.jobs import worker\n@worker.task\ndef of_view(): print('of a view')",
+        "accounts/tasks.py": tasks,
+        "view.py": f"{view}from mysite.urls import of_view\nof_view.enqueue()",
+    }
+    for name, text in files.items():
+        with (tmp_path / name).open("a") as file:
+            file.write(text)
+
+    migrate, work = commands.splitlines()
+    project.run(migrate)
+    project.run("python manage.py shell < view.py")
+    assert "Checked: 1 waiting" in project.run("python manage.py raftq_check")
+    assert project.run(f"{work} --processes 1 --until-empty") == "of a view\nwelcome, ada\n"
 
 
 def test_each_option_is_in_the_page() -> None:

@@ -21,6 +21,7 @@ _EXAMPLE = re.compile(r"^ *```python\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
 _UNTYPED_DECORATOR = "# mypy: allow-untyped-decorators"
 #: Name of a block -> the lines that it needs before it, because it is a part of a file, or uses an untyped package.
 PREAMBLES = {
+    'docs/integrations/django.md: RAFTQ_WORKER = "mysite.jobs.wo': "INSTALLED_APPS: list[str] = []",
     "docs/integrations/celery.md: # shop.py": _UNTYPED_DECORATOR,
     'docs/integrations/django.md: INSTALLED_APPS += ["raftq.djan': "INSTALLED_APPS: list[str] = []",
     "docs/integrations/django.md: from django.tasks import task": _UNTYPED_DECORATOR,
@@ -31,8 +32,9 @@ PREAMBLES = {
 }
 #: Name of a block -> the module that the text of its page says it is.
 MODULES = {
+    "docs/integrations/django.md: from raftq import Worker": "mysite.jobs",
     "docs/integrations/django.md: from django.tasks import task": "shop.tasks",
-    "docs/integrations/django.md: from django.contrib.auth.model": "shop.jobs",
+    "docs/integrations/django.md: from django.contrib.auth.model": "accounts.tasks",
 }
 
 

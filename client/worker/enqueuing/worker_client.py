@@ -9,10 +9,10 @@ from __future__ import annotations
 
 import inspect
 import os
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Sequence, Sized
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping, Sequence, Sized
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import Any, NoReturn, TypeVar
+from typing import Any, ClassVar, NoReturn, Protocol, TypeVar
 
 import msgspec
 
@@ -23,7 +23,7 @@ from raftq.client.connection.request_retries import Patience
 from raftq.client.encoding.codec import Codec, require_decoded
 from raftq.client.errors import JobFailed, NotFound
 from raftq.client.log import Log
-from raftq.client.models import EnqueuedMessage, Job
+from raftq.client.models import EnqueuedMessage, Job, NextMessage
 from raftq.client.operations.jobs import job_poller
 from raftq.client.producing.watch import JobWatch
 from raftq.client.sync import Client
@@ -48,11 +48,25 @@ T = TypeVar("T")
 _log = Log("raftq.worker")
 
 
+class Project(Protocol):
+    """A Django project with the app `raftq.django`. That package's `project.py` describes the functions."""
+
+    def has_worker(self) -> bool: ...
+
+    def store(self, client: WorkerClient, messages: Sequence[NextMessage], transactions: Sequence[Any]) -> bool: ...
+
+    def before_run(self, worker: Any) -> None: ...
+
+    def check_relay(self, database: str, access: Mapping[str, Any]) -> None: ...
+
+
 class WorkerClient:
     """Provides the clients of one worker. `patience` and `codec` are passed to each client that it creates.
 
     It is also the `Recipient` of the messages that the worker's handlers build.
     """
+
+    project: ClassVar[Project | None] = None
 
     def __init__(self, urls: Callable[[], Urls], patience: Patience | None, codec: Codec | None) -> None:
         self._urls = urls
@@ -161,6 +175,13 @@ class WorkerClient:
             HandlerMethod.of(target, "message", EnqueueTarget.message),
             HandlerMethod.of(target, "with_result", EnqueueTarget.with_result),
         ]
+
+    def access(self) -> Mapping[str, Any]:
+        """Return the arguments of the worker's client. Of a client with a custom transport, only the namespace."""
+        urls = self._urls()
+        if isinstance(urls, AsyncClient):
+            return urls.arguments or {"namespace": urls.namespace}
+        return self._arguments(urls)
 
     @property
     def codec(self) -> Codec | None:

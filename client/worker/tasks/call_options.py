@@ -17,7 +17,7 @@ from raftq.requests import ID_BYTES_MAX, MessageFields
 KEY_SEPARATOR = ":"
 #: The queue compares these keys, but they belong to one of its tasks.
 PREFIXED_KEYS = ("dedup_id", "replace_key")
-_OF_CALLS = ("queue", *NextOptions.__annotations__)
+_OF_CALLS = ("queue", "outbox", *NextOptions.__annotations__)
 
 #: An option of Celery, Django, Dramatiq, RQ or huey -> what to do instead.
 _FOREIGN = {
@@ -46,6 +46,7 @@ _FOREIGN = {
     "acks_late": "leave it out, since a job is always acked after its work",
     "rate_limit": "give the task its own queue, and set the rate_limit of that queue",
     "base": "put a decorator below @worker.task, or use @worker.middleware",
+    "enqueue_on_commit": "name the worker in Django's setting RAFTQ_WORKER",
     "backend": "the task's Worker names the cluster",
 }
 
@@ -98,6 +99,8 @@ def _check(options: Mapping[str, Any]) -> None:
     check_fields(options)
     if "eta" in options:
         check_eta(options["eta"], options.get("delay_seconds"))
+    if options.get("outbox", False) is not False:
+        raise ValueError("outbox takes only False, which sends the task at once even in a Django transaction")
     if "when" in options:
         check_when(options["when"])
     if options.get("priority", 0) not in range(10):

@@ -10,6 +10,7 @@ from typing import Any
 from raftq.client.validation import queue_name
 from raftq.client.worker.arguments.parameters import globals_of
 from raftq.client.worker.options import HandlerOptions
+from raftq.client.worker.tasks import django_support
 from raftq.client.worker.tasks.handler import TaskHandler
 from raftq.client.worker.tasks.signature import TaskSignature
 
@@ -67,6 +68,8 @@ def options_by_queue(
     if not isinstance(queues, Sequence) or not queues:
         raise TypeError(f"queue must be a name, or a list of names, not {queues!r}")
 
+    for queue in queues:
+        django_support.refuse_queue_of_backend(queue)
     for option, default in _OF_QUEUES.items():
         if queues[0] == shared_queue and getattr(own, option) != default:
             raise ValueError(f'{option} applies to all tasks of a queue, so the task needs another: add queue="..."')

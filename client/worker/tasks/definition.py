@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from raftq.client.encoding.kinds import MARK
@@ -10,6 +10,7 @@ from raftq.client.encoding.recipients import addressed
 from raftq.client.models import NextMessage
 from raftq.client.worker.arguments.kind_routing import with_kind
 from raftq.client.worker.enqueuing.worker_client import WorkerClient
+from raftq.client.worker.tasks import django_support
 from raftq.client.worker.tasks.call_options import merged_options
 from raftq.client.worker.tasks.handler import RESULT_PARAMETER, TaskHandler
 from raftq.client.worker.tasks.signature import Misfit, TaskSignature
@@ -61,6 +62,13 @@ class TaskDefinition(NamedTuple):
             )
         return self._build({**options, **of_schedule}, {}, body=self.signature.encode((), arguments))
 
+    def store_in_transaction(self, options: Mapping[str, Any], messages: Sequence[NextMessage]) -> bool:
+        """Return True if the messages wait for the commit of a transaction, and False if the caller must send them."""
+        return options.get("outbox") is not False and django_support.store_in_transaction(self.client, messages)
+
+    async def astore_in_transaction(self, options: Mapping[str, Any], messages: Sequence[NextMessage]) -> bool:
+        return options.get("outbox") is not False and await django_support.astore_in_transaction(self.client, messages)
+
     def _build(self, options: Mapping[str, Any], marks: Mapping[str, str], **fields: Any) -> NextMessage:
         queue = self.queue_of(options)
         own = dict(options.get("attributes", {}))
@@ -69,4 +77,7 @@ class TaskDefinition(NamedTuple):
         attributes = with_kind({**own, **marks}, self.name, queue)
         if attributes.get(MARK) != queue:
             raise ValueError(f"the attributes leave no room for the name of {self.name}: pass fewer or shorter ones")
-        return NextMessage(**{**options, **fields, "queue": queue, "attributes": addressed(attributes, self.client)})
+
+        fields = {**options, **fields, "queue": queue, "attributes": addressed(attributes, self.client)}
+        fields.pop("outbox", None)
+        return NextMessage(**fields)

@@ -3,7 +3,9 @@ from __future__ import annotations
 from django.apps import AppConfig
 from django.core import checks
 
-from raftq.django.system_checks import check_sqlite
+from raftq.client.worker.enqueuing.worker_client import WorkerClient
+from raftq.django import project
+from raftq.django.system_checks import check_sqlite, check_worker
 
 
 class RaftqConfig(AppConfig):  # type: ignore[misc]
@@ -13,3 +15,8 @@ class RaftqConfig(AppConfig):  # type: ignore[misc]
 
     def ready(self) -> None:
         checks.register(check_sqlite)
+        checks.register(check_worker)
+
+        WorkerClient.project = project
+        if project.has_worker():
+            project.outbox_database()

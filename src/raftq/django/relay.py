@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from django.db import DEFAULT_DB_ALIAS, DatabaseError, connections, router
 
+from raftq.django import project
 from raftq.django.backend import RaftqBackend
 from raftq.django.models import OutboxTask
 from raftq.django.relay_connection import RelayConnection
@@ -44,6 +45,8 @@ class WorkerScope(NamedTuple):
     backends: Mapping[str, frozenset[str]]
     #: The databases whose messages of `outbox.enqueue` are sent.
     message_databases: frozenset[str]
+    #: The database whose messages the project's own `Worker` sends and surveys, with its codec.
+    worker_database: str | None = None
 
 
 def task_database() -> str:
@@ -151,7 +154,10 @@ class ProjectOutbox(Outbox):
                 for entry in entries:
                     if entry.name == TASK_TABLE and entry.is_visible:
                         found[entry.label] = partial(self._examine_tasks, connection, is_maintenance_due)
-                    elif self._scope is not None:
+                    elif self._scope is not None and (entry.name, connection.label) != (
+                        TABLE,
+                        self._scope.worker_database,
+                    ):
                         found[entry.label] = partial(self._examine_other, connection, entry, self._scope)
             yield found
 
@@ -228,9 +234,11 @@ def worker_outboxes(served: Sequence[RaftqBackend], configured: Sequence[RaftqBa
         for database in (own, *backend.settings.relay_databases):
             backends.setdefault(database, set()).add(backend.alias)
     sends_messages = main.settings.relay_messages and main.alias in backends[own]
+    worker_database = project.outbox_database() if project.has_worker() else None
     scope = WorkerScope(
         {database: frozenset(aliases) for database, aliases in backends.items()},
-        frozenset({own, DEFAULT_DB_ALIAS} if sends_messages else ()),
+        frozenset({own, DEFAULT_DB_ALIAS} - {worker_database} if sends_messages else ()),
+        worker_database,
     )
     outboxes: list[ProjectOutbox] = []
     # The main backend comes first, so that the relay of a database's messages also surveys them.

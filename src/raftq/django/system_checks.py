@@ -7,6 +7,9 @@ from typing import Any
 import django
 from django.conf import settings
 from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
+
+from raftq.django import project
 
 
 def check_sqlite(**_: Any) -> list[checks.CheckMessage]:
@@ -24,3 +27,17 @@ def check_sqlite(**_: Any) -> list[checks.CheckMessage]:
         and "mode=memory" not in str(database.get("NAME"))
         and str(database.get("OPTIONS", {}).get("transaction_mode")).upper() not in {"IMMEDIATE", "EXCLUSIVE"}
     ]
+
+
+def check_worker(**_: Any) -> list[checks.CheckMessage]:
+    """Refuse a RAFTQ_WORKER that is no worker, or whose rows another relay would send elsewhere."""
+    if not project.has_worker():
+        return []
+
+    try:
+        project.named_worker()
+    except (ImportError, ImproperlyConfigured) as error:
+        return [checks.Error(f"Cannot load RAFTQ_WORKER: {error}", id="raftq.E001")]
+
+    problem = project.backend_relay_problem()
+    return [checks.Error(problem, id="raftq.E002")] if problem else []

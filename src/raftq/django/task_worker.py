@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
 from functools import partial
 from typing import Any
@@ -47,6 +47,8 @@ class TaskWorker(Worker):
         self._clients: dict[str, AsyncClient] = {}
         self._handled: set[str] = set()
         self._check = TaskCheck()
+        #: The queues that belong to no backend, but to a subclass.
+        self._own_queues: list[str] = []
 
     async def run(
         self, *, signals: bool = True, until_empty: bool = False, queues: Sequence[str] = (), processes: bool = True
@@ -59,7 +61,7 @@ class TaskWorker(Worker):
         """
         chosen = queues or self._all_queues()
         self._register_handlers(chosen)
-        owners = {queue: self._owner(queue) for queue in chosen}
+        owners = {queue: self._owner(queue) for queue in self._of_backends(chosen)}
         async with AsyncExitStack() as stack:
             clients = await self._open_clients(chosen, stack)
             served = list(dict.fromkeys(owners.values()))
@@ -67,14 +69,20 @@ class TaskWorker(Worker):
                 own = [queue for queue, owner in owners.items() if owner is backend]
                 _log.info("running the tasks of %s, at %s", ", ".join(own), backend.settings.access()["urls"])
             await stack.enter_async_context(self._running_relays(served, until_empty))
-            self.urls = clients[chosen[0]]
-            self._clients = clients if len({*clients.values()}) > 1 else {}
+            self._use_clients(clients)
             await super().run(signals=signals, until_empty=until_empty, queues=chosen, processes=processes)
+
+    def _of_backends(self, queues: Sequence[str]) -> list[str]:
+        return [queue for queue in queues if queue not in self._own_queues]
+
+    def _use_clients(self, clients: Mapping[str, AsyncClient]) -> None:
+        self.urls = next(iter(clients.values()))
+        self._clients = dict(clients) if len({*clients.values()}) > 1 else {}
 
     @asynccontextmanager
     async def _running_relays(self, served: Sequence[RaftqBackend], until_empty: bool) -> AsyncIterator[None]:
         """Run the relays of these backends until the `with` block exits, if the project has an outbox."""
-        if not apps.is_installed("raftq.django"):
+        if not served or not apps.is_installed("raftq.django"):
             yield
             return
         # Imported here, because that module loads a Django model, which needs the app in INSTALLED_APPS.
@@ -112,6 +120,9 @@ class TaskWorker(Worker):
         self._register_handlers(chosen)
         async with AsyncExitStack() as stack:
             clients = await self._open_clients(chosen, stack)
+            if self._own_queues:
+                own_client, _ = await stack.enter_async_context(self._client.opened())
+                clients |= dict.fromkeys(self._own_queues, own_client)
             yield [each._replace(client=clients[each.queue]) for each in self._select_bindings(chosen)]
 
     def _task_name(self, job: Job, /) -> str:
@@ -129,13 +140,13 @@ class TaskWorker(Worker):
             raise ValueError(
                 f"QUEUES of the backend {unnamed[0]} is empty, so any name is valid: name the queues of this worker"
             )
-        return sorted({queue for each in self._backends for queue in each.queues})
+        return self._own_queues + sorted({queue for each in self._backends for queue in each.queues})
 
     async def _open_clients(self, queues: Sequence[str], stack: AsyncExitStack) -> dict[str, AsyncClient]:
         """Return the client of each queue. Backends with the same cluster, namespace and token share a client."""
         clients: dict[Any, AsyncClient] = {}
         by_queue = {}
-        for queue in queues:
+        for queue in self._of_backends(queues):
             access = self._owner(queue).settings.access()
             if (key := tuple(access.items())) not in clients:
                 clients[key] = await stack.enter_async_context(AsyncClient(**access))
@@ -161,7 +172,7 @@ class TaskWorker(Worker):
         raise ValueError(f"{queue} is not in QUEUES of the backends {names}")
 
     def _register_handlers(self, queues: Sequence[str]) -> None:
-        for queue in sorted({*queues} - self._handled):
+        for queue in sorted({*self._of_backends(queues)} - self._handled):
             backend = self._owner(queue)
             self._handled.add(queue)
 
@@ -170,7 +181,7 @@ class TaskWorker(Worker):
 
             vars(run_task)["backend"] = backend  # for TaskHandler
             options = backend.settings.handler_options()._replace(dead_letter_queue=queue_name(f"{queue}.dead"))
-            self._decorator(TaskHandler, queue, options)(run_task)
+            self._add_handler(queue_name(queue), TaskHandler(run_task, options, {}))
 
 
 def _backends(aliases: Sequence[str]) -> list[RaftqBackend]:
@@ -178,7 +189,7 @@ def _backends(aliases: Sequence[str]) -> list[RaftqBackend]:
     all_backends = {name: task_backends[name] for name in task_backends.settings}
     ours = {name: backend for name, backend in all_backends.items() if isinstance(backend, RaftqBackend)}
     if not ours:
-        raise ImproperlyConfigured("TASKS has no backend of raftq: add raftq.django.RaftqBackend")
+        raise ImproperlyConfigured("TASKS has no backend of raftq: add raftq.django.RaftqBackend, or set RAFTQ_WORKER")
     if unknown := [alias for alias in aliases if alias not in ours]:
         raise ImproperlyConfigured(f"TASKS has {', '.join(ours)} for raftq, not {', '.join(unknown)}")
     return [ours[alias] for alias in dict.fromkeys(aliases or ours)]

@@ -10,7 +10,7 @@ from raftq.client.sync import Client
 from raftq.client.worker.threads.thread_pool import call_in_own_thread
 from raftq.client.worker.worker import Worker
 from raftq.outbox import metrics, table_discovery
-from raftq.outbox.interfaces import LIST_SECONDS
+from raftq.outbox.interfaces import LIST_SECONDS, Outbox
 from raftq.outbox.relay_thread import CLIENT_TIMEOUTS, Relay
 from raftq.outbox.task_rows import Destination
 
@@ -31,6 +31,19 @@ def relay(worker: Worker, url: str | URL) -> None:
         ImportError: The driver of the database is missing.
     """
     outbox = table_discovery.open_outbox(url)
+
+    @worker.on_start
+    async def check_destination() -> None:
+        access = worker._client.access()
+        outbox.destination = Destination.from_access(access)
+        if (project := worker._client.project) is not None:
+            project.check_relay(outbox.label, access)
+
+    attach(worker, outbox)
+
+
+def attach(worker: Worker, outbox: Outbox) -> None:
+    """Relay the outbox while the worker runs, with its cluster, namespace and codec."""
     running = ExitStack()
 
     @worker.on_start
@@ -38,7 +51,6 @@ def relay(worker: Worker, url: str | URL) -> None:
         arguments = worker.client.arguments
         if arguments is None:
             raise ValueError("the outbox needs a client of its own, so give the worker URLs, not your own transport")
-        outbox.destination = Destination.from_access(arguments)
         client = Client(**arguments | {"patience": CLIENT_TIMEOUTS})
         running.callback(client.close)
         started = Relay(outbox, client, has_codec=arguments["codec"] is not None)

@@ -29,7 +29,7 @@ class CliCommand(BaseCommand):
         return [each for each in self.command.params if isinstance(each, click.Option)]
 
     def add_arguments(self, parser: ArgumentParser) -> None:
-        text = "Only the tasks of this backend of TASKS. Repeat it for more.  [all of raftq]"
+        text = "Only the tasks of this backend of TASKS. Repeat it for more.  [all, and RAFTQ_WORKER]"
         parser.add_argument("--backend", metavar="ALIAS", action="append", help=text)
         for option in self._options:
             value_action = "append" if option.multiple else "store"

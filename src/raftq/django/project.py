@@ -1,0 +1,158 @@
+"""The setting RAFTQ_WORKER: the project's `Worker`, whose tasks wait for the commit, and which relays them.
+
+This module needs neither TASKS nor the package django-tasks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import nullcontext
+from functools import cache
+from pathlib import PurePath
+from typing import Any
+from weakref import WeakSet
+
+from django.apps import apps
+from django.conf import settings
+from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
+from django.db import router, transaction
+from django.utils.module_loading import autodiscover_modules, import_string
+
+from raftq import outbox
+from raftq.client.log import Log
+from raftq.client.models import NextMessage
+from raftq.client.worker.enqueuing.worker_client import WorkerClient
+from raftq.client.worker.task_job import WITHOUT_OUTBOX
+from raftq.client.worker.worker import Worker
+from raftq.django.message_outbox import MessageOutbox
+from raftq.outbox.schema import DIALECTS
+from raftq.outbox.task_rows import Destination
+from raftq.outbox.worker_relay import attach
+
+_log = Log("raftq.worker")
+#: The clients of the workers that have got their relay.
+_relaying = WeakSet[WorkerClient]()
+
+
+def has_worker() -> bool:
+    return bool(getattr(settings, "RAFTQ_WORKER", None))
+
+
+def named_worker() -> Worker:
+    """Raises ImproperlyConfigured, and the errors of the import."""
+    path = settings.RAFTQ_WORKER
+    worker = import_string(path.replace(":", ".")) if isinstance(path, str) else None
+    if not isinstance(worker, Worker):
+        raise ImproperlyConfigured(f'RAFTQ_WORKER must name a raftq.Worker, as in "mysite.jobs.worker", not {path!r}')
+    return worker
+
+
+def load_worker() -> Worker:
+    """Return the worker with all its tasks. Raises ImproperlyConfigured, and the errors of the imports."""
+    if not apps.is_installed("raftq.django"):
+        raise ImproperlyConfigured('RAFTQ_WORKER needs "raftq.django" in INSTALLED_APPS')
+
+    worker = named_worker()
+    autodiscover_modules("tasks")
+    checks.run_checks()  # they import the URLs, and so the tasks of the views. `manage.py` reports their results
+    return worker
+
+
+@cache
+def outbox_database() -> str:
+    """The app calls this at its start: a router that chooses for each request must not hide rows from the relay."""
+    return str(router.db_for_write(apps.get_model("raftq", "OutboxTask")))
+
+
+def store(client: WorkerClient, messages: Sequence[NextMessage], transactions: Sequence[Any]) -> bool:
+    """Put the messages into the outbox, and return True, if they are for the project's worker."""
+    if not has_worker() or named_worker()._client is not client:
+        return False
+
+    if problem := _outbox_problem(messages, transactions):
+        raise transaction.TransactionManagementError(
+            f"the task cannot wait for the commit: {problem}. {WITHOUT_OUTBOX}"
+        )
+
+    [connection] = transactions
+    with transaction.atomic(connection.alias) if len(messages) > 1 else nullcontext():  # all or none
+        for message in messages:
+            outbox.enqueue(connection, message)
+    return True
+
+
+def _outbox_problem(messages: Sequence[NextMessage], transactions: Sequence[Any]) -> str | None:
+    for connection in transactions:
+        if connection.alias != outbox_database():
+            return f"the database {connection.alias!r} has a transaction, but the outbox is in {outbox_database()!r}"
+        if connection.vendor not in DIALECTS:
+            return f"the outbox needs PostgreSQL or SQLite, not {connection.display_name}"
+
+    if any(message.batch is not None for message in messages):
+        return "its batch could end before the outbox sends it"
+    return None
+
+
+def before_run(worker: Worker) -> None:
+    """Give the project's worker its relay, however it was started. Raises ValueError."""
+    if not has_worker() or worker._client in _relaying:
+        return
+
+    if worker._client is not named_worker()._client:
+        if worker._has_tasks:
+            _log.warning("this worker is not RAFTQ_WORKER, so it does not relay the tasks of transactions")
+        return
+
+    if problem := backend_relay_problem():
+        raise ValueError(problem)
+    attach(worker, MessageOutbox(outbox_database()))
+    _relaying.add(worker._client)
+
+
+def raftq_backends() -> list[Any]:
+    """Return the raftq backends of TASKS. The one that may relay messages comes first."""
+    if not getattr(settings, "TASKS", None):
+        return []
+
+    from raftq.django.backend import RaftqBackend
+    from raftq.django.tasks_api import task_backends
+
+    backends = [task_backends[alias] for alias in sorted(task_backends.settings, key=lambda alias: alias != "default")]
+    return [backend for backend in backends if isinstance(backend, RaftqBackend)]
+
+
+def backend_relay_problem() -> str | None:
+    """A row does not name its cluster. During a deployment, workers without the setting still relay for TASKS."""
+    for backend in raftq_backends()[:1]:
+        if backend.settings.relay_messages and not _is_same(_own_destination(), backend.settings.access()):
+            return (
+                f"TASKS[{backend.alias!r}] relays the outbox to another cluster or namespace than RAFTQ_WORKER: "
+                "give both the same URLs, namespace and token, or set its option relay_messages to False"
+            )
+    return None
+
+
+def check_relay(database: str, access: Mapping[str, Any]) -> None:
+    """Raises ValueError if a relay of `outbox.relay` would send the rows of the project's worker elsewhere."""
+    if not has_worker():
+        return
+
+    own_database = str(settings.DATABASES[outbox_database()].get("NAME"))
+    own = _own_destination()
+    shares_table = PurePath(database).name == PurePath(own_database).name
+    skips_rows = own.namespace is not None and access["namespace"] not in (None, own.namespace)
+    if shares_table and not skips_rows and not _is_same(own, access):
+        raise ValueError(
+            f"this relay of {database} would send the tasks of RAFTQ_WORKER to another cluster or namespace: give both "
+            "workers the same URLs, namespace and token, or name a different namespace for each"
+        )
+
+
+def _own_destination() -> Destination:
+    return Destination.from_access(named_worker()._client.access())
+
+
+def _is_same(own: Destination, access: Mapping[str, Any]) -> bool:
+    other = Destination.from_access(access)
+    return own.is_served_by(other) and other.is_served_by(own)
