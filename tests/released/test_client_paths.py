@@ -96,4 +96,5 @@ def test_logger_names_do_not_depend_on_module_paths() -> None:
     assert {name for text in sources for name in re.findall(r"= Log\((.*)\)", text)} == {
         '"raftq.client"',
         '"raftq.worker"',
+        '"raftq.worker.jobs"',
     }
