@@ -31,6 +31,8 @@ def use(program: Program, namespace: str | None) -> override_settings:
     options |= {"backoff_seconds": 0.01, "result_seconds": None}
     if program.rows["handler"] == "guarded":
         options |= HANDLER["guarded"]
+    if program.rows["failure"] == "retry_on":
+        options["retry_on"] = ValueError
     backend = {"BACKEND": "raftq.django.RaftqBackend", "QUEUES": [], "OPTIONS": options}
     return override_settings(TASKS={"default": backend})
 

@@ -291,7 +291,7 @@ def watch_and_cancel(scenario: Scenario, queue: str) -> None:
             assert (job.state in states, job.body) == (True, "cancelled"), job
         if is_async:
             assert scenario.await_(scenario.job.acancel(enqueued.id))
-        elif scenario.rows["handler"] == "async":
+        elif scenario.rows["handler"] == "async" and not scenario.is_task:
             assert scenario.await_(cancel_in_loop(enqueued.id))
         else:
             assert scenario.job.cancel(enqueued.id)

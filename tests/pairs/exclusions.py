@@ -57,15 +57,18 @@ INEXPRESSIBLE = [
     "send=SQS|SNS, queue=SQS FIFO, group=none",
     "send=SQS, queue=SQS FIFO, option=delay",
     "send=SQS|SNS, body=largest, option=attributes",
-    # Only raftq's own handlers have `retry_on` and `worker.schedule`, which takes a body and no options of a message.
+    # Only raftq's own workers have `retry_on` and `worker.schedule`, which takes a body and no options of a message.
     "failure=retry_on, handler=SQS consumer",
-    f"failure=retry_on, {_TASKS}|Celery task",
+    "failure=retry_on, send=Celery task",
     "send=declared schedule, handler=SQS consumer",
     f"send=declared schedule, option={'|'.join(name for name in OPTION if name != 'none')}",
     "send=declared schedule, group=two",
     "send=declared schedule, codec=sender only",
     # A bulk handler has no `kind`.
-    "handler=bulk, kinds=two",
+    "handler=bulk, kinds=*",
+    # An SQS consumer runs no tasks, and the attribute `kind` would be one too many for AWS.
+    "handler=SQS consumer, kinds=task",
+    "send=SQS|SNS, option=attributes, kinds=task",
     # A checkpoint belongs to a worker's job with one message.
     "handler=bulk|SQS consumer, checkpoint=one",
     # An SQS consumer has no codec and no worker, and can neither pause its queue nor give a reason.
@@ -76,7 +79,7 @@ INEXPRESSIBLE = [
     f"{_TASKS}, option=attributes|delay|expiry|dedup id|unique job|replace key|follow-up|batch part|JSON text",
     f"{_TASKS}, option=error callback",
     f"{_TASKS}, group=two",
-    f"{_TASKS}, kinds=two",
+    f"{_TASKS}, kinds=*",
     f"{_TASKS}, failure=release with a reason",
     f"{_TASKS}, lifespan=*",
     f"{_TASKS}, codec=both|handler only",

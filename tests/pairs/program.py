@@ -19,6 +19,7 @@ from typing import Any, NamedTuple
 
 from raftq import AsyncClient, BulkResult, Delivery, PauseQueue, Rejected, SyncDelivery, Worker, acheckpoint, checkpoint
 from raftq.client.worker.processes.worker_import import WorkerLocation
+from tests.pairs.task_adapter import TaskAdapter
 
 #: Part of bodies, results and failure reasons. With a codec, the cluster must never store it.
 SECRET = "s3cret"
@@ -122,7 +123,7 @@ HANDLER: dict[str, dict[str, Any]] = {
     "Recorder": {},
     "SQS consumer": {},
 }
-KINDS: dict[str, dict[str, Any]] = {"one": {}, "two": {"kind": "job"}}
+KINDS: dict[str, dict[str, Any]] = {"one": {}, "two": {"kind": "job"}, "task": {}}
 
 
 def _new_key() -> uuid.UUID:
@@ -176,8 +177,13 @@ class Program:
         keeps_results = self.rows["queue"] == "results" or self.rows["handler"] == "Recorder"
         return keeps_results and self.rows["meanwhile"] == "cancelled job"
 
+    @property
+    def is_task(self) -> bool:
+        return self.rows["kinds"] == "task"
+
     def body(self, number: int) -> Any:
-        return BODY[self.rows["body"]].build(number, self.body_bytes)
+        room_for_the_call = 64 * self.is_task
+        return BODY[self.rows["body"]].build(number, self.body_bytes - room_for_the_call)
 
     def set_mode(self, mode: str) -> None:
         """Make `job` succeed, reject all, or `fail`, `pause`, `pause group` or `release` each first attempt."""
@@ -296,6 +302,8 @@ class Program:
         if "size" in options:
             bulk_job.__annotations__["bodies"] = list[self.body_type]
             self.job = self.worker.bulk_handler(self.queue, **options)(bulk_job)
+        elif self.is_task:
+            self.job = TaskAdapter(self.worker, function, function is async_job, queue=self.queue, **options)
         else:
             self.job = self.worker.handler(self.queue, **options, **kind)(function)
         if kind:

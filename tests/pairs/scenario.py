@@ -143,8 +143,17 @@ class Scenario(Program):
     def message(self, number: int) -> Any:
         return self.job.message(self.body(number), **self.options(number))
 
-    def new_message(self, number: int) -> NewMessage:
+    def by_name(self, number: int) -> tuple[Any, dict[str, Any]]:
+        """Return the body and the options for a sender that names only the queue, as in another language."""
         body, options = self.body(number), self.options(number)
+        if not self.is_task:
+            return body, options
+        return {"body": json.loads(json_text(body))}, options | {
+            "attributes": {"kind": "job", **options.get("attributes", {})}
+        }
+
+    def new_message(self, number: int) -> NewMessage:
+        body, options = self.by_name(number)
         return NewMessage(body=json_text(body) if "encoding" in options else body, **options)
 
     def send(self, numbers: list[int]) -> None:

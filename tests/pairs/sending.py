@@ -102,10 +102,10 @@ def by_client(scenario: Scenario, numbers: list[int]) -> None:
     if messages:
         queue.enqueue_many(messages)
     for n in numbers[5:]:
-        options = scenario.options(n)
+        body, options = scenario.by_name(n)
         options.pop("encoding", None)  # only `NewMessage` has it
-        with _expect_fast_path(scenario, scenario.body(n), options):
-            queue.enqueue(scenario.body(n), **options)
+        with _expect_fast_path(scenario, body, options):
+            queue.enqueue(body, **options)
 
 
 def by_concurrent_requests(scenario: Scenario, numbers: list[int]) -> None:
@@ -156,13 +156,13 @@ def by_stream(scenario: Scenario, numbers: list[int]) -> None:
 
 def by_command(scenario: Scenario, numbers: list[int]) -> None:
     for n in numbers:
-        options = scenario.options(n)
+        body, options = scenario.by_name(n)
         flags = [f"--attribute={name}={value}" for name, value in options.pop("attributes", {}).items()]
         if then := options.pop("then", None):
             flags += ["--then", scenario.after_queue, json_text(SECRET)]
             flags += ["--when", then.when] if then.when else []
         flags += [f"--{name.removesuffix('_seconds').replace('_', '-')}={value}" for name, value in options.items()]
-        scenario.command("enqueue", scenario.queue, "--body-json", json_text(scenario.body(n)), *flags)
+        scenario.command("enqueue", scenario.queue, "--body-json", json_text(body), *flags)
 
 
 def by_transaction(scenario: Scenario, numbers: list[int]) -> None:
@@ -215,13 +215,16 @@ def by_declared_schedule(scenario: Scenario, numbers: list[int]) -> None:
 
     for n in numbers:
         declared = DeclaredSchedules(scenario.worker._client)
-        declared.decorator(scenario.name, {"cron": "0 0 1 1 *"}, scenario.body(n), None)(scenario.job)
+        body, job = (
+            ({"body": scenario.body(n)}, scenario.job.task) if scenario.is_task else (scenario.body(n), scenario.job)
+        )
+        declared.decorator(scenario.name, {"cron": "0 0 1 1 *"}, body, None)(job)
         asyncio.run(start(declared))
         scenario.receiver.run_schedule(scenario.name)
 
 
 def _aws_fields(scenario: Scenario, number: int, body_field: str) -> dict[str, Any]:
-    body, options = scenario.body(number), scenario.options(number)
+    body, options = scenario.by_name(number)
     fields: dict[str, Any] = {body_field: body if isinstance(body, str) else json_text(body)}
     if attributes := options.get("attributes"):
         fields["MessageAttributes"] = {k: {"DataType": "String", "StringValue": v} for k, v in attributes.items()}
@@ -258,7 +261,10 @@ def by_sns(scenario: Scenario, numbers: list[int]) -> None:
 
 def _store_in_outbox(scenario: Scenario, connection: Any, numbers: list[int]) -> None:
     for n in numbers:
-        outbox.enqueue(connection, scenario.job, scenario.body(n), **scenario.options(n))
+        if scenario.is_task:
+            outbox.enqueue(connection, scenario.message(n))
+        else:
+            outbox.enqueue(connection, scenario.job, scenario.body(n), **scenario.options(n))
 
 
 def _count_rows(connection: Any, rows: str = TABLE) -> int:
@@ -293,8 +299,11 @@ def by_django_outbox(scenario: Scenario, numbers: list[int]) -> None:
     from django.db import connection, transaction
 
     url = scenario.django_url
+    explicit = 3 if scenario.is_task else len(numbers)  # a task of the project's worker finds the outbox by itself
     with transaction.atomic():
-        _store_in_outbox(scenario, connection, numbers)
+        _store_in_outbox(scenario, connection, numbers[:explicit])
+        with mock.patch.multiple("raftq.django.project", has_worker=lambda: True, named_worker=lambda: scenario.worker):
+            by_handler(scenario, numbers[explicit:])
     if not Recorder.running:
         scenario.run_task_worker(scenario.first_queue)  # its relay has the sender's namespace, and no codec
     scenario.relay(url, lambda: _count_rows(connection))
