@@ -141,7 +141,7 @@ def _slower_jobs(facts: IncidentFacts, slowdown: Slowdown) -> Finding:
         slowdown.since_ms,
         slowdown.since_ms,
         length=format_duration(slowdown.run_ms),
-        usual=format_duration(slowdown.usual_ms) if slowdown.usual_ms >= 1000 else f"{slowdown.usual_ms} ms",
+        usual=format_duration(slowdown.usual_ms),
     )
 
 

@@ -62,11 +62,11 @@ async def test_a_message_that_failed_and_was_redriven_tells_its_whole_history(cl
     story = await ops.story(first)
     assert texts(story) == [
         "jobs: enqueued by tests",
-        "jobs: failed by ada after 1 s: no zip code",
-        "jobs: failed by bob after 1 s: no zip code",
+        "jobs: failed by ada after 0 ms: no zip code",
+        "jobs: failed by bob after 0 ms: no zip code",
         "jobs: became a dead letter in dead: it failed 2 times",
         "dead: redriven to jobs",
-        "jobs: released by ada after 1 s",
+        "jobs: released by ada after 0 ms",
     ]
     assert story["text"] == "It waits in jobs for a worker."
     for other in (letter["now_id"], story["now_id"]):
@@ -81,10 +81,10 @@ async def test_a_queue_that_keeps_results_keeps_the_message_history_too(client: 
     await ada.work("ack")
     await ada.work("nack", reason="busy")
     await ada.work("ack")
-    assert texts(await ops.story(first)) == ["jobs: enqueued by tests", "jobs: acked by ada after 1 s"]
+    assert texts(await ops.story(first)) == ["jobs: enqueued by tests", "jobs: acked by ada after 0 ms"]
     story = await ops.story(second)
     assert story["text"] == "Done by ada, at attempt 2."
-    assert texts(story)[1:] == ["jobs: failed by ada after 1 s: busy", "jobs: acked by ada after 1 s"]
+    assert texts(story)[1:] == ["jobs: failed by ada after 0 ms: busy", "jobs: acked by ada after 0 ms"]
     await ops("POST", f"{JOBS}/messages/{third}/cancel", {})
     cancelled = await ops.story(third)
     assert (cancelled["state"], cancelled["text"]) == ("dead", "It was cancelled by tests.")
@@ -189,3 +189,12 @@ async def test_the_holds_in_a_dead_letter_queue_need_a_scope_on_that_queue(clien
     await ops("POST", f"{DEAD}/pause", {})
     assert [hold["type"] for hold in (await ops.story(sent["id"]))["holds"]] == ["paused"]
     assert (await Someone(client, "consume:jobs").story(sent["id"]))["holds"] == []
+
+
+async def test_a_short_attempt_is_reported_in_milliseconds(client: Client) -> None:
+    ada = Someone(client, name="ada")
+    await ada("POST", f"{JOBS}/messages", {"body": 1})
+    [leased] = (await ada("POST", f"{JOBS}/lease", {}))["messages"]
+    client.node.replica.clock_ms += 12
+    await ada("POST", f"{JOBS}/nack", {"receipts": [leased["receipt"]]})
+    assert "jobs: failed by ada after 12 ms" in texts(await ada.story(leased["id"]))
