@@ -65,7 +65,7 @@ def test_each_state_shows_its_jobs_and_keeps_the_filter(page: Any, url: str, cli
     page.set_viewport_size({"width": 390, "height": 800})
     rows.get_by_text("HTTP 410").first.wait_for()
     assert page.evaluate("document.documentElement.scrollWidth") <= 390
-    rows.get_by_role("link", name=re.compile(r"^\d+-0-\d+$")).click()
+    rows.get_by_role("link", name="Book(3)").click()
     page.locator(".panel pre").first.wait_for()
 
 

@@ -61,7 +61,7 @@ def test_columns_without_content_leave_their_room_to_the_body(page: Any, url: st
     open_queue(page, url, "sparse")
     heads = page.locator(".messages th")
     heads.first.wait_for()
-    assert heads.all_text_contents() == ["Selected", "Id", "Body", "State", "Age"]
+    assert heads.all_text_contents() == ["Selected", "Job", "Id", "State", "Age"]
     client.nack("sparse", [client.lease("sparse")[0].receipt], reason="no template")
     press(page, "Refresh")
     page.get_by_role("columnheader", name="Last error").wait_for()

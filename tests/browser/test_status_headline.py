@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 import pytest
@@ -38,3 +39,8 @@ def test_the_queues_where_nothing_is_processed_are_named(page: Any, url: str) ->
     page.goto(url)
     assert "18 messages wait in a and b, where" in page.evaluate(RENDER, [5, *"ab"])[1]
     assert "wait in a, b, c and 2 more queues, where" in page.evaluate(RENDER, [5, *"abcde"])[1]
+
+
+def test_the_longest_wait_names_its_queue(page: Any, url: str) -> None:
+    page.goto(url)
+    assert re.search(r"longest wait \d+ s in celery\.$", page.evaluate(RENDER, [5])[1])

@@ -2,12 +2,14 @@
 
 import { h, simpleTable } from "./dom.js";
 import { outcomeOf } from "./finished_job_panel.js";
-import { bodyPreview, clock, count, elapsed, time } from "./format.js";
+import { clock, count, elapsed, time } from "./format.js";
 import { get, path } from "./http.js";
+import { summaryOf } from "./job_call.js";
 import { originOf, signalText } from "./message_state.js";
 import { may } from "./permissions.js";
+import { followRowLink } from "./side_panel.js";
 
-const COLUMNS = { Finished: "at", Outcome: "outcome", Signal: "signal", Body: "", From: "origin", Worker: "worker", Waited: "number waited", Ran: "number ran", Attempts: "number tries" };
+const COLUMNS = { Job: "", Finished: "at", Outcome: "outcome", Signal: "signal", From: "origin", Worker: "worker", Waited: "number waited", Ran: "number ran", Attempts: "number tries" };
 /** Maximum number of gaps that are named. */
 const GAPS_MAX = 3;
 
@@ -24,12 +26,22 @@ export const readFinished = (queue, parameters) => {
   });
 };
 
+/** Return the finished job with this id. The search may take many requests, and stops when `isWanted` returns false. */
+export const findFinished = async (queue, id, isWanted) => {
+  let cursor = null;
+  do {
+    const page = await readFinished(queue, { id, limit: 1, cursor });
+    if (page.messages.length) return page.messages[0];
+    cursor = page.cursor;
+  } while (cursor && isWanted());
+  throw new Error(`The archive has no job ${id}.`);
+};
+
 /** Return the time of day, with the date if it is not today. */
 const shortTime = (at) => (new Date(at).toDateString() === new Date().toDateString() ? clock(at) : time(at).slice(5, 16));
 
 /** Return the table. `urlOf(job)` is the address that a click on the job's row opens, and `openedId` the job that is open. */
 export const finishedTable = (jobs, urlOf, openedId = null) => {
-  const follow = (event) => !event.target.closest("a") && getSelection().isCollapsed && event.currentTarget.querySelector("a").click();
   const number = (kind, text, isZero) => h("td", { class: `number ${kind}${isZero ? " zero" : ""}` }, text);
   const hasOrigins = jobs.some(originOf);
   const hasSignals = jobs.some(signalText);
@@ -38,11 +50,11 @@ export const finishedTable = (jobs, urlOf, openedId = null) => {
     const { label, level = "" } = outcomeOf(job);
     return h(
       "tr",
-      { "data-key": job.position, "aria-current": job.id === openedId ? "true" : null, click: follow },
+      { "data-key": job.position, "aria-current": job.id === openedId ? "true" : null, click: followRowLink },
+      h("td", { class: job.has_body ? "body" : "body zero", title: summaryOf(job) }, summaryOf(job)),
       h("td", { class: "at" }, h("a", { class: "name", href: urlOf(job), title: `Job ${job.id}` }, shortTime(job.finished_at_ms))),
       h("td", { class: `outcome level ${level}`, title: job.reason }, label),
       hasSignals && h("td", { class: signalText(job) === "timed out" ? "signal level look" : "signal", title: job.wait_for }, signalText(job)),
-      h("td", { class: job.has_body ? "body" : "body zero" }, job.has_body ? bodyPreview(job) : job.id),
       hasOrigins && h("td", { class: "origin", title: originOf(job) }, originOf(job)),
       h("td", { class: "worker", title: job.worker }, job.worker ?? ""),
       number("waited", elapsed(job.wait_ms), job.wait_ms === null),

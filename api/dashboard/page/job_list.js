@@ -1,4 +1,4 @@
-// The Jobs view: the jobs of all queues in one state, with filters for the queue and the handler, and actions on the jobs.
+// The Jobs view: the jobs of all queues in one state, with filters for the queue and the handler, actions on the jobs, and a side panel for one job.
 
 import { debounce, h, render } from "./dom.js";
 import { count, pluralize } from "./format.js";
@@ -6,9 +6,11 @@ import { get } from "./http.js";
 import { actionsFor, runJobAction } from "./job_actions.js";
 import { countText, listedCounts, liveCounts } from "./job_counts.js";
 import { columnsOf, JOB_STATES } from "./job_states.js";
+import { listedJobPanel } from "./listed_job_panel.js";
 import { live } from "./live_state.js";
 import { isPermanent } from "./polling.js";
 import { storeFilter, urlOf, withFilter } from "./routing.js";
+import { followRowLink, sidePanel } from "./side_panel.js";
 import { Table } from "./table.js";
 
 const POLL_MS = 5000;
@@ -22,6 +24,8 @@ const ACTION_JOBS_MAX = 50000;
 const SUGGESTIONS_MAX = 20;
 
 const keyOf = (job) => `${job.queue} ${job.id}`;
+const parseKey = (key) => ({ queue: key.split(" ")[0], id: key.split(" ").at(-1) });
+const stateIn = (filter) => (Object.hasOwn(JOB_STATES, filter.state) ? filter.state : Object.keys(JOB_STATES)[0]);
 
 /** The jobs that were found so far, and the cursors that remain. Large queues take turns after all queues were visited. */
 class Listing {
@@ -56,7 +60,7 @@ const findAll = async (query, progress) => {
 };
 
 export const jobList = ({ filter: initial }) => {
-  const state = Object.hasOwn(JOB_STATES, initial.state) ? initial.state : Object.keys(JOB_STATES)[0];
+  const state = stateIn(initial);
   /** The listing on the screen. */
   let shown = null;
   /** Incremented for each load, so that an outdated load exits. */
@@ -73,7 +77,9 @@ export const jobList = ({ filter: initial }) => {
   };
   const checkbox = (job) =>
     actionsFor(state, [job]).length > 0 && h("input", { type: "checkbox", "aria-label": `Select ${job.id}`, checked: selected.has(keyOf(job)), change: toggle(job) });
-  const table = new Table("Jobs", columnsOf(state, checkbox), { key: keyOf, sort: JOB_STATES[state].sort, descending: JOB_STATES[state].descending });
+  const panelUrl = (job) => withFilter(urlOf("jobs"), { state, ...query(), job: keyOf(job) });
+  const table = new Table("Jobs", columnsOf(state, checkbox, panelUrl), { key: keyOf, sort: JOB_STATES[state].sort, descending: JOB_STATES[state].descending });
+  table.body.addEventListener("click", followRowLink);
   const tabs = h("nav", { class: "tabs", "aria-label": "States" });
   const status = h("span", { class: "quiet", role: "status" }, "Loading …");
   const notes = h("div");
@@ -83,8 +89,9 @@ export const jobList = ({ filter: initial }) => {
   const more = h("button", { hidden: true, click: () => load(shown) }, "Find more");
   const refresh = h("button", { hidden: true, click: () => load() }, "Refresh");
   const reload = debounce(250, () => queue.isConnected && load(undefined, true));
+  const storeUrl = () => storeFilter({ state, ...query(), job: panel.opened });
   const onInput = () => {
-    storeFilter({ state, ...query() });
+    storeUrl();
     counts = {};
     selected.clear();
     showFilter();
@@ -188,11 +195,33 @@ export const jobList = ({ filter: initial }) => {
     if (polls) timer = setTimeout(load, Math.max(POLL_MS, PAUSE_FACTOR * (performance.now() - began)));
   };
 
+  const changed = () => {
+    panel.open(null);
+    if (queue.isConnected) load(undefined, true);
+  };
+  const panel = sidePanel({
+    keys: () => table.rows.map(keyOf),
+    idOf: (key) => parseKey(key).id,
+    load(key, controls) {
+      const handlerName = table.rows.find((job) => keyOf(job) === key)?.handler;
+      return listedJobPanel({ ...parseKey(key), state }, { ...controls, changed, handler: handlerName });
+    },
+    change() {
+      storeUrl();
+      table.currentKey = panel.opened;
+      if (shown) table.show([...shown.jobs.values()]);
+    },
+  });
+
   showFilter();
   load(undefined, true);
+  panel.open(initial.job);
+  const bar = h("div", { class: "bar filters" }, queue, handler, timedOutField, suggestions, status, more, refresh, actions);
   return {
     title: "Jobs",
-    element: h("div", { class: "full jobs" }, tabs, h("div", { class: "bar filters" }, queue, handler, timedOutField, suggestions, status, more, refresh, actions), outcome, notes, table.element),
+    element: h("div", { class: "full with-panel" }, h("div", { class: "full jobs" }, tabs, bar, outcome, notes, table.element), panel.element),
+    canNavigate: ({ filter }) => stateIn(filter) === state && Object.entries(query()).every(([name, value]) => (filter[name] ?? "") === value),
+    navigate: ({ filter }) => panel.open(filter.job),
     update() {
       showTabs();
       if (shown) table.show([...shown.jobs.values()]);
@@ -200,6 +229,7 @@ export const jobList = ({ filter: initial }) => {
     close() {
       clearTimeout(timer);
       generation += 1;
+      panel.dispose();
     },
   };
 };

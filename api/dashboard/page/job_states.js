@@ -2,7 +2,8 @@
 
 import { h } from "./dom.js";
 import { outcomeOf } from "./finished_job_panel.js";
-import { count, duration, elapsed, time } from "./format.js";
+import { count, duration, elapsed, pluralize, time } from "./format.js";
+import { callText } from "./job_call.js";
 import { queueLink } from "./links.js";
 import { urlOf, withFilter } from "./routing.js";
 import { signalButton } from "./signals.js";
@@ -26,18 +27,19 @@ const signalCell = (job) =>
 /** Return the second line of a job on a phone. */
 const jobNote = (job) => {
   if (job.state === "waiting") return `waits for ${job.wait_for}`;
-  return job.error ?? (job.waited_for ? ["signal: ", signalCell(job)] : (job.worker ?? job.preview));
+  const detail = job.error ?? (job.waited_for ? ["signal: ", signalCell(job)] : job.worker);
+  const attempts = job.attempts > 0 ? pluralize(job.attempts, "attempt") : `id ${job.id}`;
+  return detail ? [attempts, ", ", detail] : attempts;
 };
 
-const jobCell = (job) => [h("a", { href: jobUrl(job) }, job.id), h("span", { class: "handler-name" }, job.handler), h("span", { class: "note narrow" }, jobNote(job))];
+/** Return the call of a job, or else its body, or else its id. */
+const jobText = (job) => (job.handler ? callText(job.handler, job.preview) : (job.preview ?? job.id));
 
 /** Columns of `Table`, by name. */
 const COLUMNS = {
-  job: { label: "Job", kind: "job-id selectable" },
+  id: { label: "Id", kind: "job-id minor", cell: (job) => text(job.id) },
   queue: { label: "Queue", kind: "short lead", value: (job) => job.origin ?? job.queue, cell: (job) => queueLink(job.state === "dead" ? job.origin : job.queue) },
-  handler: { label: "Handler", kind: "short minor", value: (job) => job.handler ?? "", cell: (job) => text(job.handler) },
-  body: { label: "Body", kind: "body", cell: (job) => text(job.preview) },
-  worker: { label: "Worker", kind: "place", value: (job) => job.worker ?? "", cell: (job) => job.worker && h("a", { href: withFilter(urlOf("workers"), { text: job.worker }), title: job.worker }, job.worker) },
+  worker: { label: "Worker", kind: "short worker", value: (job) => job.worker ?? "", cell: (job) => job.worker && h("a", { href: withFilter(urlOf("workers"), { text: job.worker }), title: job.worker }, job.worker) },
   error: { label: "Last error", value: (job) => job.error ?? "", cell: (job) => text(job.error) },
   attempts: { label: "Attempts", number: true, kind: "minor", value: (job) => job.attempts, cell: (job) => count(job.attempts) },
   running: { label: "Running for", number: true, kind: "long-label lead", value: (job) => -job.started_at_ms, cell: timeCell("started_at_ms", since) },
@@ -45,9 +47,9 @@ const COLUMNS = {
   due: { label: "Due", number: true, kind: "long-label lead", value: (job) => job.due_ms, cell: timeCell("due_ms", (seconds) => (seconds < 0 ? `in ${duration(Math.ceil(-seconds))}` : "now")) },
   signal: { label: "Waits for", kind: "place", value: (job) => job.wait_for, cell: (job) => text(job.wait_for) },
   send: { label: "Action", kind: "send lead", cell: (job) => signalButton(job.queue, job.wait_for) },
-  got: { label: "Signal", kind: "signal", value: (job) => (job.timed_out ? "" : (job.signal ?? "~")), cell: signalCell },
+  got: { label: "Signal", kind: "signal", isNeeded: (job) => job.waited_for, value: (job) => (job.timed_out ? "" : (job.signal ?? "~")), cell: signalCell },
   ended: { label: "Ended", number: true, kind: "long-label lead", value: (job) => -job.ended_at_ms, cell: timeCell("ended_at_ms", (seconds) => `${since(seconds)} ago`) },
-  outcome: { label: "Outcome", kind: "job-id", value: (job) => job.outcome, cell: (job) => h("span", { class: `level ${outcomeOf(job).level ?? ""}`, title: job.error }, outcomeOf(job).label) },
+  outcome: { label: "Outcome", kind: "outcome", value: (job) => job.outcome, cell: (job) => h("span", { class: `level ${outcomeOf(job).level ?? ""}`, title: job.error }, outcomeOf(job).label) },
   ran: { label: "Ran", number: true, kind: "minor", value: runMs, cell: (job) => elapsed(runMs(job)) },
 };
 
@@ -59,11 +61,16 @@ export const JOB_STATES = {
   waiting: { label: "Waiting for a signal", columns: ["signal", "due", "send"], sort: "due", none: "No job waits for a signal" },
   scheduled: { label: "Scheduled", columns: ["due"], sort: "due", none: "No job is scheduled" },
   dead: { label: "Dead", columns: ["error", "attempts", "ended"], sort: "ended", none: "There are no dead letters" },
-  finished: { label: "Finished", columns: ["outcome", "got", "worker", "ran", "ended"], sort: "ended", none: "No finished job was found" },
+  finished: { label: "Finished", columns: ["outcome", "got", "worker", "attempts", "ran", "ended"], sort: "ended", none: "No finished job was found" },
 };
 
-/** `checkbox` returns the control that selects a job. It is in the first cell, which phones show too. */
-export const columnsOf = (state, checkbox) => {
-  const job = { name: "job", ...COLUMNS.job, cell: (each) => [checkbox(each), jobCell(each)] };
-  return [job, ...["queue", "handler", "body", ...JOB_STATES[state].columns].map((name) => ({ name, ...COLUMNS[name] }))];
+/** `checkbox` returns the control that selects a job, and `panelUrl` the address of its panel. Both are in the first cell, which phones show too. */
+export const columnsOf = (state, checkbox, panelUrl) => {
+  const jobCell = (job) => [
+    checkbox(job),
+    h("a", { class: "name call", href: panelUrl(job), title: jobText(job) }, jobText(job)),
+    h("span", { class: "note narrow" }, jobNote(job)),
+  ];
+  const first = { name: "job", label: "Job", kind: "selectable", value: jobText, cell: jobCell };
+  return [first, ...["id", "queue", ...JOB_STATES[state].columns].map((name) => ({ name, ...COLUMNS[name] }))];
 };

@@ -68,7 +68,8 @@ const open = () => {
   }
   const [url, createView, params] = resolveView(route);
   cancelDialogs();
-  if (url === openedUrl && view?.navigate) view.navigate(params);
+  const keepsView = url === openedUrl && view?.navigate && (view.canNavigate?.(params) ?? true);
+  if (keepsView) view.navigate(params);
   else {
     view?.close?.();
     view = createView(params);

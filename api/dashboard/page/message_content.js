@@ -44,7 +44,7 @@ export const messageContent = (message) => {
   const traceback = message.dead_letter?.traceback;
   return [
     traceback && h("section", {}, h("h2", {}, "Where it failed"), h("pre", {}, traceback)),
-    message.state === "acked" && h("h2", {}, "Result"),
+    h("h2", {}, message.state === "acked" ? "Result" : "Body"),
     body(message),
     h(
       "dl",

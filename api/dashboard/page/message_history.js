@@ -3,6 +3,7 @@
 import { h, render } from "./dom.js";
 import { count, inLocalTime, time } from "./format.js";
 import { get, path } from "./http.js";
+import { callOf } from "./job_call.js";
 import { queueLink } from "./links.js";
 import { cancelMessageButton } from "./message_actions.js";
 import { messageContent, progressFacts } from "./message_content.js";
@@ -78,7 +79,7 @@ export const messageHistoryPage = (id) => {
         actions.replaceChildren((isLive && message && !message.dead_letter && cancelMessageButton(history.queue, message, draw)) || "");
         // A completed message has no body any more, at most a result.
         content.hidden = !message || (!isLive && message.body.text === "null");
-        if (!content.hidden) content.replaceChildren(h("div", {}, messageContent(message)));
+        if (!content.hidden) content.replaceChildren(h("div", {}, callOf(message) && h("h2", { class: "call" }, callOf(message)), messageContent(message)));
       }
       if (hasEnded(history)) clearInterval(timer);
     } catch (error) {

@@ -11,10 +11,12 @@ import { messageHistory } from "./message_history.js";
 import { lastError } from "./message_state.js";
 import { may } from "./permissions.js";
 import { urlOf } from "./routing.js";
+import { panelHeading } from "./side_panel.js";
 import { signalButton } from "./signals.js";
 
-/** Return the panel. `move` opens the next or previous message, `close` closes the panel, and `changed` is called after an action. */
-export const messagePanel = (queue, message, { move, close, changed }) => {
+/** Return the panel. `controls` are those of `panelHeading`, and `changed`, which is called after an action. */
+export const messagePanel = (queue, message, controls) => {
+  const { changed } = controls;
   const actionButton = (action, text) => {
     const buildRequest = () => ({ method: "POST", path: path`v1/queues/${queue}/messages/${action}`, body: { ids: [message.id] } });
     const onClick = async () => {
@@ -31,18 +33,7 @@ export const messagePanel = (queue, message, { move, close, changed }) => {
   return h(
     "aside",
     { class: "card panel", tabindex: "-1", "aria-label": `Message ${message.id}` },
-    h(
-      "div",
-      { class: "bar" },
-      h("h2", {}, message.id),
-      h(
-        "div",
-        { class: "buttons" },
-        h("button", { click: () => move(-1), "aria-keyshortcuts": "k", title: "k" }, "Previous"),
-        h("button", { click: () => move(1), "aria-keyshortcuts": "j", title: "j" }, "Next"),
-        h("button", { click: close, "aria-keyshortcuts": "Escape", title: "Escape" }, "Close"),
-      ),
-    ),
+    panelHeading(message, controls),
     h(
       "div",
       { class: "buttons" },

@@ -1,15 +1,15 @@
 // The Finished tab of a queue: its archived jobs, filtered by time, outcome, worker and text, with a side panel for one job.
 
 import { debounce, h, render } from "./dom.js";
-import { archiveNotes, finishedTable, isRecording, mayReadArchive, NO_RIGHTS, readFinished } from "./finished_job_list.js";
+import { archiveNotes, findFinished, finishedTable, isRecording, mayReadArchive, NO_RIGHTS, readFinished } from "./finished_job_list.js";
 import { finishedJobPanel, OUTCOMES } from "./finished_job_panel.js";
 import { count } from "./format.js";
 import { inUse } from "./freeze_rows_on_hover.js";
-import { onKey } from "./keyboard_shortcuts.js";
 import { isMessageId } from "./message_search.js";
 import { isPermanent } from "./polling.js";
 import { mayReplay, replay } from "./replays.js";
 import { storeFilter, urlOf, withFilter } from "./routing.js";
+import { sidePanel } from "./side_panel.js";
 
 const POLL_MS = 2000;
 const PAGE_SIZE = 50;
@@ -54,7 +54,6 @@ export const finished = (queue, initial) => {
   let filter = fields.read();
   /** The latest response, with the jobs of all pages that are shown. Null before the first response. */
   let page = null;
-  let opened = null;
   /** Whether the list follows new jobs. A filtered list does not, because each request may scan the whole archive. */
   let isLive = false;
   let isLoading = false;
@@ -66,7 +65,6 @@ export const finished = (queue, initial) => {
   const more = h("button", { hidden: true, click: () => load(page.cursor) }, "Show more");
   const replayButton = mayReplay(queue) && h("button", { click: () => replay(queue, selection(fields.read())) }, "Replay");
   const actions = h("div", { class: "buttons" }, h("button", { click: () => load() }, "Refresh"), replayButton);
-  const panel = h("div", { class: "beside", hidden: true });
 
   const isFiltered = () => Object.values(filter).some(Boolean);
   const statusText = () => {
@@ -77,7 +75,7 @@ export const finished = (queue, initial) => {
   const draw = () => {
     if (!page) return;
     const jobUrl = (job) => withFilter(urlOf("queues", queue, "finished"), { ...filter, job: job.id });
-    render(list, page.messages.length > 0 && finishedTable(page.messages, jobUrl, opened));
+    render(list, page.messages.length > 0 && finishedTable(page.messages, jobUrl, panel.opened));
     render(notes, archiveNotes(queue, page));
     render(status, statusText());
     more.hidden = !page.cursor || isLoading;
@@ -112,9 +110,9 @@ export const finished = (queue, initial) => {
   };
   /** Apply the filter in the fields. The old list is removed at once, so that it is never taken for the new filter's result. */
   const search = () => {
-    if (!panel.isConnected) return; // the user left the tab while typing
+    if (!list.isConnected) return; // the user left the tab while typing
     filter = fields.read();
-    storeFilter({ ...filter, job: opened });
+    storeFilter({ ...filter, job: panel.opened });
     page = null;
     more.hidden = true;
     render(list);
@@ -122,57 +120,34 @@ export const finished = (queue, initial) => {
     load();
   };
 
-  const close = () => opened && open(null);
-  const move = (step) => {
-    const next = page?.messages[page.messages.findIndex((job) => job.id === opened) + step];
-    if (opened && next) open(next.id);
-  };
-  /** Open a job in the side panel, or close the panel if `id` is null. */
-  const open = async (id) => {
-    opened = id;
-    storeFilter({ ...filter, job: id });
-    panel.hidden = !id;
-    draw();
-    if (!id) return panel.replaceChildren();
-    let content;
-    try {
-      const job = page?.messages.find((item) => item.id === id) ?? (await findJob(id));
-      content = finishedJobPanel(job, { move, close });
-    } catch (error) {
-      content = h("aside", { class: "card panel" }, h("p", { class: "problem" }, error.message), h("button", { click: close }, "Close"));
-    }
-    if (opened !== id) return;
-    panel.replaceChildren(content);
-    content.focus({ preventScroll: true });
-  };
-  const findJob = async (id) => {
-    let cursor = null;
-    do {
-      const result = await readFinished(queue, { id, limit: 1, cursor });
-      if (result.messages.length) return result.messages[0];
-      cursor = result.cursor;
-    } while (cursor && opened === id);
-    throw new Error(`The archive has no job ${id}.`);
-  };
+  const panel = sidePanel({
+    keys: () => page?.messages.map((job) => job.id) ?? [],
+    async load(id, controls) {
+      const job = page?.messages.find((item) => item.id === id) ?? (await findFinished(queue, id, controls.isOpen));
+      return finishedJobPanel(queue, job, controls);
+    },
+    change() {
+      storeFilter({ ...filter, job: panel.opened });
+      draw();
+    },
+  });
 
-  const unbinders = [onKey("j", () => move(1)), onKey("k", () => move(-1)), onKey("Escape", close)];
-  const timer = setInterval(() => isLive && !isLoading && !opened && !inUse(list) && load(), POLL_MS);
+  const timer = setInterval(() => isLive && !isLoading && !panel.opened && !inUse(list) && load(), POLL_MS);
   load();
-  if (initial.job) open(initial.job);
+  panel.open(initial.job);
   const bars = [h("div", { class: "bar filters" }, fields.what, actions), h("div", { class: "bar" }, fields.when, status)];
   return {
-    element: h("div", { class: "with-panel" }, h("div", {}, bars, problem, notes, list, more), panel),
+    element: h("div", { class: "with-panel" }, h("div", {}, bars, problem, notes, list, more), panel.element),
     load: () => load(),
     navigate(next) {
       fields.write(next);
       if (JSON.stringify(fields.read()) !== JSON.stringify(filter)) search();
-      if ((next.job ?? null) !== opened) open(next.job ?? null);
+      panel.open(next.job);
     },
     close() {
       latestRequest += 1;
-      opened = null;
       clearInterval(timer);
-      unbinders.forEach((unbind) => unbind());
+      panel.dispose();
     },
   };
 };

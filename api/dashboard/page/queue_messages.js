@@ -3,16 +3,17 @@
 import { deadLetterSources } from "./dead_letter_counts.js";
 import { debounce, h, render, simpleTable } from "./dom.js";
 import { mayReadArchive } from "./finished_job_list.js";
-import { age, bodyPreview, clock, count, time } from "./format.js";
-import { onKey } from "./keyboard_shortcuts.js";
+import { age, clock, count, time } from "./format.js";
+import { summaryOf } from "./job_call.js";
 import { live } from "./live_state.js";
 import { ACTIONS, runBulkAction } from "./message_actions.js";
 import { editMessage, mayEdit } from "./message_edit.js";
 import { messagePanel } from "./message_panel.js";
-import { CONDITIONS, findMessages, isMessageId, readMessage } from "./message_search.js";
+import { CONDITIONS, findMessages, readMessage } from "./message_search.js";
 import { attemptsOf, isDead, isRetry, lastError, originOf, stateText } from "./message_state.js";
 import { may } from "./permissions.js";
 import { storeFilter, urlOf, withFilter } from "./routing.js";
+import { followRowLink, sidePanel } from "./side_panel.js";
 
 /** A list of all states does not know the attempts of a leased message, and reports 0. */
 const attemptsText = (message) => (message.state === "leased" && !attemptsOf(message) ? "–" : count(attemptsOf(message)));
@@ -21,7 +22,7 @@ const PAGE_SIZE = 50;
 const STATES = ["ready", "leased", "delayed", "any"];
 /** Columns that are shown only if some message has a value for them: label -> function that returns the value. */
 const OPTIONAL_COLUMNS = { Group: (message) => message.group, From: originOf, "Last error": lastError, Attempts: (message) => message.failures || message.dead_letter || isRetry(message) };
-const COLUMNS = { Selected: "check", Id: "id", Body: "", Group: "group", From: "origin", State: "state", "Last error": "error", Attempts: "number attempts", Age: "number age", Actions: "edit" };
+const COLUMNS = { Selected: "check", Job: "", Id: "id", Group: "group", From: "origin", State: "state", "Last error": "error", Attempts: "number attempts", Age: "number age", Actions: "edit" };
 
 const stateCell = (message) => {
   if (message.worker) return h("td", { class: "state", title: message.worker }, `${message.worker}, ${age(message.leased_at_ms)}`);
@@ -38,7 +39,6 @@ export const messages = (queue, initial) => {
   /** `wanted` is the search that the user has entered, and `shown` the search whose results are listed. They differ while a search runs. */
   let wanted = parseSearch(initial);
   let shown = null;
-  let opened = null;
   let page = { messages: [], cursor: null };
   let latestRequest = 0;
   const selected = new Set();
@@ -58,7 +58,6 @@ export const messages = (queue, initial) => {
   const more = h("button", { hidden: true, click: () => showMore() }, "Show more");
   const refresh = h("button", { click: () => load() }, "Refresh");
   const finishedHint = h("p", { class: "quiet", hidden: true });
-  const panel = h("div", { class: "beside", hidden: true });
 
   const bar = h("div", { class: "bar" }, states, search, conditions, status, refresh, actions);
 
@@ -108,7 +107,7 @@ export const messages = (queue, initial) => {
   const setSearch = (criteria, startLoading) => {
     wanted = criteria;
     latestRequest += 1;
-    storeFilter(filter(opened));
+    storeFilter(filter(panel.opened));
     if (!isShown()) render(status, "Searching …");
     drawStates();
     drawActions();
@@ -156,7 +155,7 @@ export const messages = (queue, initial) => {
     const cells = {
       Selected: h("td", { class: "check" }, box(message.id)),
       Id: h("td", { class: "id" }, h("a", { href: messageUrl(message.id) }, message.id)),
-      Body: h("td", { class: "body", title: bodyPreview(message) }, bodyPreview(message)),
+      Job: h("td", { class: "body", title: summaryOf(message), click: followRowLink }, summaryOf(message)),
       Group: h("td", { class: "group", title: message.group }, message.group ?? ""),
       From: h("td", { class: "origin" }, originOf(message) && originLink(originOf(message))),
       State: stateCell(message),
@@ -165,7 +164,7 @@ export const messages = (queue, initial) => {
       Age: h("td", { class: "number age" }, age(message.enqueued_at_ms)),
       Actions: h("td", { class: "edit" }, offersEdit(message) && editButton(message)),
     };
-    return h("tr", { "data-key": message.id, "aria-current": message.id === opened ? "true" : null }, Object.keys(columns).map((name) => cells[name]));
+    return h("tr", { "data-key": message.id, "aria-current": message.id === panel.opened ? "true" : null }, Object.keys(columns).map((name) => cells[name]));
   };
   const draw = () => {
     const optional = { ...OPTIONAL_COLUMNS, Actions: offersEdit };
@@ -179,36 +178,18 @@ export const messages = (queue, initial) => {
     drawActions();
   };
 
-  const close = () => opened && open(null);
-  const move = (step) => {
-    const next = page.messages[page.messages.findIndex((message) => message.id === opened) + step];
-    if (opened && next) open(next.id);
+  const changed = () => {
+    panel.open(null);
+    load();
   };
-  /** Open a message in the side panel, or close the panel if `id` is null. */
-  const open = async (id) => {
-    opened = id;
-    storeFilter(filter(id));
-    panel.hidden = !id;
-    draw();
-    if (!id) return panel.replaceChildren();
-    let message;
-    try {
-      if (!isMessageId(id)) throw new Error(`${id} is not the id of a message.`);
-      message = await readMessage(queue, id);
-    } catch (error) {
-      if (opened !== id) return;
-      const problem = h("p", { class: "problem" }, error.message);
-      const historyLink = isMessageId(id) && h("p", {}, h("a", { href: urlOf("messages", id) }, "What happened to it"));
-      return panel.replaceChildren(h("aside", { class: "card panel" }, problem, historyLink || "", h("button", { click: close }, "Close")));
-    }
-    if (opened !== id) return;
-    const changed = () => {
-      close();
-      load();
-    };
-    panel.replaceChildren(messagePanel(queue, message, { move, close, changed }));
-    panel.firstChild.focus({ preventScroll: true });
-  };
+  const panel = sidePanel({
+    keys: () => page.messages.map((message) => message.id),
+    load: async (id, controls) => messagePanel(queue, await readMessage(queue, id), { ...controls, changed }),
+    change() {
+      storeFilter(filter(panel.opened));
+      draw();
+    },
+  });
 
   /** Choose the state and the order of the first list, once the queue is known. Return whether that has happened now, and has changed either. */
   const adaptToQueue = () => {
@@ -224,12 +205,11 @@ export const messages = (queue, initial) => {
     return deadLetterSources(queue).length > 0;
   };
 
-  const unbinders = [onKey("j", () => move(1)), onKey("k", () => move(-1)), onKey("Escape", close)];
   adaptToQueue();
   load();
-  if (initial.message) open(initial.message);
+  panel.open(initial.message);
   return {
-    element: h("div", { class: "with-panel" }, h("div", {}, bar, table, more, finishedHint), panel),
+    element: h("div", { class: "with-panel" }, h("div", {}, bar, table, more, finishedHint), panel.element),
     load: () => load(),
     update() {
       if (adaptToQueue()) load();
@@ -241,8 +221,8 @@ export const messages = (queue, initial) => {
         search.value = criteria.text;
         setSearch(criteria, load);
       }
-      if ((next.message ?? null) !== opened) open(next.message ?? null);
+      panel.open(next.message);
     },
-    close: () => unbinders.forEach((unbind) => unbind()),
+    close: panel.dispose,
   };
 };

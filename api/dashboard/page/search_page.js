@@ -6,6 +6,7 @@ import { outcomeOf } from "./finished_job_panel.js";
 import { age, clock, count, pluralize } from "./format.js";
 import { searchAllQueues } from "./global_search.js";
 import { get } from "./http.js";
+import { nameOf } from "./job_call.js";
 import { queueLink } from "./links.js";
 import { live } from "./live_state.js";
 import { compact } from "./lossless_json.js";
@@ -24,13 +25,14 @@ const EXCERPT_MAX = 200;
 
 const contains = (name, text) => name.toLowerCase().includes(text.toLowerCase());
 
-/** Return an excerpt of the message around the text, which may be in the body, the attributes, the group key or an error. */
+/** Return the name of the job, and an excerpt of its message around the text, which may be in the body, the attributes, the group key or an error. */
 const excerpt = (message, text) => {
   const body = message.has_body === false ? "body not kept" : message.encoding === "base64" ? "binary body" : compact(message.body);
   const others = [message.group && `group ${message.group}`, message.attributes && compact(message.attributes), message.nack_reason, message.dead_letter?.reason, message.reason, message.wait_for && `signal ${message.wait_for}`];
   const source = [body, ...others].find((part) => part && contains(part, text)) ?? body;
   const from = Math.max(source.toLowerCase().indexOf(text.toLowerCase()) - EXCERPT_LEAD, 0);
-  return `${from ? "…" : ""}${source.slice(from, from + EXCERPT_MAX)}`;
+  const name = nameOf(message);
+  return `${name ? `${name}: ` : ""}${from ? "…" : ""}${source.slice(from, from + EXCERPT_MAX)}`;
 };
 
 /** Return `{queues, note}`: the queues whose finished jobs can be searched, and a sentence that says which finished jobs the search covers. */

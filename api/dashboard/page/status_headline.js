@@ -78,7 +78,7 @@ export const statusHeadline = (causes) => {
   const others = queues.filter((item) => !named.has(item.name));
   const idle = others.filter((item) => item.ready && !item.leased && item.oldest_ready_ms < Date.now() - IDLE_AFTER_MS && !rateOf(item, "delivered"));
   const sum = (value) => queues.reduce((total, queue) => total + value(queue), 0);
-  const oldest = Math.min(...others.map((item) => item.oldest_ready_ms ?? Infinity));
+  const [oldest] = others.filter((item) => item.oldest_ready_ms).toSorted((a, b) => a.oldest_ready_ms - b.oldest_ready_ms);
   const stuck = causes.filter((item) => item.level === "stuck");
   const warnings = causes.length - stuck.length;
   // An idle queue still keeps up if it has had deliveries: its workers may run periodically, and the cluster reports a cause if they are late.
@@ -95,7 +95,7 @@ export const statusHeadline = (causes) => {
       warnings > 0 && `${pluralize(warnings, "warning")}. `,
       waiting > 0 && [`${pluralize(waiting, "message waits", "messages wait")} in `, where, ", where nothing is being processed. "],
       `${speed("enqueued")} enqueued, ${speed("acked")} acked, ${compactCount(sum((item) => item.leased))} leased`,
-      oldest < Infinity && `, longest wait ${age(oldest)}${others.length < queues.length ? " in the other queues" : ""}`,
+      oldest && [`, longest wait ${age(oldest.oldest_ready_ms)} in `, queueLink(oldest.name), others.length < queues.length && " (not counting queues with a problem)"],
       ".",
     ),
   ];

@@ -7,8 +7,9 @@ const OVERSCAN_ROWS = 4;
 
 export class Table {
   /**
-   * columns: `{name, label, value, cell, number, kind, unit}`. `value(row)` is the sort key, `cell(row)` the cell's content, and `kind` a CSS class: `lead`
+   * columns: `{name, label, value, cell, number, kind, unit, isNeeded}`. `value(row)` is the sort key, `cell(row)` the cell's content, and `kind` a CSS class: `lead`
    * columns are also shown on phones, where `unit` follows the value instead of a heading. `change` is called when the user chooses another sort order.
+   * A column with `isNeeded` is shown only if that function is true for some row. The row with the key `currentKey` is highlighted.
    */
   constructor(label, columns, { sort, descending = false, key = (row) => row.name, change } = {}) {
     this.columns = columns;
@@ -16,6 +17,8 @@ export class Table {
     this.change = change;
     this.sorted = { name: columns.some((column) => column.value && column.name === sort) ? sort : columns[0].name, descending };
     this.rows = [];
+    this.shownColumns = columns;
+    this.currentKey = null;
     this.stable = stableRows(() => this.element, key);
     this.heads = columns.map((column) => this.#head(column));
     this.body = h("tbody");
@@ -49,7 +52,9 @@ export class Table {
   show(rows, resort = false) {
     const { name, descending } = this.sorted;
     this.rows = this.stable.stabilize(this.#sort(rows), resort);
+    this.shownColumns = this.columns.filter((column) => !column.isNeeded || this.rows.some(column.isNeeded));
     this.heads.forEach((head, index) => {
+      head.hidden = !this.shownColumns.includes(this.columns[index]);
       const order = this.columns[index].name === name ? (descending ? "descending" : "ascending") : null;
       if (order) head.setAttribute("aria-sort", order);
       else head.removeAttribute("aria-sort");
@@ -70,12 +75,12 @@ export class Table {
   }
 
   #row(row, index) {
-    const cells = this.columns.map((column) => {
+    const cells = this.shownColumns.map((column) => {
       const content = column.cell(row);
       const isZero = column.number && /^(0|0\/s|–)$/.test(content);
       return h("td", { class: `${this.#kind(column)}${isZero ? " zero" : ""}`, "data-unit": column.unit }, content);
     });
-    return h("tr", { "aria-rowindex": index, "data-key": this.key(row) }, cells);
+    return h("tr", { "aria-rowindex": index, "data-key": this.key(row), "aria-current": this.key(row) === this.currentKey ? "true" : null }, cells);
   }
 
   #draw() {
@@ -84,7 +89,7 @@ export class Table {
     const count = Math.ceil(this.element.clientHeight / height) + 2 * OVERSCAN_ROWS;
     const visible = this.rows.slice(first, first + count);
     const spacer = (rows) => {
-      const row = h("tr", { "aria-hidden": "true", class: "space" }, h("td", { colspan: this.columns.length }));
+      const row = h("tr", { "aria-hidden": "true", class: "space" }, h("td", { colspan: this.shownColumns.length }));
       row.style.height = `${rows * height}px`;
       return row;
     };
