@@ -16,7 +16,7 @@ SEEDS = range(120)
 _SEEDS_PER_TEST = 20
 _FIRST_EXTENDED_SEED = 40
 #: Together, these runs accept every command. Trying them first only saves time.
-_COVERING_SEEDS = 5, 117, 35, 42, 44, 104, 13, 23, 73
+_COVERING_SEEDS = 10, 34, 6, 31, 15, 5, 7, 41, 72
 
 
 @pytest.mark.long
