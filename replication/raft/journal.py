@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from raftq.replication.raft.term_cache import TermCache
 from raftq.storage.database import from_u64, u64
 from raftq.storage.log import Log
 from raftq.storage.log_format import Record
@@ -56,6 +57,7 @@ class Journal:
         #: An earlier process of this node may have applied the entries up to this index, but no later one.
         self.inherited_index = log.last
 
+        self._older_terms = TermCache()
         self._tail: list[Entry] = []
         self.bytes_in_memory = 0
         if self.durable_index:
@@ -96,20 +98,26 @@ class Journal:
             self.durable_index = index - 1
         self.inherited_index = min(self.inherited_index, index - 1)
 
+        self._older_terms.retain(self.first_index, index - 1)
         self._drop_tail(max(index - self._tail_first, 0))
         if not self._tail:
             self._reload_tail()
         _, self.last_index, self.last_term = self._tail[-1]
 
     def term_at(self, index: int) -> int | None:
-        """Return the term of an entry, or None if the log does not hold it."""
+        """Return the term of an entry, or None if the log does not hold it.
+
+        This reads the disk only for an entry that this process has neither written nor read before.
+        """
         if self._tail_first <= index <= self.last_index:
             return self._tail[index - self._tail_first][2]
 
-        entries = self.entries(index, bytes_max=0, count_max=1)
-        if not entries:
+        if not self.first_index <= index <= self.last_index:
             return None
-        _, _, term = entries[0]
+
+        term = self._older_terms.get(index)
+        if term is None:
+            [(_, _, term)] = self.entries(index, bytes_max=0, count_max=1)
         return term
 
     def entries(self, first: int, bytes_max: int, count_max: int) -> list[Entry]:
@@ -120,7 +128,9 @@ class Journal:
         if not self.first_index <= first <= self.last_index or count_max <= 0:
             return []
         if first < self._tail_first:
-            return self._log.entries(first, bytes_max, min(count_max, self._tail_first - first))
+            entries = self._log.entries(first, bytes_max, min(count_max, self._tail_first - first))
+            self._older_terms.add(entries)
+            return entries
 
         start = first - self._tail_first
         entries = self._tail[start : start + count_max]
@@ -155,6 +165,7 @@ class Journal:
         """
         files = self._log.compact(below - 1)
         self.first_index = self._log.first
+        self._older_terms.retain(self.first_index, self.last_index)
         return files
 
     @property
@@ -214,7 +225,9 @@ class Journal:
             drop = max(drop, self._excess_entries())
 
         if drop:
-            self.bytes_in_memory -= _size(self._tail[:drop])
+            evicted = self._tail[:drop]
+            self._older_terms.add(evicted)
+            self.bytes_in_memory -= _size(evicted)
             del self._tail[:drop]
             self._tail_first += drop
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 from hypothesis import strategies as st
@@ -106,6 +107,27 @@ def test_the_log_in_memory_is_limited(log: Log, journal: Journal) -> None:
     log.commit()
     assert journal.bytes_in_memory < 101_000
     assert log.last == entry(40, size=100_000)
+
+
+@pytest.mark.parametrize(("restarts", "reads"), [(False, 0), (True, 3)])
+def test_heartbeats_do_not_read_the_terms_of_old_entries_again(log: Log, restarts: bool, reads: int) -> None:
+    log.fill(30)
+    log.fill(60, term=2)
+    log.commit(60)
+    if restarts:
+        log.crash()
+
+    with patch.object(log.environment.log, "entries", wraps=log.environment.log.entries) as read:
+        for _ in range(5):
+            assert [log.journal.term_at(index) for index in (2, 30, 17, 31)] == [1, 1, 1, 2]
+    assert read.call_count == reads
+
+
+def test_replaced_entries_have_their_new_term_after_they_have_left_the_memory(log: Log) -> None:
+    log.fill(60)
+    log.journal.truncate(10)
+    log.fill(60, term=2)
+    assert [log.journal.term_at(index) for index in (9, 10, 30)] == [1, 2, 2]
 
 
 def test_term_at(log: Log, journal: Journal) -> None:
