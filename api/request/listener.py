@@ -13,6 +13,7 @@ import structlog
 from raftq.api.http.framing_checks import encode_problem
 from raftq.api.http.problems import Problem
 from raftq.api.request.connection import Connection
+from raftq.api.request.handshake_budget import HandshakeBudget
 from raftq.api.request.open_connections import OpenConnections, RequestCallback
 from raftq.api.request.shared_state import SharedState
 from raftq.common import tcp_keepalive
@@ -20,11 +21,10 @@ from raftq.common import tcp_keepalive
 #: Number of connections that are accepted beyond `connections_max`, for health checks only.
 HEALTH_CHECK_CONNECTIONS = 64
 _BACKLOG = 1024
-#: Maximum number of connections accepted in one iteration of the event loop.
+#: Maximum number of connections without TLS that are accepted in one iteration of the event loop.
 _ACCEPTS_PER_ITERATION = 64
-#: Pause between two TLS handshakes, which limits their rate. Each handshake blocks the event loop for up to a
-#: millisecond, but costs the client nothing.
-_HANDSHAKE_SECONDS = 0.001
+#: Pause between two bursts of TLS handshakes. `HandshakeBudget` decides their size.
+_HANDSHAKE_PAUSE_SECONDS = 0.001
 #: How long accepting pauses after it has failed, typically because the process ran out of file descriptors.
 _PAUSE_SECONDS = 0.1
 
@@ -42,6 +42,7 @@ class Listener:
         #: True if the last `accept` failed. Only the first failure of a series is logged.
         self._accept_failing = False
         self._ssl: ssl.SSLContext | None = None
+        self._budget: HandshakeBudget | None = None
 
     def start(self, bound: socket.socket, ssl: ssl.SSLContext | None) -> None:
         """Listen on a bound socket. Raises OSError."""
@@ -53,6 +54,7 @@ class Listener:
         bound.listen(_BACKLOG)
         self._bound = bound
         self._ssl = ssl
+        self._budget = None if ssl is None else HandshakeBudget(ssl)
         self._listen()
 
     def close(self) -> None:
@@ -83,11 +85,11 @@ class Listener:
 
     def _accept(self) -> None:
         assert self._bound is not None
-        for _ in range(_ACCEPTS_PER_ITERATION if self._ssl is None else 1):
+        for _ in range(_ACCEPTS_PER_ITERATION if self._budget is None else self._budget.take()):
             try:
                 accepted, address = self._bound.accept()
             except (BlockingIOError, InterruptedError):
-                return
+                break
             except ConnectionError:
                 continue  # the client has already disconnected
             except OSError as error:
@@ -99,7 +101,7 @@ class Listener:
             self._accept_failing = False
             self._admit(accepted, address[0])
         if self._ssl is not None:
-            self._pause(_HANDSHAKE_SECONDS)
+            self._pause(_HANDSHAKE_PAUSE_SECONDS)
 
     def _admit(self, accepted: socket.socket, host: str) -> None:
         limits = self.limits

@@ -10,6 +10,7 @@ import socket
 import ssl
 import tracemalloc
 from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 from unittest.mock import MagicMock
@@ -564,6 +565,18 @@ async def test_a_client_without_tls_takes_no_place(secure: Secure) -> None:
     # On a TLS port, a refused client gets no plain-text response.
     assert await (await connect(tls=False)).rest() == b""
     assert node.api.shared.counters.limit_hits == {"connections_per_client_max": 1}
+
+
+async def test_a_busy_node_begins_the_handshakes_of_its_budget_in_one_iteration(secure: Secure) -> None:
+    node, _ = await secure(Limits())
+    front = node.api.listener
+    front._budget = MagicMock(take=lambda: 5)
+    with ExitStack() as clients:
+        for _ in range(8):
+            clients.enter_context(socket.create_connection(("127.0.0.1", node.port)))
+        front._accept()
+        assert node.api.shared.counters.connections == 5
+        await until(lambda: node.api.shared.counters.connections == 8)
 
 
 async def test_many_clients_can_begin_tls_at_once(secure: Secure) -> None:
