@@ -10,6 +10,7 @@ from typing import Any
 
 from raftq.replication.absent_members import AbsentMembers
 from raftq.replication.applier import Applier
+from raftq.replication.commit_latency import CommitLatency
 from raftq.replication.disk_latency import DiskLatency
 from raftq.replication.disk_space import DiskSpace
 from raftq.replication.extended_raft import ExtendedRaft
@@ -54,6 +55,7 @@ class Maintenance:
         self._clock = clock
         self._disks = disks
         self._disk_latency = disk_latency
+        self.commit_latency = CommitLatency(raft)
         self._health = health
         self._lags = lags
         self._verifier = verifier
@@ -120,6 +122,7 @@ class Maintenance:
         raft.log_bytes_max = self._disks.log_bytes_max()
         self._health.check(raft.journal.log_bytes, raft, ahead_ms)
         self._disk_latency.update(self._monotonic(), applier.stages.committed)
+        self.commit_latency.update(self._monotonic())
 
         if applier.leading_term is None:
             self._member_health.reset()

@@ -86,7 +86,9 @@ class RaftReplica(Cycle[View]):
             halt=applier.decisions.summary({peer.id for peer in peers if peer.reachable} - damaged, damaged),
             upgrade_waits_for=self._members.standbys_delaying_upgrade() if raft.standbys else [],
             connected=self._members.failure_detector.connected_members(),
+            dial_failures=self._peers.dial_failures(),
             write_seconds=self.writer.last_seconds,
+            slow_commit=self._maintenance.commit_latency.longest_wait(),
             reseed_obstacles=self._verifier.corruption.obstacles(),
             copy_problems=self._snapshots.problems(),
         )

@@ -277,6 +277,22 @@ class CopyProblem(msgspec.Struct, frozen=True):
     error: str = ""
 
 
+class CommitWait(msgspec.Struct, frozen=True, order=True):
+    """How long a leader has at least waited for a majority to store an entry. Nodes send this to each other."""
+
+    seconds: float
+    #: The voters that had not confirmed the entry by then.
+    voters: list[str]
+
+
+class DialFailure(msgspec.Struct, frozen=True):
+    """Why the last attempt to connect to a member has failed."""
+
+    reason: str
+    #: True if the TCP connection was established, so that a process listens at the member's address.
+    was_accepted: bool
+
+
 class Status(msgspec.Struct):
     node_id: str
     cluster_id: str
@@ -313,8 +329,12 @@ class Status(msgspec.Struct):
     upgrade_waits_for: list[str] = []
     #: The members to which this node has an open connection, whether they respond or not.
     connected: list[str] = []
+    #: The members to which this node has failed to connect since it last reached them.
+    dial_failures: dict[str, DialFailure] = {}
     #: Duration of this node's last log write.
     write_seconds: float = 0.0
+    #: The longest wait, if commits have lately been slow while this node led.
+    slow_commit: CommitWait | None = None
     #: Corrupt voter -> why its own machine rules out a re-seed.
     reseed_obstacles: dict[str, str] = {}
     #: The members that cannot load a snapshot. A follower knows only of itself.

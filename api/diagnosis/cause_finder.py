@@ -176,7 +176,7 @@ class CauseFinder:
             return [*quarantines, *self._findings, *voters, *bootstraps]
 
     async def find_for_queues(self, keys: Sequence[str]) -> list[Finding]:
-        """Return the causes of these queues, and cluster-wide causes that stop every queue.
+        """Return the causes of these queues, and cluster-wide causes that stop or delay every queue.
 
         This includes causes that are too recent for `find_all` to report. Raises NotLeader.
         """
@@ -184,7 +184,7 @@ class CauseFinder:
         states = [state for key in keys if (state := view.diagnostics(key, 1)) is not None]
         names = list(dict.fromkeys(view.names(key)[-1] for key in keys))
         findings = [
-            *(finding for finding in self._find_for_nodes() if finding.cause.headline),
+            *(finding for finding in self._find_for_nodes() if node_rules.affects_every_queue(finding)),
             *(finding for name in names for finding in quarantine_rules.find_for_queue(view, name)),
             *discard_rules.find_late(view, self._node.replica.wall_ms(), keys),
             *(finding for finding in await self._producers.find() if finding.key in names),
@@ -200,6 +200,7 @@ class CauseFinder:
             *recovery_rules.find(status, reports, now_ms),
             *node_rules.find(status, now_ms, self._members.handshake_failures(), recovery_rules.replaced_by(reports)),
             *certificate_rules.find(reports, now_ms),
+            *node_rules.find_slow_commits({node: report.slow_commit for node, report in reports.items()}),
             *node_rules.find_dropped_log_lines({node: report.dropped_log_lines for node, report in reports.items()}),
         ]
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from raftq.api.diagnosis import reseed_rules, standby_rules, verification_rules
+from raftq.api.diagnosis import connection_advice, reseed_rules, standby_rules, verification_rules
 from raftq.api.diagnosis.cause_types import (
     HANDSHAKE_ADVICE,
     Finding,
@@ -24,7 +24,7 @@ from raftq.api.diagnosis.cause_types import (
     make_finding,
 )
 from raftq.replication.network.wire import FILES_LOST, OTHER_BACKUP, Recovery
-from raftq.replication.replica import CopyProblem, HaltSummary, MemberProblem, PeerStatus, Status
+from raftq.replication.replica import CommitWait, CopyProblem, HaltSummary, MemberProblem, PeerStatus, Status
 
 #: Report an unreachable node after this long, so that a crash with an immediate restart is not reported.
 SILENT_SECONDS: Final = 10.0
@@ -97,7 +97,7 @@ def find(
     for peer in (peer for peer in status.peers if peer.id not in explained):
         grace_seconds = SILENT_SECONDS if peer.stopping is False else STOPPING_SECONDS
         if not peer.standby and peer.silent_seconds is not None and peer.silent_seconds > grace_seconds:
-            yield _silent_node_cause(peer, peer.silent_seconds, now_ms, failures.get(peer.id))
+            yield _silent_node_cause(status, peer, peer.silent_seconds, now_ms, failures.get(peer.id))
     yield from standby_rules.find(status, now_ms, failures)
     for node, problem in sorted(status.copy_problems.items()):
         if node not in asking:
@@ -117,6 +117,22 @@ def find_dropped_log_lines(counts: Mapping[str, int]) -> Iterator[Finding]:
     for node, count in sorted(counts.items()):
         if count:
             yield make_finding("dropped-log-lines", None, None, node=node, lines=format_count(count, "line", "lines"))
+
+
+def find_slow_commits(waits: Mapping[str, CommitWait | None]) -> Iterator[Finding]:
+    """Yield one cause for the longest of the members' waits."""
+    slow = [(wait, node) for node, wait in waits.items() if wait is not None]
+    if not slow:
+        return
+
+    wait, leader = max(slow)
+    voters = format_list([f"`{voter}`" for voter in wait.voters] or ["a majority"])
+    length = format_duration(round(1000 * wait.seconds))
+    yield make_finding("slow-commits", None, None, leader=leader, length=length, voters=voters)
+
+
+def affects_every_queue(finding: Finding) -> bool:
+    return bool(finding.cause.headline) or finding.cause.type == "slow-commits"
 
 
 def _lost_files_cause(node: str, **facts: Any) -> Finding:
@@ -162,8 +178,10 @@ def _no_majority_advice(status: Status, failures: Mapping[str, str]) -> str:
     """Advise starting only the voters of which there is no sign that they run."""
     voters = [peer for peer in status.peers if peer.voter]
     missing = [peer.id for peer in voters if not peer.reachable]
-    silent = [f"`{node}`" for node in missing if node in status.connected and node not in failures]
-    absent = [f"`{node}`" for node in missing if node not in status.connected and node not in failures]
+    listening = {node for node in missing if connection_advice.accepts_connections(status, node)}
+    connected = listening.union(status.connected)
+    silent = [f"`{node}`" for node in missing if node in connected and node not in failures]
+    absent = [f"`{node}`" for node in missing if node not in connected and node not in failures]
     advice = ["More than half of the voters must reach each other."]
     if 2 * len(missing) < len(voters):
         advice = [
@@ -177,8 +195,7 @@ def _no_majority_advice(status: Status, failures: Mapping[str, str]) -> str:
         advice.append(f"There is no connection to {format_list(absent)}: start what is down, or repair the network.")
     if silent:
         advice.append(
-            f"Nothing arrives on the open connections to {format_list(silent)}: look for a frozen machine, a hanging "
-            "disk or a broken network."
+            f"Nothing arrives on the open connections to {format_list(silent)}: {connection_advice.SILENCE_ADVICE}"
         )
     if any(OTHER_BACKUP in reason for reason in failures.values()):
         advice.append("All nodes must come from the same backup. First check whether the other nodes serve clients.")
@@ -204,12 +221,13 @@ def _halt_cause(halt: HaltSummary, leader: str | None, *, stops_work: bool) -> F
     )
 
 
-def _silent_node_cause(peer: PeerStatus, seconds: float, now_ms: int, failure: str | None) -> Finding:
+def _silent_node_cause(status: Status, peer: PeerStatus, seconds: float, now_ms: int, failure: str | None) -> Finding:
     duration_ms = round(1000 * seconds)
     stopped = ", since it was stopped" if peer.stopping else ""
-    advice = (
+    if_down = (
         f"Start it again, or look at its machine. If it is lost, replace it: `raftq cluster replace {peer.id} NEW`."
     )
+    advice = connection_advice.advise(status, peer.id, if_down)
     if failure is not None:
         stopped = f". {describe_handshake_failure(peer.id, failure)}"
         advice = HANDSHAKE_ADVICE

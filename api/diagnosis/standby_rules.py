@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+from raftq.api.diagnosis import connection_advice
 from raftq.api.diagnosis.cause_types import (
     HANDSHAKE_ADVICE,
     Finding,
@@ -32,7 +33,7 @@ _FAILOVER_RUNBOOK: Final = "docs/operating/standby.md#failover-recover-from-a-lo
 def find(status: Status, now_ms: int, handshake_failures: Mapping[str, str]) -> Iterator[Finding]:
     for peer in status.peers:
         is_examined = peer.standby and peer.id not in status.verification.damaged
-        if is_examined and (finding := _lag_cause(peer, now_ms, handshake_failures.get(peer.id))):
+        if is_examined and (finding := _lag_cause(status, peer, now_ms, handshake_failures.get(peer.id))):
             yield finding
     for node in status.upgrade_waits_for:
         yield make_finding("outdated-standby", None, None, node=node)
@@ -74,7 +75,7 @@ def find_without_leader(status: Status, now_ms: int, handshake_failures: Mapping
     )
 
 
-def _lag_cause(peer: PeerStatus, now_ms: int, handshake_failure: str | None) -> Finding | None:
+def _lag_cause(status: Status, peer: PeerStatus, now_ms: int, handshake_failure: str | None) -> Finding | None:
     states = []
     since_ms = None
     advice = "Check the bandwidth of its link, and the load and the disk of its machine."
@@ -91,7 +92,8 @@ def _lag_cause(peer: PeerStatus, now_ms: int, handshake_failure: str | None) -> 
         silent_ms = round(1000 * peer.silent_seconds)
         states.append(f"has not responded for {format_duration(silent_ms)}")
         since_ms = since_ms or now_ms - silent_ms
-        advice = f"Start it, or repair its link. If it is lost: `raftq cluster replace {peer.id} NEW`."
+        if_down = f"Start it, or repair its link. If it is lost: `raftq cluster replace {peer.id} NEW`."
+        advice = connection_advice.advise(status, peer.id, if_down)
     if not states:
         return None
     state = ", and ".join(states)

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from raftq.api.interfaces import Node
 from raftq.api.trackers.expiring_tokens import ExpiringTokens
 from raftq.replication.network.wire import Recovery
-from raftq.replication.replica import ReplicaError
+from raftq.replication.replica import CommitWait, ReplicaError
 
 PEER_CALL: Final = "member-report"
 _POLL_SECONDS: Final = 3.0
@@ -62,6 +62,8 @@ class MemberReport(msgspec.Struct, frozen=True, kw_only=True):
     expiring_tokens: Sequence[str] = ()
     #: True if the member's settings would let it create the cluster alone on an empty data folder.
     bootstraps_alone: bool = False
+    #: See `Status.slow_commit`. This is how a new leader learns of the slow commits of the previous one.
+    slow_commit: CommitWait | None = None
 
 
 class MemberReports:
@@ -77,8 +79,11 @@ class MemberReports:
         self._is_due = asyncio.Event()
         self.expiring_tokens = ExpiringTokens()
 
-    def own_with_tokens(self) -> MemberReport:
-        return replace(self.own(), expiring_tokens=self.expiring_tokens.in_use(self._node.replica.wall_ms()))
+    def full_own_report(self) -> MemberReport:
+        """Return this node's report, with the fields that the API and the replica know."""
+        replica = self._node.replica
+        tokens = self.expiring_tokens.in_use(replica.wall_ms())
+        return replace(self.own(), expiring_tokens=tokens, slow_commit=replica.status().slow_commit)
 
     @property
     def recoveries(self) -> Sequence[Recovery]:
@@ -96,7 +101,7 @@ class MemberReports:
             node: report if now - at < _FRESH_SECONDS else MemberReport(certificate=report.certificate)
             for node, (report, at) in self._reports.items()
         }
-        return reports | {self._node.replica.status().node_id: self.own_with_tokens()}
+        return reports | {self._node.replica.status().node_id: self.full_own_report()}
 
     def poll_soon(self) -> None:
         """Poll without the usual delay, so that a node which has found its leader learns of a stop at once."""

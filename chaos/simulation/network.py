@@ -25,6 +25,7 @@ from raftq.replication.network.links import QUEUED_BYTES_MAX, SIDE_QUEUED_BYTES_
 from raftq.replication.network.security import PeerSecurity
 from raftq.replication.network.wire import Hello, Refusal
 from raftq.replication.peer_messages import PeerMessage
+from raftq.replication.replica import DialFailure
 
 OPENING_SECONDS: Final = 1.0
 REDIAL_SECONDS_MIN: Final = 0.05
@@ -423,6 +424,10 @@ class SimPeers:
 
     def handshake_failures(self) -> dict[str, str]:
         """Return no failures: they only feed `raftq why` in a real node, and simulated nodes have no certificates."""
+        return {}
+
+    def dial_failures(self) -> dict[str, DialFailure]:
+        """Return no failures: they only change the advice of `raftq why`."""
         return {}
 
     def queued_bytes(self, node: str, *, lane: wire.Lane = "main") -> int:

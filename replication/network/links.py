@@ -407,9 +407,12 @@ class DialedLink(Link):
         self.reason = f"it accepts the connection, and does not answer within {HANDSHAKE_SECONDS:g} s"
         #: True if the other end has failed or closed the handshake, which shows that a process runs there.
         self.responded = False
+        #: True once the TCP connection is established.
+        self.was_accepted = False
         self._peer = peer
 
     def on_tcp_connected(self) -> None:
+        self.was_accepted = True
         self._peer.opening = self
 
     def on_handshake_failed(self, reason: str) -> None:

@@ -20,6 +20,7 @@ from raftq.replication.network.links import AcceptedLink, DialedLink, Links, Pee
 from raftq.replication.network.security import mac_input
 from raftq.replication.network.wire import Hello, Lane, Refusal
 from raftq.replication.peer_messages import PeerMessage
+from raftq.replication.replica import DialFailure
 
 REDIAL_SECONDS_MIN: Final = 0.05
 REDIAL_SECONDS_MAX: Final = 0.5
@@ -179,6 +180,14 @@ class Peers(Links):
             for reason in peer.reachability.handshake_failures.values()
         }
 
+    def dial_failures(self) -> dict[str, DialFailure]:
+        """Return peer -> why the last attempt to connect has failed, for the peers that were not reached since."""
+        return {
+            node: failure
+            for node, peer in self._peers.items()
+            if (failure := peer.reachability.last_failure(peer.addresses(self._fallback_addresses.get(node))))
+        }
+
     def peer(self, node: str) -> Peer:
         return self._peers[node]
 
@@ -271,7 +280,9 @@ class Peers(Links):
                 pause = REDIAL_SECONDS_MIN
                 attempt = 0
             else:
-                peer.reachability.failed(link.address, link.reason, responded=link.responded)
+                peer.reachability.failed(
+                    link.address, link.reason, responded=link.responded, was_accepted=link.was_accepted
+                )
             delay = REFUSED_SECONDS if link.refused else pause
             peer.dials_at = asyncio.get_running_loop().time() + delay
             await asyncio.sleep(delay)

@@ -9,8 +9,11 @@ from __future__ import annotations
 import asyncio
 import re
 import socket
+from collections.abc import Sequence
 
 import structlog
+
+from raftq.replication.replica import DialFailure
 
 FIRST_WARNING_SECONDS = 3.0
 REPEAT_WARNING_SECONDS = 60.0
@@ -24,7 +27,7 @@ _log = structlog.get_logger(__name__)
 class Reachability:
     """Tracks and logs the failed connection attempts to one peer."""
 
-    __slots__ = ("_due", "_peer", "_reasons", "handshake_failures")
+    __slots__ = ("_due", "_failures", "_peer", "_reasons", "handshake_failures")
 
     def __init__(self, peer: str) -> None:
         self._peer = peer
@@ -32,11 +35,14 @@ class Reachability:
         self._due: float | None = None
         #: Failure reasons that were logged since the peer was last reached.
         self._reasons: set[str] = set()
+        #: Address -> the last failure there, since the peer was last reached.
+        self._failures: dict[str, DialFailure] = {}
         #: Address -> why the last handshake there failed, for the addresses at which a process responded.
         self.handshake_failures: dict[str, str] = {}
 
-    def failed(self, address: str, reason: str, *, responded: bool = False) -> None:
+    def failed(self, address: str, reason: str, *, responded: bool = False, was_accepted: bool = False) -> None:
         """Record a failed connection attempt, and log it if a warning is due."""
+        self._failures[address] = DialFailure(reason, was_accepted)
         if responded:
             self.handshake_failures[address] = _OTHER_CLUSTER.sub(r"its cluster_id is \2, not \1", reason)
         else:
@@ -55,7 +61,13 @@ class Reachability:
             _log.info("peer reached", peer=self._peer, address=address)
             self._reasons.clear()
         self._due = None
+        self._failures.clear()
         self.handshake_failures.clear()
+
+    def last_failure(self, addresses: Sequence[str]) -> DialFailure | None:
+        """Return the last failure at the peer's current addresses. An address at which a process listens says most."""
+        failures = [self._failures[address] for address in addresses if address in self._failures]
+        return max(failures, key=lambda failure: failure.was_accepted, default=None)
 
 
 def reason(error: OSError | ValueError) -> str:

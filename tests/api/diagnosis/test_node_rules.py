@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftq.api.diagnosis import node_rules
-from raftq.replication.replica import MemberProblem, ProblemKind, Status
+from raftq.replication.replica import CommitWait, DialFailure, MemberProblem, ProblemKind, Status
 from tests.api.conftest import Client
 from tests.api.diagnosis.helpers import NOW_MS, peer, status, texts
 
@@ -162,3 +162,34 @@ def test_a_node_from_another_backup_is_to_be_restored_again() -> None:
     alone = status(peer("n2", 12.0), peer("n3", 12.0), leader=None, leaderless_seconds=12.0)
     [found] = node_rules.find(alone, NOW_MS, failures)
     assert "from the same backup" in found.cause.help
+
+
+@pytest.mark.parametrize("cluster", [{}, {"leader": None, "leaderless_seconds": 9.0}])
+@pytest.mark.parametrize("sign", [{"connected": ["n3"]}, {"dial_failures": {"n3": DialFailure("silence", True)}}])
+def test_a_silent_node_that_takes_connections_is_not_to_be_started_or_replaced(cluster, sign):
+    text = advice(status(peer("n2"), peer("n3", 20.0), **cluster, **sign))
+    assert "MTU" in text
+    assert "start" not in text.lower()
+    assert "replace" not in text
+
+
+def test_the_advice_for_a_silent_node_says_why_no_connection_is_made():
+    failures = {"n3": DialFailure("the name does not resolve", False)}
+    text = advice(status(peer("n2"), peer("n3", 20.0), dial_failures=failures))
+    assert "Start it again" in text
+    assert "the name does not resolve" in text
+
+
+async def test_slow_commits_are_a_cause_of_the_cluster_and_of_each_queue(client: Client, monkeypatch):
+    await client.enqueue("a")
+    seen = client.replica.status()
+    seen.slow_commit = CommitWait(8.0, ["n2", "n3"])
+    monkeypatch.setattr(client.replica, "status", lambda: seen)
+    for path in ("/v1/causes", "/v1/queues/jobs/causes"):
+        causes = {cause["type"]: cause for cause in (await client("GET", path)).json["causes"]}
+        assert "has waited 8 s or more for `n2` and `n3`" in causes["slow-commits"]["text"]
+
+
+def test_the_slow_commits_of_earlier_leaders_are_one_cause():
+    [found] = node_rules.find_slow_commits({"n1": None, "n2": CommitWait(9, ["n1"]), "n3": CommitWait(2, ["n1"])})
+    assert "`n2` has waited 9 s" in found.cause.text

@@ -851,6 +851,21 @@ async def test_a_port_in_use_raises_an_os_error(cluster: Cluster) -> None:
         await Node("a", cluster.addresses).peers.start()
 
 
+async def test_a_failed_dial_tells_a_closed_port_from_a_silent_process(cluster: Cluster, monkeypatch) -> None:
+    failures = (await cluster.start("a")).peers.dial_failures
+    await until(lambda: "b" in failures())
+    assert "connection refused" in failures()["b"].reason
+    assert not failures()["b"].was_accepted
+
+    host, _, port = cluster.addresses["b"].rpartition(":")
+    with monkeypatch.context() as patched, socket.create_server((host, int(port))):
+        patched.setattr(links_module, "HANDSHAKE_SECONDS", 0.05)
+        await until(lambda: failures()["b"].was_accepted)
+
+    await cluster.start("b")
+    await until(lambda: "b" not in failures())
+
+
 async def test_a_silent_stranger_is_disconnected(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(links_module, "HANDSHAKE_SECONDS", 0.05)
     await cluster.start("a")
