@@ -31,6 +31,7 @@ from raftq.bench import (
     large_data,
     leader_stability,
     long_polls,
+    networks,
     node_scaling,
     noisy_neighbours,
     outbox,
@@ -57,6 +58,7 @@ BUSY_CORES_MAX: Final = 0.1
 BENCHMARKS: Final[dict[str, Callable[..., BenchmarkResult]]] = {
     "load": throughput.run,
     "failover": failover.run,
+    "network": networks.run,
     "steady": leader_stability.run,
     "catchup": catchup.run,
     "verify": verification.run,
@@ -85,7 +87,7 @@ BENCHMARKS: Final[dict[str, Callable[..., BenchmarkResult]]] = {
     "archive-list": archive.run_listing,
 }
 #: The benchmarks that write to `docs/reference/benchmarks.md`. The others write to `bench/DESIGN.md`.
-FOR_USERS: Final = ("workers", "failover", "sizing", "large")
+FOR_USERS: Final = ("workers", "failover", "network", "sizing", "large")
 
 
 def main(arguments: list[str] | None = None) -> int:

@@ -9,8 +9,12 @@ import msgspec
 
 from raftq.chaos.checkers import WORKLOADS, standby
 from raftq.chaos.clusters.cluster import Capability, Cluster, Unsupported
+from raftq.chaos.clusters.packets.layouts import ROUND_TRIPS, Layout
 from raftq.chaos.nemeses import parse_nemesis
 from raftq.chaos.nemeses.nemesis import Nemesis, Target
+
+#: The loss also applies while a run sets up and drains its queues.
+_LOSS_PERCENT_MAX = 10
 
 
 class Plan(msgspec.Struct, kw_only=True, frozen=True):
@@ -27,6 +31,8 @@ class Plan(msgspec.Struct, kw_only=True, frozen=True):
     clients: Literal["any", "followers"] = "any"
     #: Version that the nodes start in: the Python interpreter of an older installation, or an older image.
     upgrade_from: str | None = None
+    #: For a local cluster: a network of real packets, instead of TCP proxies.
+    network: Layout | None = None
     #: For a cluster on other machines: node -> URL.
     urls: dict[str, str] = {}
     #: For a cluster on other machines: option name -> shell command that injects or undoes a fault.
@@ -37,6 +43,7 @@ class Plan(msgspec.Struct, kw_only=True, frozen=True):
         more = f" --messages {self.messages}" if self.messages else ""
         more += f" --clients {self.clients}" if self.clients != "any" else ""
         more += f" --upgrade-from {shlex.quote(self.upgrade_from)}" if self.upgrade_from else ""
+        more += f" {self.network.flags}" if self.network else ""
         more += "".join(f" --node {node}={shlex.quote(url)}" for node, url in self.urls.items())
         more += "".join(f" --{name} {shlex.quote(command)}" for name, command in self.commands.items())
         return (
@@ -70,6 +77,17 @@ def check_names(plan: Plan) -> None:
         raise ValueError("--cluster remote and the commands for it take each node's URL: --node n1=https://...")
     if plan.upgrade_from and "older" not in wanted:
         raise ValueError("--upgrade-from takes a nemesis that upgrades: --nemesis upgrade")
+    if plan.network is not None:
+        _check_network(plan.network, plan.cluster)
+
+
+def _check_network(layout: Layout, cluster: str) -> None:
+    if layout.name not in ROUND_TRIPS:
+        raise ValueError(f"there is no network {layout.name}: there are {', '.join(ROUND_TRIPS)}")
+    if not 0 <= layout.loss_percent <= _LOSS_PERCENT_MAX:
+        raise ValueError(f"--loss-percent must be from 0 to {_LOSS_PERCENT_MAX}: for more, add --nemesis loss")
+    if cluster != "local":
+        raise ValueError("--network needs --cluster local")
 
 
 def check_supported(plan: Plan, cluster: Cluster) -> None:

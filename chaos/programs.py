@@ -62,11 +62,14 @@ class Programs:
                 self._operate("deleter", DELETED, "delete", "fill"),
                 self._operate("pauser", PAUSED, "resume", "pause"),
             )
-            with suppress(TimeoutError):
-                async with asyncio.timeout(drain_seconds):
-                    while (await self._record("waiter", "inspect", TASKS, _inspect(client, TASKS))).get("messages", 1):
-                        await asyncio.sleep(_STEP_SECONDS)
+            await self._wait_until_empty(client, TASKS, drain_seconds)
             worker.stop()
+
+    async def _wait_until_empty(self, client: AsyncClient, queue: str, seconds: float) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                while (await self._record("waiter", "inspect", queue, _inspect(client, queue))).get("messages", 1):
+                    await asyncio.sleep(_STEP_SECONDS)
 
     def _client(self, **options: Any) -> AsyncClient:
         urls = list(map(self._cluster.url, self._cluster.nodes))

@@ -15,6 +15,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -22,12 +23,13 @@ import msgspec
 
 import raftq
 from raftq.chaos.alarms import find_alarms
-from raftq.chaos.checkers import get_workload, standby
+from raftq.chaos.checkers import get_workload, standby, transfers
 from raftq.chaos.checkers.workload import Op, OpResult, Script
 from raftq.chaos.clients import SHORT_TIMEOUTS, Client, drain_queue
 from raftq.chaos.clusters import faketime
 from raftq.chaos.clusters.cluster import Cluster, NodeExit, Unsupported
 from raftq.chaos.clusters.local import LocalCluster
+from raftq.chaos.clusters.packets.cluster import PacketCluster
 from raftq.chaos.clusters.remote import RemoteCluster
 from raftq.chaos.history import Fault, Phase, Run, Writer
 from raftq.chaos.history import Final as LastLine
@@ -37,6 +39,7 @@ from raftq.chaos.plan import Plan, check_names, check_supported, parse_nemeses, 
 from raftq.chaos.probes import Probes
 from raftq.chaos.programs import Programs
 from raftq.chaos.standby_drill import StandbyDrill
+from raftq.chaos.transfers import Transfers
 from raftq.client.connection.request_retries import Patience
 from raftq.client.errors import NotApplied, OutcomeUnknown
 from raftq.common import defects
@@ -80,7 +83,8 @@ def _cluster(plan: Plan, folder: Path) -> Cluster:
     with_clocks = "clocks" in wanted_capabilities(plan) and not faketime.why_unavailable()
     if plan.cluster == "local":
         with_defects = "defects" in wanted_capabilities(plan)
-        return LocalCluster(
+        create = LocalCluster if plan.network is None else partial(PacketCluster, layout=plan.network)
+        return create(
             folder,
             plan.nodes,
             with_clocks=with_clocks,
@@ -148,7 +152,8 @@ class Runner:
             self._enter_phase("faults")
             clients = [asyncio.create_task(self._run_client(name, script)) for name, script in self._scripts()]
             if self._workload.program_queues:
-                programs = Programs(self._cluster, self._history, self._operations, lambda: self._is_stopping)
+                create = Transfers if self.plan.workload == transfers.NAME else Programs
+                programs = create(self._cluster, self._history, self._operations, lambda: self._is_stopping)
                 clients.append(asyncio.create_task(programs.run(DRAIN_SECONDS)))
             tasks += clients
             await self._run_nemeses()

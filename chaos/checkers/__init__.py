@@ -30,6 +30,7 @@ from raftq.chaos.checkers import (
     schedules,
     standby,
     total_queue,
+    transfers,
 )
 from raftq.chaos.checkers.verdict import Outcome, Verdict, worst
 from raftq.chaos.checkers.workload import Workload
@@ -53,6 +54,7 @@ WORKLOADS: Final[dict[str, Workload]] = {
     "files": file_copy.copy_workload(file_copy.LINES),
     programs.NAME: programs.WORKLOAD,
     standby.NAME: standby.WORKLOAD,
+    transfers.NAME: transfers.WORKLOAD,
 }
 CHECKERS: Final[dict[str, Callable[[HistoryDb], Verdict]]] = {
     "messages": total_queue.check,
@@ -87,6 +89,11 @@ PROGRAM_CHECKERS: Final[dict[str, Callable[[HistoryDb], Verdict]]] = {
     "late-attempts": programs.check_late_attempts,
     **CHECKERS,
 }
+_CHECKERS_BY_WORKLOAD: Final[dict[str, dict[str, Callable[[HistoryDb], Verdict]]]] = {
+    standby.NAME: DRILL_CHECKERS,
+    programs.NAME: PROGRAM_CHECKERS,
+    transfers.NAME: {"jobs": transfers.check_jobs, "expiries": transfers.check_expiries, **CHECKERS},
+}
 
 
 def get_workload(name: str, messages: int) -> Workload:
@@ -108,7 +115,7 @@ class Analysis(msgspec.Struct):
 
 
 def analyze(db: HistoryDb) -> Analysis:
-    checkers = {standby.NAME: DRILL_CHECKERS, programs.NAME: PROGRAM_CHECKERS}.get(db.run.workload, CHECKERS)
+    checkers = _CHECKERS_BY_WORKLOAD.get(db.run.workload, CHECKERS)
     verdicts = {name: check(db) for name, check in checkers.items()}
     outcome = worst(verdict.outcome for verdict in verdicts.values())
     return Analysis(outcome, db.run, db.scalar("SELECT count(*) FROM op"), len(db.faults), verdicts)

@@ -80,10 +80,10 @@ def _served_windows(db: HistoryDb) -> Iterator[Window]:
             yield window
 
 
-def check_jobs(db: HistoryDb) -> Verdict:
+def check_jobs(db: HistoryDb, queues: tuple[str, ...] = (TASKS,)) -> Verdict:
     """Check that each successful enqueue has made one message, which the worker has handled."""
     findings = Findings(db)
-    is_empty = db.scalar(_TASKS_LEFT, TASKS) == 0
+    is_empty = all(db.scalar(_TASKS_LEFT, queue) == 0 for queue in queues)
     queries = {"doubled": _DOUBLED, "unexpected": _UNEXPECTED} | ({"lost": _NOT_RUN} if is_empty else {})
     for kind, query in queries.items():
         for op, key in db.query(query):

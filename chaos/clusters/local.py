@@ -28,7 +28,7 @@ _START_SECONDS = 60.0
 _VERIFY_SECONDS = 15
 
 
-class _Node:
+class LocalNode:
     def __init__(self, folder: Path, name: str, network: ProxyNetwork) -> None:
         self.name = name
         self.api_port = free_port()
@@ -42,10 +42,6 @@ class _Node:
         self.cluster_id = "chaos"
         #: Number of calls that are killing or stopping the node.
         self.terminating_calls = 0
-
-    @property
-    def peer_address(self) -> str:
-        return f"127.0.0.1:{self.peers.port}"
 
 
 class LocalCluster(Cluster):
@@ -73,13 +69,15 @@ class LocalCluster(Cluster):
         if older is not None:
             _check_installation(older)
         self.network = ProxyNetwork()
-        self._nodes = {name: _Node(folder, name, self.network) for name in (f"n{number + 1}" for number in range(size))}
+        self._nodes = {
+            name: LocalNode(folder, name, self.network) for name in (f"n{number + 1}" for number in range(size))
+        }
         self.nodes = list(self._nodes)
         self.old_version_nodes = set(self.nodes if older else ())
         self._older = older
-        self._members = ",".join(f"{node.name}={node.peer_address}" for node in self._nodes.values())
+        self._founders = list(self._nodes)
         self.standbys = ["dr1"] if with_standby else []
-        self._nodes |= {name: _Node(folder, name, self.network) for name in self.standbys}
+        self._nodes |= {name: LocalNode(folder, name, self.network) for name in self.standbys}
         self._with_clocks = with_clocks
         self._defect_file = folder / "defect"
         self._raftq = command
@@ -131,18 +129,20 @@ class LocalCluster(Cluster):
 
     async def start(self, node: str) -> None:
         state = self._nodes[node]
-        if state.process is not None:
-            return
+        if state.process is None:
+            self._spawn(state)
+            state.opening = asyncio.create_task(_open_proxies(state))
+
+    def _spawn(self, state: LocalNode) -> None:
         environment = {name: value for name, value in os.environ.items() if not name.startswith("RAFTQ_")}
         if self._with_clocks:
             environment |= faketime.environment(state.clock)
         raftq = self._raftq
-        if self._older and node in self.old_version_nodes:
+        if self._older and state.name in self.old_version_nodes:
             raftq = (self._older, *RAFTQ[1:])
         else:
             environment["RAFTQ_VERIFY_INTERVAL_SECONDS"] = str(_VERIFY_SECONDS)
         state.process = spawn_node(self._settings(state), state.log, raftq=raftq, env=environment)
-        state.opening = asyncio.create_task(_open_proxies(state))
 
     async def kill(self, node: str) -> None:
         await self._terminate(node, signal.SIGKILL)
@@ -183,7 +183,7 @@ class LocalCluster(Cluster):
         shutil.rmtree(state.data, ignore_errors=True)
         state.joins = True
         await self.start(node)
-        return state.peer_address
+        return self._peer_address(node)
 
     async def start_recovered(self, node: str, cluster_id: str) -> None:
         """Start a node after `raftq recover`. From now on, the cluster consists of this node."""
@@ -192,16 +192,22 @@ class LocalCluster(Cluster):
         self.standbys = []
         await self.start(node)
 
-    def _settings(self, node: _Node) -> list[str]:
+    def _peer_address(self, node: str) -> str:
+        return f"127.0.0.1:{self._nodes[node].peers.port}"
+
+    def _listen_host(self) -> str:
+        return "127.0.0.1"
+
+    def _settings(self, node: LocalNode) -> list[str]:
         settings = {
             "node-id": node.name,
             "cluster-id": node.cluster_id,
             "data": node.data,
-            "members": self._members,
-            "api-listen": f"127.0.0.1:{node.api_port}",
+            "members": ",".join(f"{name}={self._peer_address(name)}" for name in self._founders),
+            "api-listen": f"{self._listen_host()}:{node.api_port}",
             "api-url": self.url(node.name),
-            "peer-listen": f"127.0.0.1:{node.peer_port}",
-            "peer-address": node.peer_address,
+            "peer-listen": f"{self._listen_host()}:{node.peer_port}",
+            "peer-address": self._peer_address(node.name),
             "log-format": "logfmt",
             **self._own_settings,
         }
@@ -230,7 +236,7 @@ class LocalCluster(Cluster):
         code = self._reap(state)
         return NodeExit(node, code, last_line(state.log)) if alone else None
 
-    def _reap(self, node: _Node) -> int:
+    def _reap(self, node: LocalNode) -> int:
         process = node.process
         node.process = None
         node.terminating_calls = 0
@@ -260,7 +266,7 @@ def _check_installation(python: str) -> None:
         raise Unsupported(f"{python} runs this very version: name that of an older one, and look at PYTHONPATH")
 
 
-async def _open_proxies(node: _Node) -> None:
+async def _open_proxies(node: LocalNode) -> None:
     """Open the proxies as soon as the node listens."""
     async with asyncio.timeout(_START_SECONDS):
         while not await _is_listening(f"http://127.0.0.1:{node.api_port}"):

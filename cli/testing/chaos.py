@@ -102,6 +102,15 @@ def check(history: Path, report: Path | None, porcupine: Path | None, *, as_json
     metavar="VERSION",
     help="Start with an older version: the path of its Python interpreter, or its image.",
 )
+@click.option(
+    "--network",
+    metavar="NAME",
+    help="Delay the real packets of nodes and clients: zones, regions or distant-clients. It needs root and Linux.",
+)
+@click.option(
+    "--loss-percent", type=float, metavar="NUMBER", default=0.0, help="Packets that each link of --network drops."
+)
+@click.option("--mbit", type=Number(1), help="Bandwidth of each link of --network, in Mbit/s.")
 @click.option("--out", type=FOLDER, help="New folder for the history and the logs.  [default: chaos-runs/...]")
 @click.option(
     "--node",
@@ -121,6 +130,9 @@ def run(
     messages: int,
     clients: Literal["any", "followers"],
     upgrade_from: str | None,
+    network: str | None,
+    loss_percent: float,
+    mbit: int | None,
     out: Path | None,
     urls: tuple[str, ...],
     **commands: str | None,
@@ -130,8 +142,12 @@ def run(
     The exit codes are the same as for `raftq chaos check`.
     """
     from raftq.chaos.clusters.cluster import Unsupported
+    from raftq.chaos.clusters.packets.layouts import Layout
     from raftq.chaos.plan import Plan
     from raftq.chaos.run import run as run_plan
+
+    if network is None and (loss_percent or mbit):
+        raise click.UsageError("--loss-percent and --mbit need a network, such as --network zones")
 
     seed = random.SystemRandom().randrange(1_000_000) if seed is None else seed
     cluster = "remote" if urls else cluster
@@ -145,6 +161,7 @@ def run(
         messages=messages,
         clients=clients,
         upgrade_from=upgrade_from,
+        network=None if network is None else Layout(network, loss_percent, mbit),
         urls=dict(map(_parse_node, urls)),
         commands={name: command for name, command in commands.items() if command},
     )

@@ -12,6 +12,7 @@ import pytest
 
 from raftq.chaos.checkers import WORKLOADS
 from raftq.chaos.checkers.workload import Op, OpResult, Sleep, Steps
+from raftq.chaos.clusters.packets.layouts import Layout
 from raftq.chaos.nemeses import NEMESES, choose_mix, parse_nemesis
 from raftq.chaos.plan import Plan, check_names
 from raftq.chaos.run_matrix import BEGIN, END, plans
@@ -96,3 +97,16 @@ def test_only_one_of_simultaneous_faults_replaces_a_node() -> None:
         drawn = choose_mix(list(NEMESES.values()), random.Random(seed))
         assert sum("data" in nemesis.needs for nemesis in drawn) <= 1
         assert drawn
+
+
+@pytest.mark.parametrize(
+    ("cluster", "network", "error"),
+    [
+        ("local", Layout("moon"), "there is no network moon"),
+        ("local", Layout("zones", float("nan")), "--loss-percent must be"),
+        ("docker", Layout("zones"), "needs --cluster local"),
+    ],
+)
+def test_an_impossible_network_is_refused(cluster: str, network: Layout, error: str) -> None:
+    with pytest.raises(ValueError, match=error):
+        check_names(Plan(workload="queue", nemeses=(), cluster=cluster, seconds=1, seed=1, network=network))

@@ -1,4 +1,4 @@
-"""The checkers of the workload `programs`, on small histories."""
+"""The checkers of the workloads `programs` and `transfers`, on small histories."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from contextlib import closing
 import msgspec
 import pytest
 
-from raftq.chaos.checkers import programs
+from raftq.chaos.checkers import programs, transfers
 from raftq.chaos.checkers.programs import DELETED, PAUSED, PRODUCERS, TASKS, WORKER
 from raftq.chaos.history import Complete, Fault, Invoke, Run
 from raftq.chaos.history_db import HistoryDb
@@ -24,12 +24,12 @@ def inspect(queue, messages=0, *, paused=False):
 
 @pytest.fixture
 def judge(tmp_path):
-    def outcome(checker, ops):
+    def outcome(checker, ops, field="outcome"):
         lines = [Run(workload="programs", nemeses=[], cluster="local", seconds=20, seed=1, command="", nodes=["n1"])]
         lines += [msgspec.structs.replace(line, id=number) for number, pair in enumerate(ops) for line in pair]
         (tmp_path / "history").write_bytes(msgspec.json.Encoder().encode_lines(lines))
         with closing(HistoryDb(tmp_path / "history")) as db:
-            return checker(db).outcome
+            return getattr(checker(db), field)
 
     return outcome
 
@@ -76,3 +76,14 @@ def test_only_a_call_with_an_unknown_outcome_may_take_effect_later(judge, queue,
     as_left = inspect(queue, int(second == "fill"), paused=second == "pause")
     assert judge(programs.check_late_attempts, [*ops, as_left]) == "valid"
     assert judge(programs.check_late_attempts, [*ops, inspect(queue)]) == expected
+
+
+@pytest.mark.parametrize(("failures", "acks", "leases"), [([0], 0, 0), ([0, 1], 1, 0), ([1], 0, 1), ([1, 3], 1, 2)])
+def test_an_expiry_is_a_lost_ack_if_the_job_ran_and_otherwise_a_lost_lease(judge, failures, acks, leases):
+    ops = [op("job", transfers.WORKED, key="a", failures=count) for count in failures]
+    counts = judge(transfers.check_expiries, ops, "counts")
+    assert (counts["worked: acks never arrived"], counts["worked: leases reached nobody"]) == (acks, leases)
+    assert judge(transfers.check_expiries, ops) == ("violated" if acks or leases else "valid")
+
+    fault = Fault(id=0, at=0, nemesis="kill", what="", phase="begin")
+    assert judge(transfers.check_expiries, [*ops, [fault]]) == "valid"

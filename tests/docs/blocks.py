@@ -164,6 +164,7 @@ NOT_RUN = {
     "docs/getting-started/tutorial.md: sudo systemctl enable --now wo": "needs systemd",
     "chaos/DESIGN.md: raftq simulate --seed 17": "make simulate",
     "chaos/DESIGN.md: make explore MINUTES=60": "tests/replication/explorer searches a fixed number of states",
+    "chaos/DESIGN.md: raftq chaos run --network regi": "tests/chaos/clusters/test_packet_cluster.py",
     "chaos/DESIGN.md: raftq chaos run": "make chaos, and tests/chaos/test_run.py",
     "queues/DESIGN.md: make swarm MINUTES=20": "tests/queues/swarm runs fixed seeds",
     "replication/DESIGN.md: class Counter(StateMachine[int": "a part of the example: tests/cluster/test_counter.py",
