@@ -16,6 +16,8 @@ from raftq.client.connection.api_request import ApiRequest
 from raftq.client.connection.direct_connection import DirectConnection
 from raftq.client.connection.failure_detector import Abandoned
 from raftq.client.connection.request_retries import LEADER_HEADER, RequestSender
+from raftq.client.connection.response_outcomes import is_msgpack
+from raftq.client.connection.traffic import Traffic
 from raftq.client.connection.transport import Lost, Response
 
 #: How long the caller waits by itself. The failure detector starts that much later.
@@ -72,7 +74,7 @@ class DirectAttempt:
         headers = response.headers
         names_other_leader = LEADER_HEADER in headers and headers[LEADER_HEADER] != self.url
         is_plain = response.is_reusable and not names_other_leader and "Set-Cookie" not in headers
-        return is_plain and response.status in (200, 201)
+        return is_plain and response.status in (200, 201) and is_msgpack(response.body)
 
     def end(self) -> None:
         """In the calling thread, once the event loop can no longer adopt the attempt."""
@@ -80,13 +82,13 @@ class DirectAttempt:
         self._connection.buffer.clear()
         self._connection.release()
 
-    async def finish(self, seconds: float, on_unusual_response: Callable[[], None]) -> Response:
+    async def finish(self, traffic: Traffic, seconds: float, on_unusual_response: Callable[[], None]) -> Response:
         """In the event loop: return the response. Raises Lost."""
         deadline = asyncio.get_running_loop().time() + seconds
         try:
             async with asyncio.timeout_at(deadline):
                 await self._take_over()
-            response = await self._connection.finish(deadline, on_unusual_response)
+            response = await self._connection.finish(traffic, deadline, on_unusual_response)
         except OSError as error:
             raise Lost(str(error) or type(error).__name__) from error
         return Response(response.status, response.headers, response.body)

@@ -23,6 +23,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from raftq.client.connection import plain_http
+from raftq.client.connection.traffic import SilenceTimeout, Traffic
 
 _READ_BYTES: Final = 16 * 1024
 
@@ -86,8 +87,6 @@ class DirectConnection(plain_http.ResponseReader):
         self._socket = connected
         self._tls: _Tls | None = None
         self._unsent = b""
-        #: The event loop time at which `finish` gives up.
-        self._deadline = math.inf
         #: The event loop that polls the socket. Polling continues between its requests, which saves system calls.
         self._polling_loop: asyncio.AbstractEventLoop | None = None
         self._readable: asyncio.Future[None] | None = None
@@ -106,6 +105,10 @@ class DirectConnection(plain_http.ResponseReader):
     @property
     def is_expired(self) -> bool:
         return time.monotonic() >= self.expires_at
+
+    @property
+    def idle_seconds(self) -> float:
+        return plain_http.IDLE_SECONDS_MAX - (self.expires_at - time.monotonic())
 
     @property
     def awaits_response(self) -> bool:
@@ -139,14 +142,18 @@ class DirectConnection(plain_http.ResponseReader):
         except OSError as error:
             self._store_error(error)
 
-    async def finish(self, deadline: float, on_unusual_response: Callable[[], None]) -> plain_http.PlainResponse:
-        """Read the response until event loop time `deadline`, and release or close the connection. Raises OSError."""
-        self._deadline = deadline
+    async def finish(
+        self, traffic: Traffic, deadline: float, on_unusual_response: Callable[[], None]
+    ) -> plain_http.PlainResponse:
+        """Read the response under a `SilenceTimeout`, and release or close the connection. Raises OSError."""
+        traffic.watch_socket(self._socket, is_reused=self.was_kept_alive)
+        traffic.watch_reader(self)
         # A proxy may refuse a request before its end, so the rest is sent while the response is read.
         sending = asyncio.create_task(self._send_rest()) if self._unsent else None
         is_reusable = False
         try:
-            response = await self.read_response(on_unusual_response)
+            async with SilenceTimeout(traffic, deadline):
+                response = await self.read_response(on_unusual_response)
             is_reusable = response.is_reusable and not self._unsent
             return response
         finally:
@@ -194,6 +201,7 @@ class DirectConnection(plain_http.ResponseReader):
             self._error = error.with_traceback(None)
 
     def _on_data(self, data: bytes) -> None:
+        self.total_bytes += len(data)
         if not data:
             self._error = EOFError()
         elif self._tls is None:
@@ -204,23 +212,10 @@ class DirectConnection(plain_http.ResponseReader):
     async def _wait_for_more(self) -> None:
         loop = asyncio.get_running_loop()
         if self._start_polling(loop):
-            await self._wait_until_readable(loop)
+            self._readable = loop.create_future()
+            await self._readable
         else:
-            async with asyncio.timeout_at(self._deadline):
-                self._on_data(await loop.sock_recv(self._socket, _READ_BYTES))
-
-    async def _wait_until_readable(self, loop: asyncio.AbstractEventLoop) -> None:
-        readable = self._readable = loop.create_future()
-        timer = loop.call_at(self._deadline, self._on_deadline, readable)
-        try:
-            await readable
-        finally:
-            timer.cancel()
-
-    def _on_deadline(self, readable: asyncio.Future[None]) -> None:
-        """The loop runs timers after `_on_readable`, so a response that has arrived while it was blocked counts."""
-        if not readable.done():
-            readable.set_exception(TimeoutError())
+            self._on_data(await loop.sock_recv(self._socket, _READ_BYTES))
 
     def _on_readable(self) -> None:
         readable = self._readable

@@ -9,7 +9,8 @@ are kept as a last resort. All of this state is only a hint: a node that is not 
 another.
 
 Nodes advertise each other by their `api_url`. If the client cannot reach the leader at that URL, for example because
-Docker publishes other ports or a route has failed, it asks another node to forward its requests.
+Docker publishes other ports or a route has failed, it asks another node to forward its requests. After a
+timeout, it bypasses the leader for a while even if probes reach it: a route may drop only large packets.
 
 The token is sent only to the seeds, and to nodes that `/v1/cluster` of such a node lists. Redirects to other URLs are
 not followed. If a seed has an https URL, nodes with http URLs are contacted only if they are seeds.
@@ -24,6 +25,7 @@ import asyncio
 import math
 from collections import Counter
 from collections.abc import Awaitable, Callable, Container, Sequence
+from contextlib import suppress
 
 from raftq.client.log import Log, RateLimitedLog
 from raftq.client.models import Cluster
@@ -40,6 +42,11 @@ _REFRESH_SECONDS = 30.0
 _AVOID_SECONDS = 10.0
 #: Once a node has responded to a new client, the client waits at most this long for the leader.
 _START_SECONDS = 0.25
+#: How long the leader is bypassed after one timeout, which is enough for the retry, and after a repeated timeout.
+_FIRST_BYPASS_SECONDS = 3.0
+_BYPASS_SECONDS = 30.0
+#: A timeout counts as repeated if the previous timeout is at most this old.
+_REPEATED_TIMEOUT_SECONDS = 120.0
 
 _log = RateLimitedLog(Log("raftq.client"))
 
@@ -66,6 +73,14 @@ class Discovery:
         #: Nodes that have responded at least once, and nodes that have not responded since a connection failed.
         self._reached: set[str] = set()
         self._unreachable: set[str] = set()
+        #: The reached URLs at which only another server has responded. See `record_foreign_response`.
+        self._foreign: set[str] = set()
+        #: URL of the leader at which an attempt has last timed out, and the event loop time of that timeout.
+        self._timed_out_leader: str | None = None
+        self._timed_out_at = -math.inf
+        #: URL of a leader that gets no requests as long as another node can forward them.
+        self.bypassed: str | None = None
+        self._bypassed_until = -math.inf
         #: URL of the leader to which a request failed most recently. Followers keep naming it as the leader until they
         #: notice the failure, so such reports are ignored.
         self._failed_leader: str | None = None
@@ -88,8 +103,10 @@ class Discovery:
         That node is the leader if it responds in time. Otherwise another node forwards the requests until it does.
         Concurrent callers of `probe` must share a request.
         """
+        now = asyncio.get_running_loop().time
+        halfway = now() + seconds / 2
         self._is_start_running = True
-        # `refresh` cancels its probes at the first useful response. These keep the leader's probe running.
+        # `refresh` leaves its probes at the first useful response. These keep the leader's probe open to later callers.
         probes: dict[str, asyncio.Future[Cluster | None]] = {}
         lookup = asyncio.ensure_future(self._reach_leader(probe))
         try:
@@ -101,7 +118,7 @@ class Discovery:
                             probes[node] = asyncio.ensure_future(probe(node))
 
                     await asyncio.wait([lookup], timeout=min(_START_SECONDS, seconds / 4))
-                    if self._reached:
+                    if self._reached - self._foreign or (self._foreign and now() >= halfway):
                         break
         finally:
             self._is_start_running = False
@@ -124,23 +141,38 @@ class Discovery:
 
         With `spread`, balance over the nodes instead of preferring the leader.
         """
+        if self.bypassed is not None and asyncio.get_running_loop().time() >= self._bypassed_until:
+            self.bypassed = None
+        if forwarders := self._forwarders():
+            return self._next(forwarders)
+
         # The leader's advertised URL is unreachable, and those of other nodes may be too. So prefer nodes that have
         # already responded.
         if self.needs_forwarding:
-            return self._next(self._reached)
+            return self._next_reached()
         if spread and self._known and self._can_spread:
             candidates = [url for url in self._known if url not in self._unreachable]
             if len(candidates) >= MANY_NODES:
                 candidates = [url for url in candidates if url != self.leader]
             return self._next(candidates)
-        return self.leader or self._next(self._reached)
+        return self.leader or self._next_reached()
+
+    def _next_reached(self) -> str:
+        return self._next(self._reached - self._foreign or self._reached)
+
+    def _forwarders(self) -> list[str]:
+        """Return the nodes that take the requests for a bypassed leader: those that have not failed since."""
+        if self.bypassed is None or self.leader not in (None, self.bypassed):
+            return []
+        usable = self._reached.intersection(self.nodes()) - self._unreachable - {self.bypassed}
+        return [url for url in usable if self._failed_at.get(url, -math.inf) < self._timed_out_at]
 
     @property
     def needs_forwarding(self) -> bool:
         """Whether the leader may be unreachable for this client, so that nodes must forward requests instead of
         redirecting them.
         """
-        return self.leader is None and bool(self._unreachable)
+        return (self.leader is None and bool(self._unreachable)) or bool(self._forwarders())
 
     async def next_node(self) -> str:
         """Return the URL of the next node in round robin order, for a request that any node can serve."""
@@ -227,6 +259,7 @@ class Discovery:
         leads: the request needed the leader, so this node is the leader unless it forwarded the request.
         """
         self._reached.add(url)
+        self._foreign.discard(url)
         if leader is None:
             if leads and (self.needs_forwarding or url == self._failed_leader):
                 self.leader = url
@@ -243,6 +276,24 @@ class Discovery:
         if url in self._unreachable:
             self._unreachable.remove(url)
             self._forwarded_to = None
+
+    def record_foreign_response(self, url: str) -> None:
+        """Record that another server than a node has responded at `url`.
+
+        That counts only while no node has served `/v1/cluster`: proxies may refuse that route, and pass the others.
+        """
+        if not self._known:
+            self.record_response(url, None, leads=False)
+            self._foreign.add(url)
+
+    async def is_replaced(self, url: str, probe: Probe, seconds: float) -> bool:
+        """Return whether `url` does not serve `/v1/cluster`, while another address does so within `seconds`."""
+        others = [node for node in self.nodes() if node != url]
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None if seconds == math.inf else seconds):
+                if others and await probe(url) is None:
+                    return await _query_until(lambda _: True, others, probe)
+        return False
 
     def has_responded(self, url: str) -> bool:
         return url in self._reached
@@ -291,22 +342,26 @@ class Discovery:
             self.leader = None
             self._failed_leader = url
 
+    def record_timeout(self, url: str, began_at: float) -> None:
+        """Record that an attempt has met silence until its timeout. Concurrent attempts count as one."""
+        is_same_leader = url == self._timed_out_leader
+        if url != self.leader or (is_same_leader and began_at < self._timed_out_at):
+            return
+
+        now = asyncio.get_running_loop().time()
+        is_repeated = is_same_leader and now - self._timed_out_at < _REPEATED_TIMEOUT_SECONDS
+        self.bypassed = url
+        self._bypassed_until = now + (_BYPASS_SECONDS if is_repeated else _FIRST_BYPASS_SECONDS)
+        self._timed_out_leader = url
+        self._timed_out_at = now
+
     def update_soon(self) -> None:
         """Have the next operation look up the leader in the background."""
         self._refresh_at = 0.0
 
     async def refresh(self, probe: Probe | None = None) -> None:
         """Query all known nodes concurrently, until one reports a leader that has not just failed."""
-        probe = probe or self._probe
-        probes = [asyncio.ensure_future(probe(node)) for node in self.nodes()]
-        try:
-            for completed in asyncio.as_completed(probes):
-                cluster = await completed
-                if cluster is not None and self.update_leader(cluster):
-                    return
-        finally:
-            for pending in probes:
-                pending.cancel()
+        await _query_until(self.update_leader, self.nodes(), probe or self._probe)
 
     def update_leader(self, cluster: Cluster) -> bool:
         """Update the node list and the leader from a `/v1/cluster` response.
@@ -326,6 +381,8 @@ class Discovery:
         advertised = {node.id: node_url(node.api_url) for node in cluster.nodes if node.api_url}
         urls = {node: url for node, url in advertised.items() if self._is_allowed(url)}
         self._known = list(urls.values()) or self._known
+        self._reached -= self._foreign
+        self._foreign.clear()
         counts = Counter(urls.values())
         self.proxies = {url for url, count in counts.items() if count > 1}
         if len(self.seeds) == 1 and len(cluster.nodes) > 1:
@@ -340,3 +397,17 @@ class Discovery:
 
     def _is_allowed(self, url: str) -> bool:
         return url in self.seeds or url.startswith("https:") or not self._secure
+
+
+async def _query_until(accept: Callable[[Cluster], bool], urls: Sequence[str], probe: Probe) -> bool:
+    """Query the nodes concurrently until a response is accepted. Return False if none is."""
+    probes = [asyncio.ensure_future(probe(url)) for url in urls]
+    try:
+        for completed in asyncio.as_completed(probes):
+            cluster = await completed
+            if cluster is not None and accept(cluster):
+                return True
+        return False
+    finally:
+        for pending in probes:
+            pending.cancel()

@@ -15,6 +15,9 @@ attempts at a node are abandoned only if a witness can serve, and one of these h
 - The node is a follower, and says for BROKEN_ROUNDS that it is not ready, for example because its disk hangs.
 - The node has sent nothing at all for BROKEN_ROUNDS, so the route to it is broken.
 
+On a saturated route, probes fail while a transfer progresses. So an attempt whose bytes have moved within the last
+interval is never abandoned, and shows that the route works.
+
 The state belongs to the node and not to a request. All requests share the probes, and a check continues after its
 requests have timed out or were cancelled, so that the next request benefits.
 """
@@ -31,6 +34,7 @@ from dataclasses import dataclass, field
 from typing import TypeGuard, TypeVar
 
 from raftq.client.connection.discovery import Discovery, Probe
+from raftq.client.connection.traffic import Traffic
 from raftq.client.connection.transport import Lost, Socket
 from raftq.client.models import Cluster
 from raftq.common.urls import node_url
@@ -55,7 +59,7 @@ class Abandoned(Lost):
 class _Node:
     url: str
     #: One timeout for each attempt in flight. It has no deadline until the attempt is abandoned.
-    attempts: set[asyncio.Timeout] = field(default_factory=set)
+    attempts: dict[asyncio.Timeout, Traffic] = field(default_factory=dict)
     #: Event loop time since which the client has waited without being served. None if it has nothing to wait for.
     quiet_since: float | None = None
     #: Number of responses of any kind, including errors and responses to probes.
@@ -100,7 +104,7 @@ class FailureDetector:
         if tasks := [check for check in checks if isinstance(check, asyncio.Task)]:
             await asyncio.wait(tasks)
 
-    async def watch(self, url: str, attempt: Awaitable[T]) -> T:
+    async def watch(self, url: str, attempt: Awaitable[T], traffic: Traffic) -> T:
         """Await something from the node at `url`. Raises Abandoned if that node has failed."""
         node = self._nodes.get(url) or self._nodes.setdefault(url, _Node(url))
         node.has_passed_as_leader = False
@@ -111,14 +115,14 @@ class FailureDetector:
         timeout = asyncio.Timeout(None)
         try:
             async with timeout:
-                node.attempts.add(timeout)
+                node.attempts[timeout] = traffic
                 return await attempt
         except TimeoutError:
             if timeout.expired():
                 raise Abandoned(node.reason) from None
             raise
         finally:
-            node.attempts.discard(timeout)
+            node.attempts.pop(timeout, None)
 
     def record_response(self, url: str, *, served: bool) -> None:
         """served: the response shows that the node has a leader, and not merely that it can be reached."""
@@ -161,7 +165,6 @@ class FailureDetector:
         now = asyncio.get_running_loop().time
         ends = now() + self._interval_seconds
         try:
-            # A cancelled question closes its connection, so leave time for a TLS handshake.
             async with asyncio.timeout(self._interval_seconds / 2):
                 view = await self._ask_witness(witness)
         except TimeoutError:
@@ -197,7 +200,8 @@ class FailureDetector:
                     return
                 if node.quiet_since != quiet_since or (number > ROUNDS_MAX and not node.attempts):
                     return
-                silent_rounds = silent_rounds + 1 if node.responses == responses else 0
+                is_silent = node.responses == responses and not any(map(self._is_moving, node.attempts.values()))
+                silent_rounds = silent_rounds + 1 if is_silent else 0
                 responses = node.responses
                 replies = {url: questions.pop(url).result() for url in list(questions) if questions[url].done()}
                 last_replies |= replies
@@ -224,14 +228,20 @@ class FailureDetector:
                 self._discovery.record_failure(url, connected=reply is not None)
         self._discovery.update_leader(view)
         node.reason = reason
-        while node.attempts:
-            node.attempts.pop().reschedule(0)
+        for timeout, traffic in list(node.attempts.items()):
+            if not self._is_moving(traffic):
+                del node.attempts[timeout]
+                timeout.reschedule(0)
+
+    def _is_moving(self, traffic: Traffic) -> bool:
+        return traffic.has_moved_within(self._interval_seconds)
 
 
 class WatchedSocket:
     """A `Socket` whose `receive` raises Abandoned when its node has failed."""
 
-    def __init__(self, socket: Socket, url: str, detector: FailureDetector) -> None:
+    def __init__(self, socket: Socket, url: str, detector: FailureDetector, traffic: Traffic) -> None:
+        self._traffic = traffic
         self._socket = socket
         self._url = url
         self._detector = detector
@@ -240,7 +250,7 @@ class WatchedSocket:
         await self._socket.send(frame)
 
     async def receive(self) -> bytes:
-        frame = await self._detector.watch(self._url, self._socket.receive())
+        frame = await self._detector.watch(self._url, self._socket.receive(), self._traffic)
         self._detector.record_response(self._url, served=True)
         return frame
 

@@ -9,7 +9,8 @@ while an attempt has waited for one interval, this module probes through the pro
   polls, which lose nothing by a retry.
 
 Each attempt that began before such evidence is abandoned once it has waited for an interval. Its retry most likely
-reaches another node, and gets more time, so that an operation on a slow cluster still completes.
+reaches another node, and gets more time, so that an operation on a slow cluster still completes. Bytes that move
+show that the attempt's own node works, so only evidence that is an interval newer counts against that attempt.
 
 Probes also serve a proxy without health checks of its own: nginx skips a node at which a probe has timed out. So an
 unanswered probe is not cancelled at once, and attempts are abandoned only afterwards.
@@ -24,7 +25,8 @@ from contextvars import Context
 from typing import NamedTuple, TypeVar
 
 from raftq.client.connection.failure_detector import INTERVAL_SECONDS_MIN, Abandoned, can_serve
-from raftq.client.connection.transport import PingableSocket
+from raftq.client.connection.traffic import Traffic
+from raftq.client.connection.transport import PingableSocket, traffic_of
 from raftq.client.models import Cluster
 
 T = TypeVar("T")
@@ -47,6 +49,7 @@ class _Attempt(NamedTuple):
     last_retry_at: float
     #: A long poll is silent even if its node works.
     is_long_poll: bool
+    traffic: Traffic
 
 
 class ProxyWatch:
@@ -65,7 +68,13 @@ class ProxyWatch:
         self._voters = 3
 
     async def watch(
-        self, attempt: Awaitable[T], *, is_long_poll: bool = False, intervals: int = 1, last_retry_at: float = math.inf
+        self,
+        attempt: Awaitable[T],
+        traffic: Traffic,
+        *,
+        is_long_poll: bool = False,
+        intervals: int = 1,
+        last_retry_at: float = math.inf,
     ) -> T:
         """Await an attempt that is safe to repeat. Raises Abandoned if it may be waiting for a silent node."""
         now = _now()
@@ -73,7 +82,7 @@ class ProxyWatch:
         try:
             async with timeout:
                 suspect_at = now + intervals * self.interval_seconds
-                self._attempts[timeout] = _Attempt(now, suspect_at, last_retry_at, is_long_poll)
+                self._attempts[timeout] = _Attempt(now, suspect_at, last_retry_at, is_long_poll, traffic)
                 if self._check is None:
                     self._schedule(now)
                 return await attempt
@@ -142,7 +151,8 @@ class ProxyWatch:
 
     def _has_evidence_against(self, attempt: _Attempt) -> bool:
         evidence_at = max(self._evidence_at, self._election_at) if attempt.is_long_poll else self._evidence_at
-        return attempt.began_at < evidence_at and _now() < attempt.last_retry_at
+        worked_until = max(attempt.began_at, attempt.traffic.moved_at + self.interval_seconds)
+        return worked_until < evidence_at and _now() < attempt.last_retry_at
 
     def _abandon(self) -> bool:
         """Return whether any attempt was abandoned."""
@@ -189,7 +199,9 @@ class ProxiedSocket:
         while True:
             timer = asyncio.get_running_loop().call_later(self._watch.interval_seconds, self._start_ping)
             try:
-                if frame := await self._watch.watch(self._socket.receive_or_pong(), intervals=2):
+                if frame := await self._watch.watch(
+                    self._socket.receive_or_pong(), traffic_of(self._socket), intervals=2
+                ):
                     return frame
             finally:
                 timer.cancel()

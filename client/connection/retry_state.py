@@ -10,6 +10,7 @@ from typing import NoReturn, Protocol
 
 from raftq.client.connection.api_request import ApiRequest, AttemptFailure
 from raftq.client.connection.attempt_ids import AttemptId
+from raftq.client.connection.traffic import SlowTransfer, Traffic
 from raftq.client.connection.transport import Response
 from raftq.client.errors import Busy, OutcomeUnknown, Refused, Unavailable
 
@@ -31,7 +32,7 @@ class BegunAttempt(Protocol):
     #: In wall time.
     began_at: float
 
-    async def finish(self, seconds: float, on_unusual_response: Callable[[], None]) -> Response:
+    async def finish(self, traffic: Traffic, seconds: float, on_unusual_response: Callable[[], None]) -> Response:
         """Wait for the response. Raises Lost."""
         ...
 
@@ -81,6 +82,12 @@ class RetryState:
     def attempt_timeout(self) -> float:
         """Return the maximum duration of the next attempt, in seconds."""
         return self.seconds_to_last_start() + self._last_attempt_seconds
+
+    def transfer_timeout(self) -> float:
+        """Return how long moving bytes may prolong the next attempt. A retry must arrive while its id is remembered."""
+        if self._in_doubt_since is None:
+            return self.attempt_timeout()
+        return min(self.attempt_timeout(), self._request.safe_retry_deadline(self._in_doubt_since) - time.time())
 
     def seconds_to_last_start(self) -> float:
         return max(0.0, self.last_start - loop_time())
@@ -172,7 +179,8 @@ class RetryState:
         if failure.busy is not None:
             self.refuse(failure.busy)
         if self._in_doubt_since is not None:
-            raise OutcomeUnknown(f"it may have happened or not: no answer in time ({failure.reason})")
+            error = OutcomeUnknown(f"it may have happened or not: no answer in time ({failure.reason})")
+            raise error from (SlowTransfer(failure.transfer_seconds) if failure.transfer_seconds else None)
         raise Unavailable(f"no node accepted the request in time ({failure.reason}){self._advice()}")
 
     def refuse(self, refused: Refused) -> NoReturn:

@@ -22,6 +22,7 @@ from typing import Any, NamedTuple, NoReturn, Protocol
 from raftq.client.connection.ack_with_lease import AckFieldSupport
 from raftq.client.connection.event_loop_binding import running_loop
 from raftq.client.connection.request_ids import unique_id
+from raftq.client.connection.traffic import SlowTransfer
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.consuming.leases import CLOSE_SECONDS, Leases, WorkSpec
 from raftq.client.consuming.settlements import REQUEST_SECONDS, CarriedAcks
@@ -41,6 +42,8 @@ WAIT_FRACTION = 0.3
 #: A lease response is late if it arrives after this fraction of the lease duration. The leases of a late response are
 #: extended before any task gets the messages.
 LATE_FRACTION = 0.5
+#: After a late response, the consumer asks for as many messages as would have arrived in this fraction.
+TRANSFER_FRACTION = 0.4
 #: Adaptive prefetch: the consumption rate is measured over at least RATE_WINDOW_SECONDS, and the buffer holds about
 #: PREFETCH_SECONDS of messages at that rate.
 RATE_WINDOW_SECONDS = 0.05
@@ -333,6 +336,8 @@ class _Prefetcher:
         #: The durations of the last two lease requests. A request that got fewer messages than it asked for counts as
         #: 0, since it may have waited for them. Only the shorter duration is used, so a single delay has no effect.
         self._request_seconds = 0.0, 0.0
+        #: The most messages that a lease request asks for. Late responses lower it.
+        self._request_size_max = MESSAGES_MAX
         #: True while a call of `_release_idle` is scheduled.
         self._idle_timer_set = False
         #: Buffer of prefetched messages. After the iteration has ended, it holds an end marker: None after a normal
@@ -494,7 +499,7 @@ class _Prefetcher:
                     self._adapt_prefetch()
                 if (free := self._free_capacity()) > 0:
                     acks = self._take_acks(free)
-                    await self._fetch(min(max(free, self.request_size_min), MESSAGES_MAX), acks)
+                    await self._fetch(min(max(free, self.request_size_min), self._request_size_max), acks)
                     if self.poll is None:
                         self._fetch_if_needed()
                     elif self._ready.empty() and not self.poll.timeout.expired():
@@ -527,24 +532,49 @@ class _Prefetcher:
         wait_seconds = self.wait_seconds_max
         if self.poll is not None:
             wait_seconds = min(wait_seconds, self.poll.wait_seconds)
-        pause_seconds = PAUSE_SECONDS
         with self._client.leases.guard_request(self._queue, request.sent_at, arguments):
             messages = None
             if acks is not None:
                 messages = await self._lease_with_acks(request, acks)
-            while messages is None:
-                try:
-                    messages = await self._lease(request, wait_seconds=wait_seconds)
-                except (Unavailable, OutcomeUnknown) as error:
-                    _log.warning(f"cannot lease messages of {self._queue}, retrying: {error}")
-                    await asyncio.sleep(pause_seconds)
-                    pause_seconds = min(pause_seconds * 2, PAUSE_SECONDS_MAX)
-        seconds = 0.0
-        if len(messages) == count:  # a request that got fewer messages may have waited for them
-            seconds = asyncio.get_running_loop().time() - request.sent_at
-        self._request_seconds = self._request_seconds[1], seconds
+            if messages is None:
+                messages = await self._lease_persistently(request, wait_seconds)
+
+        seconds = asyncio.get_running_loop().time() - request.sent_at
+        self._adapt_request_size(len(messages), seconds)
+        may_have_waited = len(messages) != count
+        self._request_seconds = self._request_seconds[1], 0.0 if may_have_waited else seconds
         await self._buffer(request, messages)
         self._request = None
+
+    async def _lease_persistently(self, request: _Request, wait_seconds: float) -> list[LeasedMessage]:
+        """Repeat the request until it has a response, or until its leases have expired while the response arrived."""
+        pause_seconds = PAUSE_SECONDS
+        transfer_seconds = 0.0
+        while transfer_seconds < self._lease_seconds:
+            try:
+                return await self._lease(request, wait_seconds=wait_seconds)
+            except (Unavailable, OutcomeUnknown) as error:
+                _log.warning(f"cannot lease messages of {self._queue}, retrying: {error}")
+                if isinstance(error.__cause__, SlowTransfer):
+                    transfer_seconds += error.__cause__.seconds
+            await asyncio.sleep(pause_seconds)
+            pause_seconds = min(pause_seconds * 2, PAUSE_SECONDS_MAX)
+
+        self._request_size_max = 1
+        return []
+
+    def _adapt_request_size(self, count: int, seconds: float) -> None:
+        """Take note that `count` messages have arrived after `seconds`.
+
+        A failover makes a response late too. The next quick response then lifts the limit again.
+        """
+        if not count:
+            return
+        fitting_count = int(count * self._lease_seconds * TRANSFER_FRACTION / max(seconds, 0.001))
+        if seconds > self._lease_seconds * LATE_FRACTION:
+            self._request_size_max = max(fitting_count, 1)
+        else:  # the time may have passed in a long poll, so it never lowers the limit
+            self._request_size_max = min(max(self._request_size_max, fitting_count), MESSAGES_MAX)
 
     async def _lease(self, request: _Request, *, wait_seconds: float) -> list[LeasedMessage]:
         return await self._client.lease(self._queue, wait_seconds=wait_seconds, **request.arguments)

@@ -54,7 +54,7 @@ def test_a_starved_program_waits_longer_but_keeps_the_deadline(timeout_seconds, 
 
     class Transport(AiohttpTransport):
         def _request(self, exchange, timeout):
-            timeouts[exchange.method] = timeout.total, timeout.sock_connect
+            timeouts[exchange.method] = exchange.timeout_seconds, timeout.sock_connect
             raise Unavailable("recorded")
 
     async def check():

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from raftq.client.client import AsyncClient
 from raftq.client.connection.shared_probes import SharedProbes
 from raftq.client.connection.transport import Exchange, NotSent, Response
 from raftq.client.models import Cluster
-from tests.client.connection.failure_detector_helpers import virtual
+from tests.client.connection.failure_detector_helpers import NODES, Nodes, virtual
 from tests.client.fake_nodes import ScriptedTransport, answer
 
 A, B = "http://a:1", "http://b:1"
@@ -57,15 +59,44 @@ async def test_a_caller_that_gives_up_leaves_the_request_to_the_others() -> None
     assert await second == CLUSTER
 
 
-async def test_the_request_is_cancelled_with_its_last_caller_and_the_next_caller_sends_another() -> None:
-    probes = SharedProbes(node := SlowNode())
-    first = asyncio.create_task(probes(A))
-    await node.is_asked.wait()
-    first.cancel()
-    await asyncio.wait([first])
+@virtual
+async def test_one_request_outlasts_its_callers_until_the_close_and_later_callers_send_their_own() -> None:
+    probes = SharedProbes(node := SlowNode(), lambda: 1)
+
+    assert [await probes(A) for _ in range(3)] == [None] * 3
+    assert [request.cancelled() for request in node.requests] == [False, True, True]
+
+    await probes.close()
     assert node.requests[0].cancelled()
-    node.is_asked.clear()
-    second = asyncio.create_task(probes(A))
-    await node.is_asked.wait()
-    node.requests[1].set_result(CLUSTER)
-    assert await second == CLUSTER
+
+
+class DistantNodes(Nodes):
+    """A new connection takes two round trips, and a request that ends early loses its connection."""
+
+    def __init__(self, round_trip_seconds: float) -> None:
+        super().__init__()
+        self.routes = dict.fromkeys(NODES, round_trip_seconds)
+        self.connects = 0
+        self._idle = dict.fromkeys(NODES, 0)
+
+    async def send(self, exchange: Exchange) -> Response:
+        url = exchange.url.partition("/v1/")[0]
+        async with asyncio.timeout(exchange.timeout_seconds):
+            if self._idle[url]:
+                self._idle[url] -= 1
+            else:
+                self.connects += 1
+                await asyncio.sleep(2 * self.routes[url])
+            response = await super().send(exchange)
+        self._idle[url] += 1
+        return response
+
+
+@pytest.mark.parametrize("round_trip_seconds", [0.3, 0.4, 0.7])
+@virtual
+async def test_a_distant_client_keeps_its_connections_during_long_polls(round_trip_seconds: float) -> None:
+    nodes = DistantNodes(round_trip_seconds)
+    async with await nodes.client() as client:
+        for _ in range(3):
+            await client.lease("jobs", wait_seconds=20)
+    assert nodes.connects < 15

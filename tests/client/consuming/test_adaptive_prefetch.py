@@ -8,6 +8,8 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from raftq import OutcomeUnknown
+from raftq.client.connection.traffic import SlowTransfer
 from raftq.client.consuming.consumer import Consumer
 from tests.client.worker import virtual_time
 from tests.client.worker.virtual_time import MemoryClient, now, until
@@ -72,5 +74,43 @@ def test_waiting_for_messages_does_not_count_as_a_slow_request() -> None:
             await asyncio.sleep(1)
             assert len(queue.having("leased")) == TASKS
             await until(lambda: not queue.having("ready") and not queue.having("leased"))
+
+    virtual_time.run(scenario())
+
+
+class NarrowLink(MemoryClient):
+    """Each message of a lease response takes `message_seconds`, and a call times out after 39 seconds."""
+
+    def __init__(self, message_seconds: float) -> None:
+        super().__init__()
+        self.message_seconds = message_seconds
+        self.sizes: list[int] = []
+        self.add(*range(200))
+
+    async def lease(self, queue, **options):
+        self.sizes.append(options["max"])
+        seconds = options["max"] * self.message_seconds
+        await asyncio.sleep(min(seconds, 39))
+        if seconds > 39:
+            raise OutcomeUnknown("no answer in time") from SlowTransfer(39)
+        return await super().lease(queue, **options)
+
+
+@pytest.mark.parametrize(
+    ("message_seconds", "sizes"),
+    [(0.1, [20, 20, 20]), (1, [20, 11, 11]), (2, [20, 1, 5])],
+    ids=["prompt", "late", "never complete"],
+)
+def test_a_consumer_asks_for_fewer_messages_while_responses_are_late(message_seconds: float, sizes: list[int]) -> None:
+    async def scenario() -> None:
+        async with NarrowLink(message_seconds) as queue, Consumer(queue, "jobs", prefetch=0) as consumer:
+            while len(queue.sizes) < 3:
+                await (await consumer.next_of_many(20)).ack()
+            assert queue.sizes == sizes
+
+            queue.message_seconds = 0
+            while len(queue.sizes) < 5:
+                await (await consumer.next_of_many(20)).ack()
+            assert queue.sizes[-1] == 20
 
     virtual_time.run(scenario())

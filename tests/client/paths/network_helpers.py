@@ -20,6 +20,8 @@ from tests.api.fake_node import LocalNode
 
 #: Loopback may deliver a packet after `send` has returned.
 _DELIVERY_SECONDS = 0.001
+#: A route takes little more than it has passed on, so that the client's socket shows how narrow the route is.
+_BUFFER_BYTES = 4096
 
 
 class Clock:
@@ -79,6 +81,10 @@ class Link:
         self.node = None
         #: Gets the next bytes of the node, instead of the client.
         self.on_response = None
+        #: Nothing passes, as after a firewall has forgotten the connection.
+        self.is_forgotten = False
+        #: Limits the requests.
+        self.bytes_per_second = None
 
     def close(self):
         for writer in filter(None, (self.client, self.node)):
@@ -95,10 +101,15 @@ class Route:
     def __init__(self, network):
         self._network = network
         self._socket = socket.create_server(("127.0.0.1", 0))
+        self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _BUFFER_BYTES)
         self.url = f"http://127.0.0.1:{self._socket.getsockname()[1]}"
         self.links = []
         #: Nothing passes, and no connection ends.
         self.is_silent = False
+        #: Only probes pass, as on a route that drops large packets.
+        self.drops_writes = False
+        #: Probes get no response, as on a saturated route.
+        self.drops_probes = False
         #: What a new connection gets for its first request, instead of reaching the node. Empty bytes mean silence.
         self.greeting = None
         #: The writes that have entered the route.
@@ -106,7 +117,7 @@ class Route:
 
     async def start(self, node):
         self.node = node
-        self._listener = await asyncio.start_server(self._serve, sock=self._socket)
+        self._listener = await asyncio.start_server(self._serve, sock=self._socket, limit=_BUFFER_BYTES)
 
     def refuse_connections(self):
         self._listener.close()
@@ -116,6 +127,8 @@ class Route:
             link.close()
 
     async def _serve(self, reader, writer):
+        # Otherwise small writes would wait for a delayed ACK, which takes real time.
+        writer.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         link = Link(writer)
         self.links.append(link)
         greeting = self.greeting
@@ -139,9 +152,13 @@ class Route:
                 self.writes.append(data)
                 self._network.last_write = data
                 fault = self._network.take_fault()
-            is_passed = not self.is_silent and (fault is None or fault(link))
+            is_probe = data.startswith(b"GET /v1/cluster")
+            is_dropped = (is_write and self.drops_writes) or (is_probe and self.drops_probes)
+            is_passed = not (self.is_silent or link.is_forgotten or is_dropped) and (fault is None or fault(link))
             if is_passed:
                 link.node.write(data)
+            if link.bytes_per_second is not None:
+                await asyncio.sleep(len(data) / link.bytes_per_second)
         link.node.close()
 
     async def _pass_responses(self, reader, link):

@@ -23,7 +23,17 @@ class Sender:
         self.thread.run(asyncio.sleep(seconds))
 
     def number_of(self, body):
-        return body
+        return int(body)
+
+    def fill_pool(self):
+        async def overlap():
+            await asyncio.gather(*[client.stats("jobs") for _ in range(12)])
+
+        client = self.async_client()
+        self.thread.run(overlap())
+
+    def async_client(self):
+        return self.client._wrapped
 
     def close(self):
         self.thread.close()
@@ -77,7 +87,7 @@ class Stream(Sender):
 
     def _enqueue(self, number):
         self._stream = self._stream or self._opened.enter_context(self.client.stream())
-        return self._stream.enqueue("jobs", NewMessage(body=number), request_id=f"message {number}")
+        return self._stream.enqueue("jobs", NewMessage(body=number), request_id=f"message {int(number)}")
 
     def has_sent(self, write):
         return write[0] == 0x82
@@ -96,11 +106,19 @@ class CeleryProducer(Sender):
         self.thread = self._broker._thread
 
     def send(self, number):
-        content = {"body": str(number), "headers": {}, "properties": {"priority": 0}, "request_id": f"task {number}"}
+        content = {
+            "body": str(number),
+            "headers": {},
+            "properties": {"priority": 0},
+            "request_id": f"task {int(number)}",
+        }
         self._broker.publish(content | {"content_type": "text/plain", "content_encoding": "utf-8"}, "", "jobs")
 
     def has_sent(self, write):
         return write.startswith(b"POST") and _OF_AIOHTTP not in write
+
+    def async_client(self):
+        return self._broker.client
 
     def number_of(self, body):
         return int((json.loads(body) if isinstance(body, str) else body)["body"])

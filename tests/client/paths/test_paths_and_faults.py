@@ -6,11 +6,12 @@ stored once and in order, and the producer still uses its own path in the end, u
 
 import asyncio
 import json
+import sys
 from functools import partial
 
 import pytest
 
-from raftq import AsyncClient
+from raftq import AsyncClient, OutcomeUnknown
 from raftq.client.connection import enqueue_connection
 from raftq.client.connection.transport import AiohttpTransport
 from tests.client.blocking.direct_enqueue_helpers import http_response
@@ -20,6 +21,9 @@ from tests.client.paths.sender_helpers import SENDERS, CallingThread, LoneEnqueu
 #: The longest timer is the pause of the fast path, which is shortened to this. Node lookups come every 30 seconds.
 LONGEST_TIMER_SECONDS = 35
 INTERVAL_SECONDS = 5
+#: A stream has no attempts: it never repeats a request.
+with_attempts = pytest.mark.parametrize("start_cell", [name for name in SENDERS if name != "stream"], indirect=True)
+on_linux = pytest.mark.skipif(sys.platform != "linux", reason="needs the kernel's byte counts")
 CLOSE = "Connection: close"
 AT_LIMIT = {"type": "https://raftq.dev/problems/overloaded", "detail": "No more connections.", "applied": "no"}
 
@@ -51,6 +55,27 @@ def route_to_leader_refuses(network):
 def gateway_has_lost_the_leader(network):
     network.leader.greeting = http_response(502, b"Bad Gateway")
     network.leader.close_connections()
+
+
+def route_to_leader_ends_at_another_server(network, status=404):
+    network.leader.greeting = http_response(status, b"<html>", CLOSE)
+    network.leader.close_connections()
+
+
+def leader_is_replaced_by_a_404(network):
+    route_to_leader_ends_at_another_server(network)
+    network.elect(network.routes[1])
+
+
+def leader_is_replaced_by_a_welcome_page(network):
+    route_to_leader_ends_at_another_server(network, 200)
+    network.elect(network.routes[1])
+
+
+def connections_are_forgotten(network):
+    for route in network.routes:
+        for link in route.links:
+            link.is_forgotten = True
 
 
 def new_connections_are_refused(network):
@@ -87,6 +112,10 @@ FAULTS = [
     route_to_leader_is_silent,
     route_to_leader_refuses,
     gateway_has_lost_the_leader,
+    route_to_leader_ends_at_another_server,
+    leader_is_replaced_by_a_404,
+    leader_is_replaced_by_a_welcome_page,
+    connections_are_forgotten,
     new_connections_are_refused,
     new_connections_hang,
     nodes_are_at_their_connection_limit,
@@ -138,6 +167,22 @@ def response_is_slow(link):
     return True
 
 
+def response_trickles(link, seconds=8):
+    async def on_response(response):
+        for byte in response:
+            if not link.client.is_closing():
+                link.client.write(bytes([byte]))
+                await asyncio.sleep(seconds / len(response))
+
+    link.on_response = on_response
+    return True
+
+
+def request_trickles(link):
+    link.bytes_per_second = 7000
+    return True
+
+
 #: These hit one write, and return whether it reaches the node.
 WRITE_FAULTS = [
     request_crosses_a_close,
@@ -156,6 +201,7 @@ DIVERTED = {
         route_to_leader_is_silent,
         route_to_leader_refuses,
         gateway_has_lost_the_leader,
+        route_to_leader_ends_at_another_server,
         new_connections_are_refused,
         new_connections_hang,
         nodes_are_at_their_connection_limit,
@@ -183,6 +229,13 @@ class Cell:
             used_path.append(self.sender.has_sent(self.network.last_write))
             self.sender.wait(INTERVAL_SECONDS)
         return any(used_path[-2:])
+
+    def time_message(self, padding=0):
+        """Send one message, and return how long that took."""
+        began = self.clock.now
+        self.sender.send(f"{self.sent}{' ' * padding}")
+        self.sent += 1
+        return self.clock.now - began
 
     def warm_up(self):
         assert self.send_for(4 * INTERVAL_SECONDS)
@@ -249,3 +302,90 @@ def test_a_new_producer_sends_nothing_to_a_silent_seed(start_cell, order):
     cell.outlast_the_timers()
 
     assert silent.writes == []
+
+
+@pytest.mark.parametrize("status", [200, 404])
+def test_a_new_producer_passes_a_seed_that_is_another_server(start_cell, status):
+    cell = start_cell()
+    cell.network.routes[1].greeting = http_response(status, b"<html>", CLOSE)
+
+    cell.outlast_the_timers()
+
+
+@on_linux
+@pytest.mark.parametrize("drops_probes", [False, True])
+@pytest.mark.parametrize(("fault", "padding"), [(response_trickles, 0), (request_trickles, 60_000)])
+def test_a_write_whose_bytes_keep_moving_is_not_repeated(start_cell, fault, padding, drops_probes):
+    cell = start_cell()
+    cell.warm_up()
+    leader, *followers = cell.network.routes
+    leader.writes.clear()
+    leader.drops_probes = drops_probes
+    cell.network.next_fault = fault
+
+    assert cell.time_message(padding) > 5.5
+
+    assert cell.sender.has_sent(leader.writes[0])
+    assert not any(write.startswith(b"POST") for write in leader.writes[1:])
+    assert not any(route.writes for route in followers)
+
+
+@on_linux
+@pytest.mark.parametrize("start_cell", ["calling thread", "lone enqueue", "pool"], indirect=True)
+def test_a_call_ends_at_its_timeout_although_its_bytes_keep_moving(start_cell):
+    cell = start_cell()
+    cell.warm_up()
+    cell.network.next_fault = partial(response_trickles, seconds=60)
+    began = cell.clock.now
+
+    with pytest.raises(OutcomeUnknown, match="too slow") as caught:
+        cell.time_message()
+
+    assert cell.clock.now - began == pytest.approx(30, abs=0.1)
+    assert caught.value.__cause__.seconds > 25  # a consumer decides by this
+
+
+@with_attempts
+def test_a_response_that_stops_halfway_costs_one_attempt(start_cell):
+    def response_stops(link):
+        async def on_response(response):
+            link.client.write(response[:-1])
+
+        link.on_response = on_response
+        return True
+
+    cell = start_cell()
+    cell.warm_up()
+    cell.network.next_fault = response_stops
+
+    assert cell.time_message() < 6
+
+
+@with_attempts
+def test_a_pool_of_dead_connections_costs_one_attempt(start_cell):
+    cell = start_cell()
+    cell.warm_up()
+    cell.sender.fill_pool()
+    for follower in cell.network.routes[1:]:
+        cell.in_loop(follower.refuse_connections)
+        cell.in_loop(follower.close_connections)
+
+    connections_are_forgotten(cell.network)
+
+    assert sum(cell.time_message() for _ in range(4)) < 7
+
+
+@with_attempts
+def test_a_producer_bypasses_a_leader_that_only_probes_reach_and_returns_later(start_cell):
+    cell = start_cell()
+    cell.warm_up()
+    leader = cell.network.leader
+    leader.writes.clear()
+
+    leader.drops_writes = True
+    cell.send_for(35)
+    assert len(leader.writes) == 2
+
+    leader.drops_writes = False
+    cell.outlast_the_timers()
+    assert len(leader.writes) > 5
