@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Iterable
 from datetime import datetime
 from functools import partial
 from typing import Unpack
@@ -26,7 +26,7 @@ from raftq.client.operations.base import BaseOperations, Consistency, message_pa
 from raftq.client.producing.batches import wait_for_completion, wait_for_jobs
 from raftq.client.producing.job_poller import JobPoller
 from raftq.client.producing.watch import Watch
-from raftq.client.validation import check_eta, check_list, check_message_id
+from raftq.client.validation import check_eta, read_ids
 from raftq.requests import DedupUntil
 
 
@@ -116,7 +116,7 @@ class JobOperations(BaseOperations):
         """
         return Watch(partial(job_poller(queue, message_id).poll, self._exchange))
 
-    async def jobs(self, queue: str, ids: Sequence[str], *, wait_seconds: float = 0.0) -> list[Job]:
+    async def jobs(self, queue: str, ids: Iterable[str], *, wait_seconds: float = 0.0) -> list[Job]:
         """Return the state or final outcome of many messages, in the order of the ids. The jobs have no bodies, and
         have the state `unknown` where `job` would raise NotFound.
 
@@ -127,10 +127,7 @@ class JobOperations(BaseOperations):
         Raises:
             NotFound: The queue does not exist.
         """
-        check_list("ids", ids, "[message.id]")
-        ids = list(ids)
-        for message_id in ids:
-            check_message_id(message_id)
+        ids = await read_ids(ids)
         jobs = await wait_for_jobs(self._exchange, queue_path(queue, "/jobs"), ids, wait_seconds)
         return [with_checkpoints(job) for job in jobs]
 
