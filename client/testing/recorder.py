@@ -13,6 +13,7 @@ from __future__ import annotations
 import json
 import math
 import re
+import threading
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from itertools import chain, count, product
@@ -111,6 +112,7 @@ class Recorder:
         self._dry_run = DryRun(self._jobs.wall_ms)
         self._routes = SimulatedRoutes(self._jobs, lambda: self.messages)
         self._breakers = CircuitBreakers(lambda: self._jobs.now_seconds)
+        self._eager_run = threading.Lock()
         self._patches = (
             patch.object(AiohttpTransport, "send", self._respond),
             patch.object(AiohttpTransport, "_opened", _refuse_connection),
@@ -195,13 +197,16 @@ class Recorder:
         return simulated.run(seconds)
 
     def _work_eagerly(self, worker: Worker) -> Awaitable[None]:
-        if self._jobs.running_workers:  # the running worker finds the new message after its current job
+        is_claimed = not self._jobs.running_workers and self._eager_run.acquire(blocking=False)
+        if not is_claimed:  # the running worker finds the new message after its current job
             return CompletedAwaitable()
 
-        simulated = SimulatedWorker(
-            worker, self._jobs, self.messages, self._breakers, follow_failures=False, interrupt=False, retry=False
-        )
-        return simulated.run(0.0)
+        try:
+            return SimulatedWorker(
+                worker, self._jobs, self.messages, self._breakers, follow_failures=False, interrupt=False, retry=False
+            ).run(0.0)
+        finally:
+            self._eager_run.release()
 
     def __enter__(self) -> Recorder:
         for patcher in self._patches:

@@ -65,7 +65,7 @@ def reader_with_paths(kind: Any) -> Callable[[Any], Any]:
         return result_reader(kind)
     except TypeError:
         custom = _custom_types(msgspec.inspect.type_info(kind), set())
-        if not all(isinstance(found, type) and issubclass(found, PurePath) for found in custom):
+        if not all(map(is_path_type, custom)):
             raise
     return functools.partial(msgspec.convert, type=kind, str_keys=True, dec_hook=lambda path, text: path(text))
 
@@ -81,15 +81,18 @@ def task_reader(kind: Any) -> Callable[[Any], Any]:
         return reader(kind)
 
     for custom in _custom_types(msgspec.inspect.type_info(kind), set()):
-        is_path = isinstance(custom, type) and issubclass(custom, PurePath)
-        if not is_path and not _accepts_body(custom):
+        if not is_path_type(custom) and not _accepts_body(custom):
             raise TypeError(f"JSON cannot be converted into {getattr(custom, '__name__', custom)}")
     return functools.partial(msgspec.convert, type=kind, str_keys=True, dec_hook=_decode_path)
 
 
 def _decode_path(kind: type, value: Any) -> Any:
     """msgspec refuses a returned value that is no instance of `kind`."""
-    return kind(value) if issubclass(kind, PurePath) and isinstance(value, str) else value
+    return kind(value) if is_path_type(kind) and isinstance(value, str) else value
+
+
+def is_path_type(kind: Any) -> bool:
+    return isinstance(kind, type) and issubclass(kind, PurePath)
 
 
 def _with_pydantic_rules(kind: Any, convert: Callable[[Any], Any]) -> Callable[[Any], Any]:

@@ -37,6 +37,7 @@ class QueueHandler(Protocol):
 
     name: str
     retries: Retries
+    most_retries: int | None
     dead_letter_queue: str | None
     result_seconds: float | None
     fallback_options: frozenset[str]
@@ -44,10 +45,14 @@ class QueueHandler(Protocol):
 
 async def set_up(client: AsyncClient, queue: str, handlers: Sequence[QueueHandler]) -> set[str]:
     """Set the queue up for the most demanding of its handlers, and return the settings that are now in place."""
+    retries = most_retries(handlers)
+    for handler in handlers:
+        handler.most_retries = retries
+
     settings = set[str]()
     fallbacks = frozenset.intersection(*(handler.fallback_options for handler in handlers))
     for dead in dict.fromkeys(handler.dead_letter_queue for handler in handlers):
-        if dead is not None and await ensure_dead_letter_queue(client, queue, dead, most_retries(handlers), fallbacks):
+        if dead is not None and await ensure_dead_letter_queue(client, queue, dead, retries, fallbacks):
             settings.add("dead_letter_queue")
 
     seconds = max((each.result_seconds for each in handlers if each.result_seconds is not None), default=None)

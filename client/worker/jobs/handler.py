@@ -68,6 +68,8 @@ class Handler:
         self._function = function
         self._is_coroutine_function = inspect.iscoroutinefunction(function)
         self.retries = options.retry_policy()
+        #: The largest `retries` of the handlers of its queue, once a worker has set that queue up.
+        self.most_retries = self.retries.maximum
         self.dead_letter_queue = options.dead_letter_queue
         self.parameters = self._parameters_type(function, names)
         self.settings = SettingsCache()

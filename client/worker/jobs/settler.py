@@ -52,6 +52,7 @@ class SettlingHandler(Protocol):
 
     name: str
     retries: Retries
+    most_retries: int | None
     dead_letter_queue: str | None
     result_seconds: float | None
     settings: SettingsCache
@@ -135,8 +136,9 @@ class Settler:
         delay_seconds = await unfit_jobs.next_delay_seconds(delivery)
         if delay_seconds is None:
             retries, _ = await self._handler.options(delivery, context)
-            # No handler has raised this error, so `retry_on` does not apply.
-            return await self.fail(delivery, LookupError(str(error)), context, retries._replace(rule=None))
+            # No handler has raised this error, so its rules for errors do not apply.
+            retries = retries._replace(rule=None, backoff_rule=None)
+            return await self.fail(delivery, LookupError(str(error)), context, retries)
 
         self._unfit_log.warning(f"{error}: it is left to newer workers, and fails after an hour")
         await release(delivery, delay_seconds)
@@ -238,7 +240,7 @@ class Settler:
         # deleted and created again. Restore the setting.
         if dead is None and handler.dead_letter_queue is not None:
             dead = await queue_setup.ensure_dead_letter_queue(
-                client, delivery.queue, handler.dead_letter_queue, handler.retries.maximum
+                client, delivery.queue, handler.dead_letter_queue, handler.most_retries
             )
         if dead is None:
             self._warn_of_no_dead_letter_queue(delivery, client, settings["max_failures"])

@@ -12,8 +12,8 @@ from raftq.client.worker.arguments.kind_routing import with_kind
 from raftq.client.worker.enqueuing.worker_client import WorkerClient
 from raftq.client.worker.tasks import django_support
 from raftq.client.worker.tasks.call_options import merged_options
-from raftq.client.worker.tasks.handler import RESULT_PARAMETER, TaskHandler
-from raftq.client.worker.tasks.signature import Misfit, TaskSignature
+from raftq.client.worker.tasks.handler import CONVERTED, RESULT_PARAMETER, TaskHandler
+from raftq.client.worker.tasks.signature import EncodedCall, Misfit, TaskSignature
 
 
 class TaskDefinition(NamedTuple):
@@ -37,7 +37,7 @@ class TaskDefinition(NamedTuple):
     def message(self, options: Mapping[str, Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> NextMessage:
         if "dedup_until" in options and "dedup_id" not in options:
             raise ValueError(f"dedup_until needs a key: write {self.name}.using(dedup_id=..., dedup_until=...)")
-        return self._build(options, {}, body=self.signature.encode(args, kwargs))
+        return self._build_call(options, self.signature.encode(args, kwargs))
 
     def message_with_result(self, options: Mapping[str, Any]) -> NextMessage:
         parameter = self.signature.result_parameter()
@@ -60,7 +60,7 @@ class TaskDefinition(NamedTuple):
             raise ValueError(
                 'the job of a schedule cannot expire: to keep ticks from piling up, use dedup_until="leased"'
             )
-        return self._build({**options, **of_schedule}, {}, body=self.signature.encode((), arguments))
+        return self._build_call({**options, **of_schedule}, self.signature.encode((), arguments))
 
     def store_in_transaction(self, options: Mapping[str, Any], messages: Sequence[NextMessage]) -> bool:
         """Return True if the messages wait for the commit of a transaction, and False if the caller must send them."""
@@ -69,10 +69,15 @@ class TaskDefinition(NamedTuple):
     async def astore_in_transaction(self, options: Mapping[str, Any], messages: Sequence[NextMessage]) -> bool:
         return options.get("outbox") is not False and await django_support.astore_in_transaction(self.client, messages)
 
+    def _build_call(self, options: Mapping[str, Any], call: EncodedCall) -> NextMessage:
+        marks = {CONVERTED: " ".join(sorted(call.converted))} if call.converted else {}
+        return self._build(options, marks, body=call.body)
+
     def _build(self, options: Mapping[str, Any], marks: Mapping[str, str], **fields: Any) -> NextMessage:
         queue = self.queue_of(options)
         own = dict(options.get("attributes", {}))
-        own.pop(RESULT_PARAMETER, None)  # a job may pass its attributes on
+        for mark in (CONVERTED, RESULT_PARAMETER):  # a job may pass its attributes on
+            own.pop(mark, None)
 
         attributes = with_kind({**own, **marks}, self.name, queue)
         if attributes.get(MARK) != queue:

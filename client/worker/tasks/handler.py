@@ -22,6 +22,8 @@ from raftq.client.worker.tasks.signature import Call, Misfit, TaskSignature
 
 #: The attribute of a message whose body is the result of the preceding job. It names the parameter that gets the body.
 RESULT_PARAMETER = "raftq_result_as"
+#: The attribute that lists the parameters whose values differ from their JSON form, separated by spaces.
+CONVERTED = "raftq_converted"
 
 
 class _CallParameters(Parameters):
@@ -39,7 +41,7 @@ class TaskHandler(Handler):
 
     def __init__(self, function: Callable[..., Any], options: HandlerOptions, signature: TaskSignature) -> None:
         super().__init__(function, options, {})
-        self._function = _taking_a_call(function)
+        self._function = _taking_a_call(function, signature)
         self._signature = signature
         self.name = signature.name
         self.work = self.work._replace(name=self.name)
@@ -57,6 +59,9 @@ class TaskHandler(Handler):
 
     def decode(self, body: Any, attributes: Mapping[str, Any]) -> dict[str, Any]:
         """Return the arguments of a message. Raises Misfit."""
+        if CONVERTED in attributes:
+            self._signature.check_types(str(attributes[CONVERTED]).split())
+
         if RESULT_PARAMETER in attributes:
             body = {attributes[RESULT_PARAMETER]: body}
         elif body is None:
@@ -81,12 +86,12 @@ class TaskHandler(Handler):
             raise
 
 
-def _taking_a_call(function: Callable[..., Any]) -> Callable[[Call], Any]:
+def _taking_a_call(function: Callable[..., Any], signature: TaskSignature) -> Callable[[Call], Any]:
     def call(arguments: Call) -> Any:
-        return function(*arguments.args, **arguments.kwargs)
+        return signature.write_result(function(*arguments.args, **arguments.kwargs))
 
     async def acall(arguments: Call) -> Any:
-        return await function(*arguments.args, **arguments.kwargs)
+        return signature.write_result(await function(*arguments.args, **arguments.kwargs))
 
     return wraps(function, updated=())(acall if inspect.iscoroutinefunction(function) else call)
 

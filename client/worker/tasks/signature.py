@@ -34,6 +34,12 @@ class Call(NamedTuple):
     kwargs: dict[str, Any]
 
 
+class EncodedCall(NamedTuple):
+    body: dict[str, Any]
+    #: The parameters whose values differ from their JSON form.
+    converted: set[str]
+
+
 class TaskSignature:
     """Raises TypeError for a function that cannot be a task. For `names`, see `Parameters`."""
 
@@ -107,8 +113,8 @@ class TaskSignature:
     def _parameter_for(self, key: str) -> str | None:
         return key if key in self._named else self._var_kwargs
 
-    def encode(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> dict[str, Any]:
-        """Return the body of a call. Raises TypeError."""
+    def encode(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> EncodedCall:
+        """Raises TypeError."""
         try:
             given = self._signature.bind(*args, **kwargs).arguments
         except TypeError as error:
@@ -119,18 +125,19 @@ class TaskSignature:
         for key in extras.keys() & self._named.keys():
             raise TypeError(f"{self.name}(): the keyword {key!r} is also the name of a positional parameter")
 
-        body = {}
+        call = EncodedCall({}, set())
         for key, value in (given | extras).items():
             try:
-                body[key] = self._encode_argument(key, value)
+                self._add_argument(call, key, value)
             except Exception as error:  # the program's validators and comparisons may raise anything
                 why = validation_text(error) if isinstance(error, TypeError | ValueError) else one_line(error)
                 raise TypeError(f"{self.name}(): the argument {key!r} cannot be sent: {why}") from None
-        return body
+        return call
 
-    def _encode_argument(self, key: str, value: Any) -> Any:
+    def _add_argument(self, call: EncodedCall, key: str, value: Any) -> None:
         """Take the steps of a worker, and compare."""
-        value_type = self._type_of(self._parameter_for(key) or key)
+        parameter = self._parameter_for(key) or key
+        value_type = self._type_of(parameter)
         plain = to_plain(value)
         received = value_type.read(plain)
 
@@ -145,7 +152,20 @@ class TaskSignature:
 
         for path in _dropped_fields(plain, received, key):
             raise ValueError(f"its type writes the field `{path}`, but does not read it")
-        return plain
+        if value_type.loses_class(value, received):
+            raise ValueError(f"it would arrive as {type(received).__name__}: annotate it with that type")
+
+        call.body[key] = plain
+        if first_change(received, plain, key) is not None:
+            call.converted.add(parameter)
+
+    def check_types(self, converted: Iterable[str]) -> None:
+        """Raises Misfit if one of these parameters would get the JSON form of its value."""
+        for key in converted:
+            parameter = self._parameter_for(key)
+            if parameter is not None and (value_type := self._type_of(parameter)).kind is Any:
+                why = value_type.why_untyped or "it has no type"
+                raise Misfit(f"{self.name} cannot convert the argument `{parameter}`: {why}")
 
     def decode(self, body: Any) -> dict[str, Any]:
         """Return the arguments in a body, as their annotated types. Raises Misfit."""
@@ -193,6 +213,16 @@ class TaskSignature:
                 f"with_result() fills the first parameter, so {self.name} must have one, and require no other"
             )
         return first
+
+    def write_result(self, result: Any) -> Any:
+        """Convert a result with paths, which the client cannot encode. The settlement reports any other fault."""
+        value_type = self._type_of(_RETURN)
+        if value_type.has_paths:
+            with suppress(Exception):
+                plain = to_plain(result)
+                if first_change(result, value_type.read(plain), _RETURN) is None:
+                    return plain
+        return result
 
     def read_result(self, result: Any) -> Any:
         return self._type_of(_RETURN).read(result)

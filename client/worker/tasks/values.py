@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import dataclasses
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Iterable, Mapping
 from datetime import datetime, time
+from functools import cached_property
 from pathlib import PurePath
 from types import NoneType
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, get_origin
 
 import msgspec
 
 from raftq.client.encoding.body_encoding import encode_hook
+from raftq.client.worker.arguments import pydantic_types
 from raftq.client.worker.arguments.error_texts import join
-from raftq.client.worker.arguments.type_conversion import task_reader
+from raftq.client.worker.arguments.type_conversion import is_path_type, task_reader
 
 _SCALARS = frozenset({str, int, float, bool, NoneType})
 _JSON_CLASSES = _SCALARS | {dict, list}
@@ -25,12 +27,21 @@ class ValueType:
 
     def __init__(self, kind: Any = Any, why_untyped: str = "") -> None:
         self.kind = kind
+        self._class = get_origin(kind) or kind
         self.why_untyped = why_untyped
         try:
             self._read = task_reader(kind)
         except TypeError as error:
             self.kind = Any
             self.why_untyped = str(error)
+
+    @cached_property
+    def has_paths(self) -> bool:
+        return any(map(is_path_type, pydantic_types.parts(self.kind)))
+
+    def loses_class(self, sent: Any, received: Any) -> bool:
+        """An annotated subclass of dict, such as a Counter, would arrive as an equal plain dict."""
+        return type(sent) is self._class and not isinstance(received, self._class)
 
     def read(self, plain: Any) -> Any:
         """Return the value for its JSON form. Raises what the type's validators raise."""
@@ -107,7 +118,8 @@ def _parts(sent: Any, received: Any, path: str) -> Iterable[tuple[Any, Any, str]
 
     if isinstance(sent, Mapping) and isinstance(received, Mapping) and len(sent) == len(received):
         # Converted keys keep their order. The keys of a TypedDict may not.
-        keys = list(zip(sent, sent if sent.keys() == received.keys() else received, strict=True))
+        ignores_order = sent.keys() == received.keys() and not isinstance(sent, OrderedDict)
+        keys = list(zip(sent, sent if ignores_order else received, strict=True))
         values = [(sent[before], received[after], f"{path}[...]") for before, after in keys]
         return [*((before, after, f"{path}.keys()") for before, after in keys), *values]
 

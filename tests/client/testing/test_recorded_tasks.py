@@ -1,12 +1,14 @@
 """`Recorder.calls`, `Recorder(run=worker)`, and recorders that nest."""
 
 import sqlite3
+import threading
 from contextlib import closing
 from uuid import UUID
 
 import pytest
 
 from raftq import Worker, current_delivery, outbox
+from raftq.client.testing.simulated_worker import SimulatedWorker
 from raftq.testing import Recorder
 
 worker = Worker()
@@ -81,3 +83,21 @@ def test_only_the_innermost_recorder_records_and_runs():
 
     texts = [[call.arguments["text"] for call in each.calls(note)] for each in (inner, outer)]
     assert (texts, events, Recorder.running) == ([["inner"], ["outer", "outbox"]], ["outer"], None)
+
+
+def test_an_enqueue_in_another_thread_starts_no_second_worker(monkeypatch):
+    run = SimulatedWorker.run
+    runs = []
+
+    def run_after_another_enqueue(simulated, seconds):
+        runs.append(simulated)
+        if len(runs) == 1:
+            other = threading.Thread(target=note.enqueue, args=["second"])
+            other.start()
+            other.join()
+        return run(simulated, seconds)
+
+    monkeypatch.setattr(SimulatedWorker, "run", run_after_another_enqueue)
+    with Recorder(run=worker):
+        note.enqueue("first")
+    assert (events, len(runs)) == (["first", "second"], 1)

@@ -5,6 +5,7 @@ import logging
 from collections import Counter
 from contextlib import suppress
 from decimal import Decimal
+from pathlib import Path
 
 import pytest
 
@@ -257,3 +258,42 @@ def test_enqueue_in_the_workers_own_loop_stores_the_job_and_warns_once(raftq_ser
     count_down.job_by_key(dedup_id=2).reschedule(delay_seconds=0)
     asyncio.run(drain(worker))
     assert (seen, job.cancel(), caplog.text.count("blocks the event loop")) == ([2, 1, 0], False, 1)
+
+
+@with_memory_node
+async def test_a_task_returns_the_paths_that_it_takes(client):
+    worker = Worker(client)
+
+    @worker.task(result_seconds=60)
+    async def split(path: Path) -> list[Path]:
+        return [path / "1"]
+
+    job = await split.aenqueue(Path("a"))
+    await drain(worker)
+    assert await job.aresult() == [Path("a/1")]
+
+
+@with_memory_node
+async def test_a_restored_dead_letter_queue_allows_the_retries_of_every_task(client):
+    worker = Worker(client)
+    failing(worker, Counter(), "often", retries=50)
+
+    @worker.task(retries=0)
+    async def clear():
+        await client.change_queue(TASKS, {"dead_letter_queue": None, "max_failures": None})
+        raise KeyError
+
+    await clear.aenqueue()
+    await drain(worker)
+    assert (await client.queue_settings(TASKS))["max_failures"] == 52
+
+
+@with_memory_node
+async def test_an_unknown_task_does_not_use_the_backoff_function_of_another(client, monkeypatch):
+    monkeypatch.setattr(unfit_jobs, "WAIT_SECONDS", 0)
+    monkeypatch.setattr(unfit_jobs, "RELEASES_MIN", 1)
+    worker, asked = Worker(client, retries=1), []
+    failing(worker, Counter(), "known", backoff_seconds=lambda attempt, _error: asked.append(attempt) or 0)
+    await client.queue(TASKS).enqueue({}, attributes={"kind": "unknown"})
+    await drain(worker)
+    assert (asked, len(await dead_reasons(client))) == ([], 1)

@@ -3,6 +3,8 @@
 import enum
 import inspect
 import math
+import typing
+from collections import Counter, OrderedDict
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, timedelta, timezone
@@ -108,6 +110,7 @@ def received(annotation, value):
         (list[User], [User()]),
         (Consuming, Consuming(name="ada")),
         (Iterable[int], [1]),
+        (typing.Iterable[int], [1]),
         (str | UUID, "a"),
         ("OnlyForTypeCheckers", {"a": [1]}),
         ("not an expression", 1),
@@ -137,6 +140,7 @@ def test_a_datetime_keeps_its_offset_in_the_repeated_hour():
     [
         (int, "1", "Expected `int`"),
         (UUID, str(UUID(int=1)), "would arrive as UUID"),
+        (Counter[str], Counter("a"), "would arrive as dict"),
         (Path, 5, "Expected"),
         (UNTYPED, AWARE, "Annotate it"),
         (UNTYPED, Path("a"), "Annotate it"),
@@ -178,6 +182,23 @@ def test_a_worker_drops_no_nested_field_of_another_release(annotation, value):
         client.queue(task.queue).enqueue({"value": value}, attributes={"kind": task.name})
         with pytest.raises(Rejected, match="would drop the field"):
             recorder.messages[0].run(task)
+
+
+@pytest.mark.parametrize(("value", "later"), [(b"a", bytes | str), (AWARE, UNTYPED), (Line(Decimal(1)), "Unimported")])
+def test_a_release_that_cannot_convert_an_argument_does_not_get_its_json(value, later):
+    with Recorder() as recorder:
+        task_of(type(value)).enqueue(value)
+        with pytest.raises(Rejected, match="cannot convert the argument `value`"):
+            recorder.messages[0].run(task_of(later))
+
+
+def test_an_ordered_dict_never_arrives_in_another_order():
+    ordered = OrderedDict(a=1, b=2)
+    ordered.move_to_end("a")
+    try:
+        assert list(received(dict, ordered)) == ["b", "a"]
+    except TypeError as error:  # it depends on the version of msgspec
+        assert "keys" in str(error)  # noqa: PT017
 
 
 def test_a_class_that_is_defined_after_the_first_use_is_converted(monkeypatch):
