@@ -31,3 +31,14 @@ def open_message(page: Any) -> None:
     """Open the only message of the list."""
     page.get_by_role("link", name=MESSAGE_ID).click()
     page.locator(".panel pre").wait_for()
+
+
+def open_jobs(page, url, **conditions):
+    page.goto(f"{url}/#/jobs?" + "&".join(f"{name}={value}" for name, value in conditions.items()))
+
+
+def confirm(page, button, word=None):
+    dialog = page.get_by_role("dialog")
+    if word:
+        dialog.get_by_label(f"Type {word} to confirm").fill(word)
+    dialog.get_by_role("button", name=button, exact=True).click()

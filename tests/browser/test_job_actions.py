@@ -10,7 +10,7 @@ from contextlib import contextmanager
 import pytest
 
 from raftq import Client, NewMessage
-from tests.browser.steps import open_message, open_queue, press, see
+from tests.browser.steps import confirm, open_jobs, open_message, open_queue, press, see
 
 pytestmark = pytest.mark.browser
 
@@ -51,17 +51,6 @@ def working(url, queue):
     finally:
         stop.set()
         thread.join()
-
-
-def open_jobs(page, url, **conditions):
-    page.goto(f"{url}/#/jobs?" + "&".join(f"{name}={value}" for name, value in conditions.items()))
-
-
-def confirm(page, button, word=None):
-    dialog = page.get_by_role("dialog")
-    if word:
-        dialog.get_by_label(f"Type {word} to confirm").fill(word)
-    dialog.get_by_role("button", name=button, exact=True).click()
 
 
 @pytest.mark.parametrize("width", [1280, 390])

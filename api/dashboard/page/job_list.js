@@ -59,6 +59,22 @@ const findAll = async (query, progress) => {
   return { jobs: [...listing.jobs.values()], notes: [...listing.notes, ...more] };
 };
 
+/** Return the current matches of the query in the queue of these jobs. The search ends when it has met them all. */
+const findAgain = async (query, jobs, progress) => {
+  const origin = query.status === "dead" && query.queue;
+  const listing = new Listing({ ...query, queue: origin || jobs[0].queue, limit: 500 });
+  const lacksJobs = () => jobs.some((job) => !listing.jobs.has(keyOf(job)));
+
+  progress.onProgress("Checking the jobs again");
+  try {
+    while (listing.cursors.length && lacksJobs() && listing.jobs.size < jobs.length + ACTION_JOBS_MAX && !progress.stopped) await listing.readPage();
+  } catch (error) {
+    const isQueueGone = error.status === 404 && error.fields.type;
+    if (!isQueueGone) throw error;
+  }
+  return [...listing.jobs.values()];
+};
+
 export const jobList = ({ filter: initial }) => {
   const state = stateIn(initial);
   /** The listing on the screen. */
@@ -124,10 +140,14 @@ export const jobList = ({ filter: initial }) => {
     const jobs = selectedJobs();
     const listed = shown.query;
     const find = selected.size ? async () => ({ jobs, notes: [] }) : (progress) => findAll(listed, progress);
-    const sentence = await runJobAction(action, find, selected.size ? "" : listed.handler);
+    const sentence = await runJobAction(action, {
+      find,
+      findAgain: (chosen, progress) => findAgain(listed, chosen, progress),
+      handlerFilter: selected.size ? "" : listed.handler,
+    });
     if (sentence === null || !queue.isConnected) return;
 
-    selected.clear();
+    clearSelection();
     outcome.hidden = false;
     render(outcome, sentence);
     load(undefined, true);

@@ -4,7 +4,7 @@ import { field, notice, requestDialog } from "./dialog.js";
 import { h, render } from "./dom.js";
 import { count, pluralize } from "./format.js";
 import { path, request } from "./http.js";
-import { describeSearch, findMessages } from "./message_search.js";
+import { describeSearch, findMessages, isMessageId, readMessage } from "./message_search.js";
 import { isRetry, lastError } from "./message_state.js";
 import { may } from "./permissions.js";
 
@@ -34,7 +34,7 @@ export const requestsFor = (queue, route, ids, more = {}) =>
 export const oldestFirst = (ids) => ids.toSorted((a, b) => a.split("-")[2] - b.split("-")[2]);
 
 /** Return the text without its numbers, except those that may be HTTP error codes. */
-const shapeOf = (text) => text.replace(/\w*\d\w*/g, (word) => (/^[45]\d\d$/.test(word) ? word : "#"));
+export const shapeOf = (text) => text.replace(/\w*\d\w*/g, (word) => (/^[45]\d\d$/.test(word) ? word : "#"));
 
 /** List the different errors with their counts. One text of each shape comes first, so that similar texts hide no other. */
 export const errorList = (errors) => {
@@ -48,7 +48,7 @@ export const errorList = (errors) => {
   const item = (number, text) => h("li", {}, h("strong", {}, `${count(number)} × `), text);
   return h(
     "ul",
-    { class: "plain errors", tabindex: "0", "aria-label": "Their errors" },
+    { class: "plain errors", "aria-label": "Their errors" },
     sorted.slice(0, ERRORS_MAX).map(([error, number]) => item(number, error || "no error")),
     rest.length > 0 && item(rest.reduce((sum, [, number]) => sum + number, 0), `with ${pluralize(rest.length, "other text")}`),
   );
@@ -75,6 +75,17 @@ const kindOf = (message) => {
 
 const isFailed = (message) => kindOf(message).isFailed;
 
+/** Return what the confirmation of a deletion stands for. A retry that has become due is the same retry. */
+const conditionOf = (message) => [message.id, kindOf(message).one, isFailed(message) || message.state, Boolean(message.waiting), shapeOf(lastError(message))].join(" ");
+
+/** Return the messages with these ids, without those that no longer exist. */
+const readMessages = async (queue, ids) => {
+  const unlessGone = (error) => (error.status === 404 && error.fields.type ? null : Promise.reject(error));
+  const messages = [];
+  for (const chunk of toChunks(ids)) messages.push(...(await Promise.all(chunk.map((id) => readMessage(queue, id).catch(unlessGone)))));
+  return messages.filter(Boolean);
+};
+
 const kindCounts = (label, messages) => {
   const counts = Object.values(KINDS).map((kind) => [kind, messages.filter((message) => kindOf(message) === kind).length]);
   const parts = counts.filter(([, number]) => number > 0).map(([kind, number]) => pluralize(number, kind.one, kind.many));
@@ -90,7 +101,7 @@ const liveJobsWarning = (messages) => kindCounts("The matches include jobs that 
 /**
  * After confirmation, apply the action to the `messages`. If `cursor` is not null, also include the matches of the search `by` from that cursor
  * on ("" is the beginning). With `autoSubmit`, the dialog only shows the progress. With `onlyFailed`, a deletion takes only the
- * matches that are dead letters or wait for a retry, both when the dialog opens and when it is confirmed. Returns whether it has tried any message.
+ * matches that are dead letters or wait for a retry. No deletion takes a message that has changed since it was shown. Returns whether it has tried any message.
  */
 export const runBulkAction = async (queue, action, { messages: listed, cursor, by: search, selected, autoSubmit, onlyFailed }) => {
   const { title, done, fields, danger, route = action, only = () => true } = ACTIONS[action];
@@ -99,6 +110,7 @@ export const runBulkAction = async (queue, action, { messages: listed, cursor, b
     const ids = messages.filter(isTarget).map((item) => item.id);
     return search.newest ? oldestFirst(ids) : ids;
   };
+  let shown = listed;
   let targets = idsOf(listed);
   const preview = (messages) => danger && [onlyFailed ? deletionSummary(messages) : liveJobsWarning(messages), errorList(messages.filter(isTarget).map(lastError))];
   const errors = h("div", {}, cursor === null && preview(listed));
@@ -109,14 +121,14 @@ export const runBulkAction = async (queue, action, { messages: listed, cursor, b
       return !progress.stopped;
     };
     const rest = await findMessages(queue, search, { cursor, limit: Infinity, onProgress });
-    const all = [...listed, ...rest.messages];
-    targets = idsOf(all);
-    render(errors, preview(all));
+    shown = [...listed, ...rest.messages];
+    targets = idsOf(shown);
+    render(errors, preview(shown));
     return headline();
   };
   /** Return the ids that may still be changed. Retries keep running while the dialog is open. */
   const currentTargets = async (progress) => {
-    const mayBeStale = onlyFailed || (ACTIONS[action].only && !autoSubmit);
+    const mayBeStale = danger || (ACTIONS[action].only && !autoSubmit);
     if (!mayBeStale) return new Set(targets);
     progress.onProgress("Checking the messages again");
     const missing = new Set(targets);
@@ -125,8 +137,11 @@ export const runBulkAction = async (queue, action, { messages: listed, cursor, b
       for (; checked < messages.length; checked += 1) missing.delete(messages[checked].id);
       return missing.size > 0 && !progress.stopped;
     };
-    const found = await findMessages(queue, search, { limit: Infinity, onProgress });
-    return new Set(idsOf(found.messages));
+    const areNamed = selected || isMessageId(search.text);
+    const found = areNamed ? await readMessages(queue, targets) : (await findMessages(queue, search, { limit: Infinity, onProgress })).messages;
+
+    const confirmed = new Set(shown.map(conditionOf));
+    return new Set(idsOf(found.filter((message) => !danger || confirmed.has(conditionOf(message)))));
   };
   const describe = () => {
     if (selected) return `The selected messages of ${queue}.`;
@@ -158,7 +173,7 @@ export const runBulkAction = async (queue, action, { messages: listed, cursor, b
   if (!results.length) return false;
   const changed = results.filter((item) => item.status === "done").length;
   const all = pluralize(targets.length, "message was", "messages were");
-  const explanation = results.some((item) => item.status === "skipped") ? " Some have run again or left the queue meanwhile." : "";
+  const explanation = results.some((item) => item.status === "skipped") ? " Some have changed, run again or left the queue meanwhile." : "";
   notice(`${changed === targets.length ? "" : `${count(changed)} of `}${all} ${done}.${explanation}`);
   return true;
 };

@@ -228,8 +228,7 @@ class _Page:
                     messages, cursor = self._state.read(view, key, min(self._room, RECORDS_PER_STEP), cursor)
                 except ValueError:
                     raise _invalid_cursor() from None
-                number = view.number_of(key)
-                self._add([live_job(key, number, item, self._name) for item in messages if self._state.contains(item)])
+                self._add([live_job(view, key, item, self._name) for item in messages if self._state.contains(item)])
                 yield self._charge(records_of(messages) if cursor is None else RECORDS_PER_STEP)
                 if cursor is None:
                     return

@@ -15,7 +15,7 @@ from raftq.queues.archive.records import Messages
 from raftq.queues.blocks import Block
 from raftq.queues.message_format import UnpackedMessage
 from raftq.queues.views.handler_names import HANDLER_CHARACTERS_MAX, handler_of
-from raftq.queues.views.view import PeekedMessage
+from raftq.queues.views.view import PeekedMessage, View
 from raftq.requests import ArchiveOutcome
 
 StateName = Literal["running", "ready", "retrying", "waiting", "scheduled", "dead", "finished"]
@@ -38,6 +38,8 @@ class ListedJob(ResponseStruct, kw_only=True, omit_defaults=True):
     attempts: Count
     #: The reason of the last failure.
     error: str | None = None
+    #: A worker has released the job, so its `error` may be outdated.
+    released: bool = False
     enqueued_at_ms: Milliseconds
     #: The worker of a running or finished job, and when it leased the message.
     worker: str | None = None
@@ -62,7 +64,8 @@ class ListedJob(ResponseStruct, kw_only=True, omit_defaults=True):
     tick_at_ms: Milliseconds | None = None
 
 
-def live_job(key: str, queue_number: int, peeked: PeekedMessage, state: StateName) -> ListedJob:
+def live_job(view: View, key: str, peeked: PeekedMessage, state: StateName) -> ListedJob:
+    queue_number = view.number_of(key)
     message = message_format.unpack_message(peeked.data)
     dead = message.extension.dead
     ended = dead if state == "dead" else None
@@ -72,6 +75,7 @@ def live_job(key: str, queue_number: int, peeked: PeekedMessage, state: StateNam
         state=state,
         attempts=(ended or peeked).deliveries,
         error=failure_reason(peeked),
+        released=ended is None and _is_released(view, queue_number, peeked),
         enqueued_at_ms=(ended or peeked).enqueued_at_ms,
         worker=peeked.worker,
         started_at_ms=peeked.leased_at_ms,
@@ -81,6 +85,12 @@ def live_job(key: str, queue_number: int, peeked: PeekedMessage, state: StateNam
         origin=None if dead is None else identifiers.queue_name(dead.queue),
         **_content_fields(message),
     )
+
+
+def _is_released(view: View, queue_number: int, peeked: PeekedMessage) -> bool:
+    if peeked.state == "ready":  # it does not show whether its release or its failure came last
+        return peeked.nack_reason is not None and peeked.deliveries > peeked.failures
+    return view.is_released_after_failure(queue_number, peeked)
 
 
 def finished_job(key: str, record: Messages) -> ListedJob:

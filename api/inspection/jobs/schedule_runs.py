@@ -109,10 +109,9 @@ class _RunSearch:
         while count > 0:
             view = self._view()
             messages, cursor = view.peek(key, "any", min(count, RECORDS_PER_STEP), cursor)
-            number = view.number_of(key)
             runs = list(filter(self._is_run, messages))
             for message in runs:
-                self._add(live_job(key, number, message, state_of(message)))
+                self._add(live_job(view, key, message, state_of(message)))
             count -= records_of(messages) if messages else count
             yield records_of(messages)
         yield from self._add_workers(key)
@@ -125,7 +124,7 @@ class _RunSearch:
             number, priority, position = identifiers.checked_message_id("id", job.id)
             view = self._view()
             if view.number_of(key) == number and (message := view.message(key, priority, position)) is not None:
-                self._runs[run] = live_job(key, number, message, state_of(message))
+                self._runs[run] = live_job(view, key, message, state_of(message))
             yield RECORDS_PER_STEP
 
     def _is_run(self, message: PeekedMessage) -> bool:
