@@ -47,9 +47,9 @@ class _VirtualLoop(asyncio.SelectorEventLoop):
         callback(*args)
 
 
-def run(test: Coroutine[Any, Any, None]) -> None:
+def run(test: Coroutine[Any, Any, Any]) -> Any:
     with asyncio.Runner(loop_factory=_VirtualLoop, debug=False) as runner:
-        runner.run(test)
+        return runner.run(test)
 
 
 def now() -> float:
