@@ -4,7 +4,7 @@ Every acknowledged message is synced to disk on a majority: RabbitMQ uses quorum
 JetStream with three replicas and `sync_interval: always`. Both are Debian's newest builds, unpacked into `build/peers`.
 The load generator is a Go program (`peers_load/`), so that it uses little CPU. One system runs at a time, because idle
 nodes of the others would slow it down. The speed of a machine changes within minutes, so the systems alternate, and
-each ratio compares results of the same round. raftq runs on Debian's Python, with the locked dependencies of its
+each ratio compares results of the same round. raftq runs on the Python and the locked dependencies of its
 Docker image. All servers run in a network namespace that has only the loopback interface.
 """
 
@@ -178,7 +178,7 @@ def build_result(
         f"{own_memory / rabbitmq_memory:.2f} times the memory of RabbitMQ, and "
         f"{own_memory / nats_memory:.1f} times the memory of NATS.",
         "Each system has three nodes, and only one system runs at a time. A ratio compares two measurements of "
-        f"{seconds:g} s from the same round, after a warm-up. raftq runs on Debian's Python. "
+        f"{seconds:g} s from the same round, after a warm-up. raftq runs on the Python of its image. "
         f"{describe_rounds(rounds)}",
         "The load generator shares the cores with the nodes. It has a minimal HTTP client for raftq, because Go's "
         "`net/http` needs twice the CPU time of NATS's client.",

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from raftq.bench import bodies, cluster
+from raftq.bench import bodies, cluster, debian
 from raftq.bench.connection import BenchmarkError
 from raftq.bench.report import print_progress
 from raftq.common.free_ports import free_port_range
@@ -30,9 +30,11 @@ _CLONE_NEWNET: Final = 0x40000000
 #: The load that each system gets before it is measured.
 _WARM_UP: Final = ("-connections=32", "-ids", "-seconds=0.5")
 CHECKOUT: Final = Path(__file__).resolve().parents[1]
-_VENV: Final = CHECKOUT / "build" / "peers-python"
+_IMAGE: Final = CHECKOUT / "build" / f"peers-{debian.IMAGE_SUITE}"
+_PYTHON: Final = _IMAGE / "usr/bin/python"
+_PACKAGES: Final = _IMAGE / "packages"
 #: The Python clients of RabbitMQ and NATS, outside the environment of raftq's nodes.
-_CLIENTS: Final = CHECKOUT / "build" / "peers-clients"
+_CLIENTS: Final = CHECKOUT / "build" / f"peers-clients-{debian.IMAGE_SUITE}"
 _CLIENT_PACKAGES: Final = ("pika", "aio-pika", "nats-py")
 _LOAD: Final = Path(__file__).parent / "peers_load"
 #: A root file system with RabbitMQ, NATS and the libraries that they need.
@@ -44,7 +46,7 @@ _NATS: Final = "/usr/sbin/nats-server"
 _INSTALL_HINT: Final = (
     "make bench NAME=peers needs Go and some packages: apt-get install --no-install-recommends mmdebstrap golang-go "
     "golang-github-rabbitmq-amqp091-go-dev golang-github-nats-io-go-nats-dev golang-github-gorilla-websocket-dev "
-    "python3-venv iproute2 gcc libc6-dev"
+    "iproute2 gcc libc6-dev"
 )
 
 
@@ -54,10 +56,14 @@ Result = dict[str, float]
 
 
 class RunningSystem(NamedTuple):
-    """A running cluster: HOST:PORT of each node, and the ids of all its processes."""
+    """A running cluster: HOST:PORT of each node, and the ids of each node's processes."""
 
     hosts: list[str]
-    pids: list[int]
+    node_pids: list[list[int]]
+
+    @property
+    def pids(self) -> list[int]:
+        return [pid for node in self.node_pids for pid in node]
 
 
 class Load(NamedTuple):
@@ -77,7 +83,7 @@ class Load(NamedTuple):
             return run_load([*command, *self.arguments, "-ids"], queue, json_kib=self.json_kib, body=self.body)
         variables = _python_variables(checkout)
         variables["PYTHONPATH"] += f":{_CLIENTS}"
-        python = ["env", *map("=".join, variables.items()), str(_VENV / "bin" / "python"), "-P"]
+        python = ["env", *map("=".join, variables.items()), str(_PYTHON), "-P"]
         script = str(_LOAD.with_name("python_load.py"))
         return run_load([*python, script, *command[1:], *self.arguments], queue, json_kib=self.json_kib, body=self.body)
 
@@ -102,8 +108,9 @@ def isolated(folder: Path, checkouts: Iterable[Path]) -> Iterator[tuple[Path, Pa
 
 def warm_up(program: Path, system: str, running: RunningSystem, seconds: float) -> list[str]:
     """Put a first load on a system, and return the load generator's command for a measurement."""
+    pids = ",".join("+".join(map(str, node)) for node in running.node_pids)
     command = [str(program), f"-system={system}"]
-    command += [f"-hosts={','.join(running.hosts)}", f"-pids={','.join(map(str, running.pids))}"]
+    command += [f"-hosts={','.join(running.hosts)}", f"-pids={pids}"]
     run_load([*command, *_WARM_UP], "warm-up")
     return [*command, f"-seconds={seconds}"]
 
@@ -119,25 +126,25 @@ def _leave_network() -> None:
 
 
 def _prepare_python(checkouts: Iterable[Path]) -> None:
-    """Install the dependencies of the Docker image, and compile the checkouts: compiling inflates a node's memory."""
+    """Install the image's Python and dependencies, and compile the checkouts: compiling inflates a node's memory."""
+    debian.unpack_image_python(_IMAGE)
+
     lock = CHECKOUT / "deploy" / "requirements.lock"
-    installed = _VENV / "requirements.lock"
-    python = _VENV / "bin" / "python"
+    installed = _PACKAGES / "requirements.lock"
     if not installed.exists() or installed.read_bytes() != lock.read_bytes():
-        print_progress("installing the dependencies of raftq for Debian's Python")
-        if subprocess.run(["/usr/bin/python3", "-m", "venv", "--clear", _VENV], check=False).returncode:
-            raise SystemExit(_INSTALL_HINT)
-        subprocess.run([python, "-m", "pip", "install", "--quiet", "--require-hashes", "-r", lock], check=True)
-        subprocess.run([python, "-m", "pip", "uninstall", "--quiet", "--yes", "pip", "setuptools"], check=True)
+        print_progress("installing the dependencies of raftq for the Python of its image")
+        shutil.rmtree(_PACKAGES, ignore_errors=True)
+        _install(_PACKAGES, "--require-hashes", "-r", str(lock))
         shutil.copy(lock, installed)
+
     for checkout in checkouts:
         imports = "import raftq.cli.cluster.node, raftq.node.main"
-        subprocess.run([python, "-P", "-c", imports], env=os.environ | _python_variables(checkout), check=True)
+        subprocess.run([_PYTHON, "-P", "-c", imports], env=os.environ | _python_variables(checkout), check=True)
 
 
 def _python_variables(checkout: Path) -> dict[str, str]:
-    cache = {"PYTHONPYCACHEPREFIX": str(_VENV / "bytecode"), "PYTHONDONTWRITEBYTECODE": ""}
-    return {"PYTHONPATH": str(checkout / "src"), **cache}
+    cache = {"PYTHONPYCACHEPREFIX": str(_IMAGE / "bytecode"), "PYTHONDONTWRITEBYTECODE": ""}
+    return {"PYTHONPATH": f"{checkout}/src:{_PACKAGES}", **cache}
 
 
 def install_peers() -> None:
@@ -146,27 +153,13 @@ def install_peers() -> None:
     Their Python clients go into another folder. Nothing is installed on the host.
     """
     if not _CLIENTS.exists():
-        pip = sys.executable, "-m", "pip", "--python", "/usr/bin/python3"
-        subprocess.run([*pip, "install", "--quiet", "--target", _CLIENTS, *_CLIENT_PACKAGES], check=True)
-    mmdebstrap = shutil.which("mmdebstrap")
-    if mmdebstrap is None:
-        raise SystemExit(_INSTALL_HINT)
-    if not _DEBIAN.exists():
-        print_progress("unpacking RabbitMQ and NATS")
-        new = _DEBIAN.with_suffix(".new")
-        apt = _DEBIAN.with_suffix(".apt")
-        shutil.rmtree(new, ignore_errors=True)  # left by a failed attempt
-        _DEBIAN.parent.mkdir(exist_ok=True)
-        known = subprocess.run(["/usr/bin/apt-config", "dump"], capture_output=True, text=True, check=True).stdout
-        apt.write_text("".join(line for line in known.splitlines(keepends=True) if line.startswith("Acquire")))
-        packages = ("--include=?essential", "--include=rabbitmq-server", "--include=nats-server")
-        subprocess.run(
-            [mmdebstrap, "--quiet", "--variant=extract", f"--aptopt={apt}", *packages, "testing", new], check=True
-        )
-        apt.unlink()
-        (new / "mnt").mkdir(exist_ok=True)
-        (new / "etc" / "hosts").write_text("127.0.0.1 localhost\n")
-        new.rename(_DEBIAN)
+        _install(_CLIENTS, *_CLIENT_PACKAGES)
+    debian.unpack("testing", ["?essential", "rabbitmq-server", "nats-server"], _DEBIAN)
+
+
+def _install(folder: Path, *requirements: str) -> None:
+    pip = sys.executable, "-m", "uv", "pip", "install", "--quiet"
+    subprocess.run([*pip, "--python-version", debian.IMAGE_PYTHON, "--target", folder, *requirements], check=True)
 
 
 def python_clients() -> list[str]:
@@ -227,10 +220,10 @@ def run_load(
 
 @contextmanager
 def running_raftq(folder: Path, prefix: Sequence[str], checkout: Path = CHECKOUT) -> Iterator[RunningSystem]:
-    raftq = *prefix, str(_VENV / "bin" / "python"), "-P", "-m", "raftq.cli"
+    raftq = *prefix, str(_PYTHON), "-P", "-m", "raftq.cli"
     with cluster.running(folder, _NODES, raftq=raftq, environment=_python_variables(checkout)) as started:
         nodes = started.nodes()
-        yield RunningSystem([node.api_url.removeprefix("http://") for node in nodes], [node.pid for node in nodes])
+        yield RunningSystem([node.api_url.removeprefix("http://") for node in nodes], [[node.pid] for node in nodes])
 
 
 def _chroot_command(folder: Path, *command: str) -> list[str]:
@@ -317,13 +310,11 @@ STARTERS: Final[dict[str, Callable[[Path, Sequence[str]], AbstractContextManager
 }
 
 
-def _processes(programs: Sequence[subprocess.Popen[bytes]]) -> list[int]:
-    """Return the process ids of these programs and of all their children."""
-    sessions = {program.pid for program in programs}
-    pids = [int(path.name) for path in Path("/proc").glob("[0-9]*")]
-    members = []
-    for pid in pids:
-        with suppress(ProcessLookupError):
-            if os.getsid(pid) in sessions:
-                members.append(pid)
-    return members
+def _processes(programs: Sequence[subprocess.Popen[bytes]]) -> list[list[int]]:
+    """Return, for each of these programs, its process id and those of all its children."""
+    sessions: dict[int, list[int]] = {program.pid: [] for program in programs}
+    for path in Path("/proc").glob("[0-9]*"):
+        pid = int(path.name)
+        with suppress(ProcessLookupError, KeyError):
+            sessions[os.getsid(pid)].append(pid)
+    return list(sessions.values())

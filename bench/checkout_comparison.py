@@ -18,6 +18,7 @@ from typing import Annotated, Final
 
 from raftq.bench import bodies, broker_comparison, broker_comparison_clients, brokers, system_stats
 from raftq.bench.broker_comparison import Results, ratios
+from raftq.bench.broker_comparison_leaders import RANDOM_JOBS
 from raftq.bench.brokers import Load
 from raftq.bench.report import BenchmarkResult, Row, Table, print_progress
 from raftq.bench.system_stats import median
@@ -39,6 +40,7 @@ LOADS: Final = {
     "1": Load("1 connection", ("-connections=1",)),
     "256": Load("256 connections", ("-connections=256",)),
     "workers": Load("32 workers, one job at a time", ("-kind=workers", "-connections=32")),
+    "random-jobs": RANDOM_JOBS,
     "2": Load("JSON of 2 KiB", ("-kind=cycle", "-bulk=100"), json_kib=2),
     "20": Load("JSON of 20 KiB", ("-kind=cycle", "-bulk=12"), json_kib=20),
     "250": Load("JSON of 250 KiB", ("-kind=cycle", "-bulk=1"), json_kib=250),

@@ -42,7 +42,7 @@ class Load:
         self.backlog = int(jobs / _BULK) * _BULK
         self.result: dict[str, float] = {}
         self._seconds = options.seconds
-        self._pids = [int(pid) for pid in options.pids.split(",")]
+        self._pids = [int(pid) for pid in options.pids.replace("+", ",").split(",")]
         self._messages = 0
         self._first_at = 0.0
         #: The time, the count of messages and the CPU times at the end of the warm-up.

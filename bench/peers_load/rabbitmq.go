@@ -114,6 +114,7 @@ func (r *rabbit) worker(node int) (func() error, error) {
 		if !open {
 			return errors.New("rabbitmq closed the channel")
 		}
+		runJob()
 		return delivery.Ack(false)
 	}, err
 }

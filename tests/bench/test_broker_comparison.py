@@ -5,7 +5,9 @@ from raftq.bench import (
     broker_comparison_clients,
     broker_comparison_jobs,
     broker_comparison_json,
+    broker_comparison_leaders,
     brokers,
+    debian,
 )
 from tests.bench.helpers import outcome, results
 
@@ -74,3 +76,14 @@ def test_the_python_clients_are_compared_with_both_kinds_of_syncs():
     body = broker_comparison_clients.build_result(2, found, ["pika 1.0"]).body
     for row in ("Python, single enqueues", "Python, single enqueues, slow syncs"):
         assert f"| {row} | 0.500 (0.500 to 0.500) | 1.50 (1.50 to 1.50) | 300 |" in body
+
+
+def test_the_benchmarks_use_the_python_of_the_image():
+    assert f"BASE_IMAGE=debian:{debian.IMAGE_SUITE}-" in (brokers.CHECKOUT / "Dockerfile").read_text()
+    assert f"IMAGE_PYTHON := {debian.IMAGE_PYTHON}\n" in (brokers.CHECKOUT / "Makefile").read_text()
+
+
+def test_each_leader_has_its_cpu_time_for_one_job():
+    seconds = {"raftq": 2.5, "rabbitmq": 4.0, "nats": 1.5}  # for 10,000 jobs
+    by_system = {system: [{"rate": 1.0, "leader_cpu_seconds": each}] for system, each in seconds.items()}
+    assert "| pinned | 250 | 400 | 150 |" in broker_comparison_leaders.build_result(1, {"pinned": by_system}).body
