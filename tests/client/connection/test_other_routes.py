@@ -11,7 +11,7 @@ from raftq import NotFound, OutcomeUnknown, Refused, Unavailable
 from raftq.client.connection.api_request import ApiRequest, AttemptFailure
 from raftq.client.connection.discovery import Discovery
 from raftq.client.connection.retry_state import RetryState
-from raftq.client.connection.transport import NotSent, Response
+from raftq.client.connection.transport import Lost, NotSent, Response
 from raftq.client.errors import is_foreign
 from tests.client.connection.failure_detector_helpers import HELLO, NODES, A, B, C, Nodes, virtual
 
@@ -147,3 +147,19 @@ async def test_moving_bytes_do_not_prolong_a_retry_until_its_request_id_is_forgo
 
     attempts.record_failure(AttemptFailure("lost", maybe_applied=True), time.time() - 50)
     assert attempts.transfer_timeout() < 10
+
+
+@virtual
+async def test_a_callers_short_timeout_does_not_turn_others_away_from_a_healthy_leader():
+    async def slow_once(url, exchange):
+        if len(nodes.writes) == 1:
+            await asyncio.sleep(exchange.timeout_seconds - 0.01)
+            raise Lost("TimeoutError") from TimeoutError()
+        return await Nodes._write(nodes, url, exchange)
+
+    nodes = Nodes()
+    async with await nodes.client(timeout_seconds=0.8) as client:
+        nodes._write = slow_once
+        await asyncio.gather(*(client.enqueue(queue, HELLO) for queue in ("slow", "quick")), return_exceptions=True)
+        await client.enqueue("jobs", HELLO)
+    assert written_to(nodes)[-1] == A
