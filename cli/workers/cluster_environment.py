@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import importlib
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
+from types import ModuleType
 
 import click
 from click.core import ParameterSource
@@ -34,8 +36,30 @@ def cluster_defaults() -> Iterator[None]:
         return
     if unreadable is not None:
         raise unreadable
-    if urls := os.environ.get(environment.LOCAL_URL_VARIABLE):
-        os.environ["RAFTQ_URL"] = urls
+    _export_local_cluster()
+
+
+def import_application(name: str) -> ModuleType:
+    """Import a module. If it fails for lack of the cluster's variables, import it again with those of ./data."""
+    try:
+        return importlib.import_module(name)
+    except Exception as error:
+        lacks_variable = any(variable in str(error).upper() for variable in ("RAFTQ_URL", "RAFTQ_CA"))
+        if not (lacks_variable and _export_local_cluster()):
+            raise
+    return importlib.import_module(name)
+
+
+def _export_local_cluster() -> bool:
+    """Return False if there is none, or if the application has named a cluster."""
+    urls = os.environ.get(environment.LOCAL_URL_VARIABLE)
+    if not urls or os.environ.get("RAFTQ_URL"):
+        return False
+
+    os.environ["RAFTQ_URL"] = urls
+    if (ca_file := os.environ.get(environment.LOCAL_CA_VARIABLE)) and not os.environ.get("RAFTQ_CA"):
+        os.environ["RAFTQ_CA"] = ca_file
+    return True
 
 
 def export_cluster_environment() -> None:
@@ -76,6 +100,6 @@ def _offer_local_cluster() -> None:
     if urls[0] is DEFAULT_URL:  # a client without a URL also tries the other nodes of `raftq up`
         return
 
-    ca_file = resolve_credentials().ca_file
+    ca_file = None if os.environ.get("RAFTQ_CA") else resolve_credentials().ca_file
     os.environ[environment.LOCAL_CA_VARIABLE] = environment.absolute_path(ca_file) or ""
     os.environ[environment.LOCAL_URL_VARIABLE] = ",".join(urls)

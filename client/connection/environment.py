@@ -59,14 +59,16 @@ def access(own_urls: str | Sequence[str] | None = None) -> Access:
     return Access(
         forced_namespace or variable("RAFTQ_NAMESPACE"),
         variable("RAFTQ_TOKEN"),
-        variable("RAFTQ_CA") or _local_ca_file(own_urls),
+        _ca_file(own_urls),
     )
 
 
-def _local_ca_file(own_urls: str | Sequence[str] | None) -> str | None:
-    """Return the CA file of the cluster in ./data, if the client connects to that cluster."""
-    if not (ca_file := os.environ.get(LOCAL_CA_VARIABLE)):
-        return None
+def _ca_file(own_urls: str | Sequence[str] | None) -> str | None:
+    """The CA file of the cluster in ./data applies only to a client of that cluster."""
+    local_file = os.environ.get(LOCAL_CA_VARIABLE) or None
+    ca_file = variable("RAFTQ_CA") or local_file
+    if ca_file is None or ca_file != local_file:
+        return ca_file
 
     local_urls = os.environ.get(LOCAL_URL_VARIABLE, "").split(",")
     used_urls = node_urls(own_urls or urls(), secure=True)

@@ -7,7 +7,7 @@ from unittest import mock
 import pytest
 
 from raftq import AsyncClient, Worker
-from raftq.cli.workers.cluster_environment import cluster_defaults
+from raftq.cli.workers.cluster_environment import cluster_defaults, import_application
 from raftq.cli.workers.worker import worker
 from raftq.client.connection import environment
 from raftq.node.exit_codes import Fatal
@@ -68,3 +68,11 @@ def test_the_namespace_flag_wins_during_and_after_the_import():
         os.environ["RAFTQ_NAMESPACE"] = "other"
         assert AsyncClient().namespace == "shop"
     assert AsyncClient().namespace == "shop"
+
+
+def test_an_application_that_requires_the_variables_gets_those_of_this_folder(local_ca, monkeypatch, tmp_path):
+    Path("needs_url.py").write_text("import os\nfound = os.environ['RAFTQ_URL'], os.environ['RAFTQ_CA']")
+    monkeypatch.syspath_prepend(tmp_path)
+    with cluster_defaults():
+        assert import_application("needs_url").found == (LOCAL, local_ca)
+    assert environment.access(OTHER).ca_file is None
