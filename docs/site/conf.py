@@ -58,6 +58,7 @@ MENU = {
         "docs/integrations/webhooks",
         "docs/integrations/celery",
         "docs/integrations/celery-equivalents",
+        "docs/integrations/porting",
         "docs/integrations/sqs",
         "docs/integrations/sns",
         "docs/integrations/rabbitmq",
