@@ -97,6 +97,8 @@ def test_what_the_outbox_cannot_do_raises_and_names_the_way_to_send_at_once(shop
         for read in lambda: job.id, lambda: job.duplicate, job.cancel:
             with refused("no id"):
                 read()
+        with refused("replace a newer call"):
+            shop.note.using(replace_key=7).enqueue("refused")
         with refused("batch"):
             shop.note.using(batch="parts").enqueue("refused")
         with transaction.atomic("orders"), refused("'orders' has a transaction"):
@@ -196,3 +198,22 @@ def test_under_a_recorder_the_transaction_of_a_test_case_does_not_count(shop):
     finally:
         TestCase._rollback_atomics(blocks)
     assert shop.seen == ["outside", "inside"]
+
+
+def test_the_retry_of_an_async_task_gets_a_new_connection_after_a_broken_one(shop, monkeypatch):
+    def break_connection():
+        connection = connections["default"]
+        connection.ensure_connection()
+        connection.connection.close()
+        if connection.vendor == "sqlite":  # which calls every connection usable
+            monkeypatch.setattr(connection, "is_usable", lambda: False)
+
+    @shop.worker.task(retries=1, backoff_seconds=0)
+    async def query():
+        await sync_to_async(lambda: connections["default"].cursor().execute("SELECT 1"))()
+        await sync_to_async(connections.close_all)()
+        shop.seen.append("done")
+
+    asyncio.run(sync_to_async(break_connection)())
+    query.enqueue()
+    assert shop.run() == ["done"]

@@ -56,6 +56,23 @@ def warn_if_not_set_up() -> None:
         )
 
 
+async def recover_connections(error: Exception) -> None:
+    """Called when an async task has failed. Async jobs share one thread's connections, which nothing renews."""
+    database = imported("django.db")
+    sync = imported("asgiref.sync")
+    if database is None or sync is None:
+        return
+
+    def close_broken() -> None:
+        for connection in database.connections.all(initialized_only=True):
+            if connection.connection is not None and not connection.is_usable():
+                connection.close()
+
+    if any(isinstance(each, database.Error) for each in (error, error.__context__)):
+        with suppress(Exception):  # the job's own error matters more
+            await sync.sync_to_async(close_broken)()
+
+
 def store_in_transaction(client: WorkerClient, messages: Sequence[NextMessage]) -> bool:
     """Return True if the messages are now in the outbox, and False if the caller must send them."""
     if _settings() is None:

@@ -18,11 +18,12 @@ from raftq.client.worker.failures.decision import Retries
 from raftq.client.worker.jobs.handler import Handler
 from raftq.client.worker.jobs.handler_context import HandlerContext
 from raftq.client.worker.options import HandlerOptions
+from raftq.client.worker.tasks import django_support
 from raftq.client.worker.tasks.signature import Call, Misfit, TaskSignature
 
 #: The attribute of a message whose body is the result of the preceding job. It names the parameter that gets the body.
 RESULT_PARAMETER = "raftq_result_as"
-#: The attribute that lists the parameters whose values differ from their JSON form, separated by spaces.
+#: The attribute that lists the arguments that differ from their JSON form, separated by spaces.
 CONVERTED = "raftq_converted"
 
 
@@ -59,16 +60,13 @@ class TaskHandler(Handler):
 
     def decode(self, body: Any, attributes: Mapping[str, Any]) -> dict[str, Any]:
         """Return the arguments of a message. Raises Misfit."""
-        if CONVERTED in attributes:
-            self._signature.check_types(str(attributes[CONVERTED]).split())
-
         if RESULT_PARAMETER in attributes:
             body = {attributes[RESULT_PARAMETER]: body}
         elif body is None:
             body = {}
         elif not isinstance(body, dict):
             *_, body = interpretations(body)
-        return self._signature.decode(body)
+        return self._signature.decode(body, str(attributes.get(CONVERTED, "")).split())
 
     def check_fit(self, delivery: Delivery) -> None:
         self._decode_delivery(delivery)
@@ -91,7 +89,11 @@ def _taking_a_call(function: Callable[..., Any], signature: TaskSignature) -> Ca
         return signature.write_result(function(*arguments.args, **arguments.kwargs))
 
     async def acall(arguments: Call) -> Any:
-        return signature.write_result(await function(*arguments.args, **arguments.kwargs))
+        try:
+            return signature.write_result(await function(*arguments.args, **arguments.kwargs))
+        except Exception as error:
+            await django_support.recover_connections(error)
+            raise
 
     return wraps(function, updated=())(acall if inspect.iscoroutinefunction(function) else call)
 

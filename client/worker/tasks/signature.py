@@ -6,7 +6,7 @@ drops no argument, and no field of an argument.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from contextlib import suppress
 from inspect import Parameter
 from typing import Any, NamedTuple, Optional
@@ -36,7 +36,7 @@ class Call(NamedTuple):
 
 class EncodedCall(NamedTuple):
     body: dict[str, Any]
-    #: The parameters whose values differ from their JSON form.
+    #: The names of the arguments that differ from their JSON form.
     converted: set[str]
 
 
@@ -136,8 +136,7 @@ class TaskSignature:
 
     def _add_argument(self, call: EncodedCall, key: str, value: Any) -> None:
         """Take the steps of a worker, and compare."""
-        parameter = self._parameter_for(key) or key
-        value_type = self._type_of(parameter)
+        value_type = self._type_of(self._parameter_for(key) or key)
         plain = to_plain(value)
         received = value_type.read(plain)
 
@@ -153,30 +152,22 @@ class TaskSignature:
         for path in _dropped_fields(plain, received, key):
             raise ValueError(f"its type writes the field `{path}`, but does not read it")
         if value_type.loses_class(value, received):
-            raise ValueError(f"it would arrive as {type(received).__name__}: annotate it with that type")
+            raise ValueError(f"it would arrive as {type(received).__name__}, so its annotation must say that")
 
         call.body[key] = plain
-        if first_change(received, plain, key) is not None:
-            call.converted.add(parameter)
+        if key.isidentifier() and first_change(received, plain, key) is not None:
+            call.converted.add(key)
 
-    def check_types(self, converted: Iterable[str]) -> None:
-        """Raises Misfit if one of these parameters would get the JSON form of its value."""
-        for key in converted:
-            parameter = self._parameter_for(key)
-            if parameter is not None and (value_type := self._type_of(parameter)).kind is Any:
-                why = value_type.why_untyped or "it has no type"
-                raise Misfit(f"{self.name} cannot convert the argument `{parameter}`: {why}")
-
-    def decode(self, body: Any) -> dict[str, Any]:
+    def decode(self, body: Any, converted: Container[str] = ()) -> dict[str, Any]:
         """Return the arguments in a body, as their annotated types. Raises Misfit."""
         if not isinstance(body, dict):
             raise Misfit(f"{self.name} takes a JSON object of arguments")
         for key in self._required:
             if key not in body:
                 raise Misfit(f"{self.name} needs the argument `{key}`")
-        return {key: self._decode_argument(key, plain) for key, plain in body.items()}
+        return {key: self._decode_argument(key, plain, key in converted) for key, plain in body.items()}
 
-    def _decode_argument(self, key: str, plain: Any) -> Any:
+    def _decode_argument(self, key: str, plain: Any, was_converted: bool) -> Any:
         parameter = self._parameter_for(key)
         if parameter is None:
             raise Misfit(f"{self.name} has no parameter `{unknown_name(key)}`")
@@ -190,6 +181,9 @@ class TaskSignature:
             why = describe(error, declared_names(value_type.kind))
             raise Misfit(f"{self.name} cannot convert the argument `{parameter}`: {why}") from error
 
+        if was_converted and plain is not None and first_change(value, plain, key) is None:
+            why = value_type.why_untyped or "its annotation would leave it in its JSON form"
+            raise Misfit(f"{self.name} cannot convert the argument `{parameter}`: {why}")
         for path in _dropped_fields(plain, value, parameter):
             raise Misfit(f"{self.name} would drop the field `{path}`")
         return value

@@ -16,6 +16,7 @@ import msgspec
 from raftq.client.encoding.body_encoding import encode_hook
 from raftq.client.worker.arguments import pydantic_types
 from raftq.client.worker.arguments.error_texts import join
+from raftq.client.worker.arguments.json_round_trip import union_members
 from raftq.client.worker.arguments.type_conversion import is_path_type, task_reader
 
 _SCALARS = frozenset({str, int, float, bool, NoneType})
@@ -27,7 +28,7 @@ class ValueType:
 
     def __init__(self, kind: Any = Any, why_untyped: str = "") -> None:
         self.kind = kind
-        self._class = get_origin(kind) or kind
+        self._classes = [get_origin(member) or member for member in union_members(kind)]
         self.why_untyped = why_untyped
         try:
             self._read = task_reader(kind)
@@ -41,7 +42,7 @@ class ValueType:
 
     def loses_class(self, sent: Any, received: Any) -> bool:
         """An annotated subclass of dict, such as a Counter, would arrive as an equal plain dict."""
-        return type(sent) is self._class and not isinstance(received, self._class)
+        return isinstance(sent, dict) and type(sent) in self._classes and not isinstance(received, type(sent))
 
     def read(self, plain: Any) -> Any:
         """Return the value for its JSON form. Raises what the type's validators raise."""
@@ -91,7 +92,9 @@ class Change(NamedTuple):
         """The text has no values, since they may be secrets."""
         if type(self.sent) is type(self.received):
             return f"`{self.path}` would arrive with another value"
-        return f"`{self.path}` is a {type(self.sent).__name__}, but would arrive as {type(self.received).__name__}"
+        return (
+            f"`{self.path}` has the type {type(self.sent).__name__}, but would arrive as {type(self.received).__name__}"
+        )
 
 
 def first_change(sent: Any, received: Any, path: str) -> Change | None:

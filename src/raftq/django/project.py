@@ -91,6 +91,8 @@ def _outbox_problem(messages: Sequence[NextMessage], transactions: Sequence[Any]
 
     if any(message.batch is not None for message in messages):
         return "its batch could end before the outbox sends it"
+    if any(message.replace_key is not None for message in messages):
+        return "with its replace_key, it could replace a newer call that was sent outside a transaction"
     return None
 
 

@@ -140,7 +140,7 @@ def test_a_datetime_keeps_its_offset_in_the_repeated_hour():
     [
         (int, "1", "Expected `int`"),
         (UUID, str(UUID(int=1)), "would arrive as UUID"),
-        (Counter[str], Counter("a"), "would arrive as dict"),
+        (Counter[str] | None, Counter("a"), "would arrive as dict"),
         (Path, 5, "Expected"),
         (UNTYPED, AWARE, "Annotate it"),
         (UNTYPED, Path("a"), "Annotate it"),
@@ -184,7 +184,10 @@ def test_a_worker_drops_no_nested_field_of_another_release(annotation, value):
             recorder.messages[0].run(task)
 
 
-@pytest.mark.parametrize(("value", "later"), [(b"a", bytes | str), (AWARE, UNTYPED), (Line(Decimal(1)), "Unimported")])
+@pytest.mark.parametrize(
+    ("value", "later"),
+    [(b"a", bytes | str), (b"a", object), (b"a", Any | None), (AWARE, UNTYPED), (Line(Decimal(1)), "Unimported")],
+)
 def test_a_release_that_cannot_convert_an_argument_does_not_get_its_json(value, later):
     with Recorder() as recorder:
         task_of(type(value)).enqueue(value)
