@@ -17,7 +17,7 @@ class UndoRun(Run, kw_only=True):
     is_prepared: bool = False
     #: The name of the queue that gets the messages, if it is another one.
     to: str | None = None
-    #: Whether the queue that gets the messages was missing at the start.
+    #: Whether this undo creates the queue that gets the messages.
     is_target_new: bool = False
     #: The cluster's id at the start, so that a recovery changes no identity, and the wall time of the start.
     cluster_id: str = ""
@@ -30,6 +30,11 @@ class UndoRun(Run, kw_only=True):
     page_ms: int = 0
     #: Whether the step that copies the stored signals is behind it.
     has_signals: bool = False
+
+    @property
+    def has_other_producers(self) -> bool:
+        """Whether the target's producers may use the same dedup ids and replace keys for other jobs."""
+        return self.to is not None and not self.is_target_new
 
 
 def store_of_purge(ctx: RequestContext, key: str, purge: Purge) -> RunStore[UndoRun]:

@@ -17,6 +17,7 @@ from raftq.api.http import identifiers
 from raftq.api.page_sender import Outgoing, PageSender
 from raftq.api.queue_copy import CopyReport, identified_fields
 from raftq.api.routes.messages.copies import WITH_IDENTITIES, CopyResult
+from raftq.cli.backups.copy_tracker import CopyTracker
 from raftq.client.errors import Forbidden, Refused
 from raftq.queues.features.copy_records import KEEP_MS
 from raftq.queues.features.queue_export import MessageCopy
@@ -67,6 +68,9 @@ class IdentifiedPages:
     _provenance: Provenance
     _kind: Literal["restore", "stranded"]
 
+    def __post_init__(self) -> None:
+        self._tracker = CopyTracker(self._report)
+
     @property
     def is_marked(self) -> bool:
         """Whether the requests name the kind of repair, without which the nodes apply the rule of 0.11.0."""
@@ -104,10 +108,12 @@ class IdentifiedPages:
     ) -> None:
         # The cached reply gives a retry the right counts, and shows a later run that this one has sent messages.
         request_id = f"{self._restore_id}{WITH_IDENTITIES}{secrets.token_hex(8)}"
-        await PageSender(self._enqueue, Refused, self._report).send(outgoing, request_id)
+        on_result = self._tracker.on_result if self._kind == "restore" else None
+        await PageSender(self._enqueue, Refused, self._report, on_result).send(outgoing, request_id)
         self._report.restored_before += self._report.counts.pop("repeated", 0)
 
     async def finish(self) -> None:
+        await self._tracker.check_earlier_copies(self._client, self._target, self._restore_id)
         await self._client.begin_restore(self._target, self._restore_id, stage="end")
 
     async def _enqueue(self, queue: str, copies: list[dict[str, Any]], request_id: str) -> list[CopyResult]:

@@ -86,6 +86,8 @@ class PositionalPages:
     def _count_repeated(self, count: int) -> None:
         self._report.messages -= count
         self._report.restored_before += count
+        if not self.is_stranded:
+            self._report.leave_out("unchecked", count)
 
     async def _send_outgoing(
         self, page: Sequence[MessageCopy], outgoing: Sequence[Outgoing | None], request_id: str, suffix: str

@@ -178,6 +178,8 @@ class ReplayOperations(ArchiveOperations):
         stage: Literal["begin", "repeat", "end"] | None = None,
         source_cluster: str = "",
         source_folders: Sequence[str] = (),
+        created: bool | None = None,
+        find: Sequence[Mapping[str, Any]] = (),
     ) -> dict[str, Any]:
         """Begin or continue a restore, as `raftq restore --queue` does. It needs the scope `produce`.
 
@@ -189,13 +191,27 @@ class ReplayOperations(ArchiveOperations):
             stage: Give it if the copies can carry identities. They may do so only if the response has a `salt`.
             source_cluster: With `stage`: the id of the backup's cluster.
             source_folders: With `stage`: the uuids of the data folders of that cluster's members.
+            created: With `stage`: whether this run has created the queue.
+            find: Only look up these copies, by `identity` and `priority`. It needs `admin`. The result is empty if
+                the node is too old for that.
         """
         request = ApiRequest("POST", f"/v1/queues/{queue_name(queue)}/restores", idempotent=True)
         body = {"id": restore_id, "again": again}
+        if find:
+            try:
+                return await self._exchange(request, dict[str, Any], body | {"find": list(find)})
+            except Refused as error:
+                if unknown_field(error) != "find":
+                    raise
+                return {}
+
         if stage is not None:
             identity_fields = {"stage": stage, "source_cluster": source_cluster, "source_folders": list(source_folders)}
             # A node of 0.11.0 does not know `sends_repair`, and a node of 0.10.0 knows none of these fields.
-            for newer_fields in (identity_fields | {"sends_repair": True}, identity_fields):
+            attempts: list[dict[str, Any]] = [identity_fields | {"sends_repair": True}, identity_fields]
+            if created is not None:  # unknown up to 0.12.0
+                attempts.insert(0, attempts[0] | {"created": created})
+            for newer_fields in attempts:
                 try:
                     return await self._exchange(request, dict[str, Any], body | newer_fields)
                 except Refused as error:

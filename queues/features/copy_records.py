@@ -11,6 +11,7 @@ to one page, which has the timer, and whose removal removes the record.
 from __future__ import annotations
 
 import struct
+from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from typing import Final
 
@@ -18,7 +19,7 @@ import msgspec
 
 from raftq.queues import keys, records
 from raftq.queues.expiry import CLEANUP_HANDLERS, GLOBAL_TIMER_HANDLERS, TIMER_LOOKUPS, ExpiryStep
-from raftq.queues.records import QueueRecord
+from raftq.queues.records import MessagePosition, QueueRecord
 from raftq.queues.state import State
 
 #: Table: (`owner_of` the queue, identity) -> CopiedRecord. All partitions share the key, because a copy without a
@@ -159,6 +160,53 @@ class OriginLookup:
         self._key = key
         self._numbers = range(first, first if has_expired else first + page.stored)
         self._entries = page.entries
+
+
+class PositionLookup:
+    """Finds where a queue has stored its copies. It caches pages, so use it only while the tables do not change."""
+
+    def __init__(self, state: State, owner: int) -> None:
+        self._state = state
+        self._owner = owner
+        #: (queue number, expiry time) -> identity -> sequence number.
+        self._pages: dict[tuple[int, int], dict[bytes, int]] = {}
+
+    def find(self, identity: bytes, priority: int) -> MessagePosition | None:
+        """Return the position that the copy has got. The message may have left since."""
+        value = self._state.txn.get(keys.queue_prefix(COPIED, self._owner) + identity)
+        if value is None:
+            return None
+        record = decode_copied(value)
+        queue = self._state.queues.peek_number(record.queue_number)
+        if queue is None:
+            return None
+
+        key = queue.number, record.expires_ms
+        if key not in self._pages:
+            self._pages[key] = dict(self._stored_copies(queue, record.expires_ms))
+        number = self._pages[key].get(identity)
+        return None if number is None else (queue.number, priority, number)
+
+    def _stored_copies(self, queue: QueueRecord, expires_ms: int) -> Iterator[tuple[bytes, int]]:
+        """Yield (identity, sequence number) from the pages with this expiry time.
+
+        The wall time never goes back, so a queue's pages are sorted by their expiry too.
+        """
+        txn = self._state.txn
+
+        def expiry_at(number: int) -> int:
+            key = _page_key_at(self._state, queue, number)
+            return 0 if key is None else decode_page(txn.get(key) or b"").expires_ms
+
+        start = bisect_left(range(queue.next_number), expires_ms, key=expiry_at)
+        end = _PAGE_KEY.pack(COPY_PAGE, queue.number, queue.next_number + 1, 0)
+        for key, value in txn.scan(_PAGE_KEY.pack(COPY_PAGE, queue.number, start, 0), end):
+            page = decode_page(value)
+            if page.expires_ms > expires_ms:
+                return
+            stored = _ENTRY.iter_unpack(page.entries[: page.stored * _ENTRY.size])
+            for number, (identity, _) in enumerate(stored, _PAGE_KEY.unpack(key)[2]):
+                yield identity, number
 
 
 def _on_page_due(step: ExpiryStep, key: bytes) -> None:

@@ -316,12 +316,13 @@ class BadWeek:
     # The oracle
 
     def _judge_restore(self, source, ended):
-        """Each message of the backup is in the queue, has got a copy earlier, or is reported as missing."""
+        """Each message of the backup is in the queue, or is reported as missing."""
         self._present()
-        missing = set(source) - self.held - self.copied
-        reported = sum(ended.json["left_out"].get(kind, {"count": 0})["count"] for kind in ("replaced", "duplicate"))
+        missing = set(source) - self.held
+        kinds = "replaced", "duplicate", "gone"
+        reported = sum(ended.json["left_out"].get(kind, {"count": 0})["count"] for kind in kinds)
         assert len(missing) <= reported, f"{missing} are not back, and not reported: {ended}"
-        for body in missing:
+        for body in missing - self.copied:
             has_stand_in = self._is_superseded(body, self.seen) or self._is_repeated(body, self.held)
             assert has_stand_in, f"{body} is not back, and no message in the queue has its id: {ended}"
 

@@ -11,6 +11,7 @@ from tests.api.conftest import serve  # noqa: F401 - a fixture
 from tests.cli.bad_day_helpers import BadDay
 from tests.cli.bad_transfer_helpers import BadTransfer
 from tests.cli.bad_week_helpers import BadWeek
+from tests.cli.repair_chain_helpers import RepairChain
 from tests.cli.repairs_helpers import site  # noqa: F401 - a fixture
 
 #: In the last two, the only message of a page that has options expires between two runs of a restore.
@@ -44,3 +45,11 @@ async def test_after_each_repair_a_message_is_present_finished_superseded_or_rep
 @pytest.mark.parametrize("seed", range(4))
 async def test_after_two_undos_no_value_runs_after_its_successor(site, monkeypatch, seed) -> None:
     await BadWeek(site, monkeypatch, seed).check_two_undos()
+
+
+@pytest.mark.parametrize(
+    "seed",
+    [*range(6), *(pytest.param(seed, marks=[pytest.mark.long, pytest.mark.extended]) for seed in range(6, 200))],
+)
+async def test_a_chain_of_repairs_reports_each_missing_message_and_takes_no_foreign_id(site, monkeypatch, seed) -> None:
+    await RepairChain(site, monkeypatch, seed).check()

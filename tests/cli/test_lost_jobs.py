@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 import itertools
+import shlex
 from types import SimpleNamespace
 
 import msgspec
@@ -15,6 +16,7 @@ from raftq.api import queue_copy
 from raftq.api.archive import restores
 from raftq.api.http.request_schemas import Schema
 from raftq.cli.backups import identified_pages
+from raftq.node.exit_codes import Exit, Fatal
 from raftq.queues import message_format, versions
 from raftq.replication.commands import SetVersion
 from tests.api.archive.conftest import cluster  # noqa: F401 - a fixture
@@ -30,7 +32,14 @@ class RestoreRequestWithoutRepair(msgspec.Struct, forbid_unknown_fields=True):
     stage: str | None = None
     source_cluster: str = ""
     source_folders: list[str] = []
-    sends_repair = False  # not a field
+    # These are not fields.
+    sends_repair = False
+    created = None
+    find = ()
+
+
+class RestoreRequestWithoutLookup(RestoreRequestWithoutRepair):
+    sends_repair: bool = False
 
 
 @pytest.fixture(params=["upgraded", "partly upgraded", "0.11.0", "0.10.0"])
@@ -66,6 +75,7 @@ async def repair_into_other(site, tool):
     await site.cause_need_for(tool)
     ended = await site.repair(tool, "--as" if tool == "restore" else "--to", "other")
     assert ended.code == 0, ended
+    return ended
 
 
 @pytest.mark.usefixtures("nodes")
@@ -180,14 +190,105 @@ async def test_a_copy_holds_its_id_until_the_window_of_its_original_ends(site, t
 
 @pytest.mark.parametrize("tool", ["undo of a deletion", "restore"])
 @pytest.mark.parametrize("exists", [False, True])
-async def test_a_copy_takes_no_plain_id_in_an_existing_queue_of_another_name(site, tool, exists):
+async def test_a_copy_takes_no_id_in_an_existing_queue_of_another_name(site, tool, exists):
     if exists:
         await site.client.define_queue("other", {})
     await send(site, 1, dedup_id="order-1")
     await send(site, 2, dedup_id="report", dedup_until="done")
     await repair_into_other(site, tool)
     assert await send(site, 3, "other", dedup_id="order-1") == exists
-    assert not await send(site, 4, "other", dedup_id="report", dedup_until="done")
+    assert await send(site, 4, "other", dedup_id="report", dedup_until="done") == exists
+
+
+@pytest.mark.parametrize("tool", ["undo of a deletion", "restore"])
+@pytest.mark.parametrize("exists", [False, True])
+async def test_a_repair_into_an_existing_queue_counts_the_dropped_ids_and_warns_of_replace_keys(site, tool, exists):
+    if exists:
+        await site.client.define_queue("other", {})
+    await send(site, 1, replace_key="price")
+    await send(site, 2, dedup_id="report", dedup_until="done")
+    printed = str(await repair_into_other(site, tool))
+    assert printed.count("a producer of other that uses the same key") == exists
+    assert (f"{queue_copy.LEFT_OUT['dedup_id']}: 1" in printed) == exists
+    assert [copy.replace_key for copy in site.copy("other").messages] == ["price", None]
+
+
+@pytest.mark.parametrize("meanwhile", ["nothing", "recreated", "older nodes"])
+async def test_a_resumed_restore_keeps_ids_only_in_the_queue_that_it_has_created(site, monkeypatch, meanwhile):
+    await send(site, 1, dedup_id="order-1")
+    await send(site, 2, dedup_id="report", dedup_until="done")
+    site.back_up()
+
+    async def interrupt(*_):
+        raise Fatal(Exit.REFUSED, "interrupted")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(identified_pages.IdentifiedPages, "send", interrupt)
+        assert (await site.repair("restore", "--as", "other")).code == Exit.REFUSED
+    if meanwhile == "recreated":
+        await site.client.delete_queue("other")
+        site.cluster.expire()
+        await site.client.define_queue("other", {})
+    elif meanwhile == "older nodes":
+        monkeypatch.setattr(restores, "RESTORE", Schema(RestoreRequestWithoutLookup))
+
+    await restore(site, "--as", "other")
+    expected = ["order-1", "report"] if meanwhile == "nothing" else [None, None]
+    assert [copy.dedup_id for copy in site.copy("other").messages] == expected
+
+
+async def test_an_undo_keeps_no_id_in_a_queue_that_a_producer_has_created_after_its_first_step(site):
+    await send(site, 1, dedup_id="report", dedup_until="done")
+    await site.cause_need_for("undo of a deletion")
+    assert (await site.cluster.client("POST", "/v1/queues/jobs/archive/undo", {"to": "other"})).status == 200
+    await send(site, 2, "other")
+    assert (await site.repair("undo of a deletion", "--to", "other")).code == 0
+    assert await send(site, 3, "other", dedup_id="report", dedup_until="done")
+
+
+async def lose_an_undone_job(site):
+    """Back up three jobs that have come from an undo. Delete the first, and return its id."""
+    for body in range(3):
+        await send(site, body)
+    await site.cause_need_for("undo of a purge")
+    await site.repair("undo of a purge")
+    site.back_up()
+    lost = (await site.client.peek("jobs")).messages[0].id
+    await site.client.delete_message("jobs", lost)
+    return lost
+
+
+async def test_a_restore_names_a_lost_copy_and_the_command_that_gets_it(site):
+    lost = await lose_an_undone_job(site)
+    _, missing, detail, skipped, *_ = (await site.repair("restore")).out.splitlines()
+    assert missing.startswith("Missing: 1 message (")
+    assert "doubles the 2 messages" in missing
+    assert detail.strip() == lost
+    assert skipped.startswith("skipped 2 messages that jobs still has")
+    assert bodies(site) == [1, 2]
+
+    await site.raftq(*shlex.split(missing.rpartition(": raftq ")[2]))
+    assert bodies(site) == [1, 2, 0, 1, 2]
+
+
+async def test_a_restore_says_if_older_nodes_cannot_look_for_the_copies(site, monkeypatch):
+    await lose_an_undone_job(site)
+    monkeypatch.setattr(restores, "RESTORE", Schema(RestoreRequestWithoutLookup))
+    output = (await site.repair("restore")).out
+    assert "Missing: 3 messages" in output
+    assert "unknown whether still there" in output
+    assert "still has" not in output
+
+
+async def test_a_restore_counts_copies_that_replace_each_other(site):
+    await site.client.define_queue("jobs", {"partitions": 4})
+    for body in range(4):
+        await send(site, body, f"jobs.{body}", replace_key="price")
+        site.replica.later(1)
+    await site.cause_need_for("restore")
+    await site.client.define_queue("jobs", {})
+    result = await restore(site)
+    assert (result["messages"], result["left_out"]["replaced"]["count"], bodies(site)) == (1, 3, [3])
 
 
 @pytest.mark.usefixtures("nodes")

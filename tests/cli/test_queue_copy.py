@@ -351,7 +351,8 @@ async def test_a_continued_restore_counts_only_the_messages_that_it_adds(
     result = (await scene.run("--add", "--json")).json
     assert (result["messages"], result["restored_before"]) == (3, 2)
     ended = await scene.run("--add")
-    assert ("with 0 messages" in ended.out, "skipped 5 messages that an earlier" in ended.out) == (True, True)
+    earlier = "skipped 5 messages that jobs still has" if may_read else "Missing: 5 messages (copied by an earlier"
+    assert ("with 0 messages" in ended.out, earlier in ended.out) == (True, True)
     assert len(scene.bodies()) == 5
 
 
@@ -422,7 +423,7 @@ async def test_a_restore_that_0_5_0_has_begun_gets_only_its_large_sqs_message_ad
         assert (await scene.run()).code == Exit.REFUSED
     page, number = f"restore-{verify_backup(Path(BACKUP)).digest}-1-0", scene.copy().info.number
     assert request_ids == [f"{page}-{number}", *[f"{page}-{index}-{number}" for index in range(3)]]
-    assert await scene.restore("--add") == {}
+    assert await scene.restore("--add") == {"unchecked": 2}
     assert [one.message.data for one in scene.copy().messages] == [stored[0], stored[2], large]
 
 
