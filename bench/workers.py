@@ -20,6 +20,7 @@ from raftq.bench.cluster import Cluster
 from raftq.bench.report import BenchmarkResult, Table, describe_rounds, print_progress, with_range
 from raftq.bench.system_stats import medians
 from raftq.bench.thresholds import at_least
+from raftq.client.encoding.kinds import KIND, MARK
 from raftq.common.free_ports import free_port
 
 TASKS: Final = "raftq, 5 threads, a task with three arguments"
@@ -204,7 +205,7 @@ def _message(name: str, queue: str, number: int) -> dict[str, object]:
     if name != TASKS:
         return {"body": number}
     arguments = {"number": number, "language": "en", "is_urgent": True}
-    return {"body": arguments, "attributes": {"kind": "job", "raftq_kind_for": queue}}
+    return {"body": arguments, "attributes": {KIND: "job", MARK: queue}}
 
 
 def _unfinished(nodes: Cluster, leader: cluster.Node, queue: str) -> int:

@@ -24,5 +24,6 @@ def test_the_lowest_round_decides_against_dramatiq_and_the_median_against_celery
     rates = {workers.CELERY: (100, 100, 100), workers.DRAMATIQ: (100, 400, 100)}
     rates |= {workers.CELERY_8: (200, 200, 200), workers.CELERY_ON_RAFTQ: (100, 180, 300)}
     rates |= dict.fromkeys(workers.RAFTQ, (200, 400, 500))
+    rates[workers.TASKS] = (100, 380, 500)
     results = {name: [workers.WorkerResult(rate, 0.1) for rate in rounds] for name, rounds in rates.items()}
-    assert [threshold.value for threshold in workers.build_result(results, 1000).thresholds] == [1.0, 4.0, 0.9]
+    assert [threshold.value for threshold in workers.build_result(results, 1000).thresholds] == [1.0, 4.0, 0.95, 0.9]

@@ -44,6 +44,9 @@ class Puppets:
         self._hellos: dict[str, Hello] = {}
         self.sent: list[tuple[str, Message]] = []
 
+    def dial_failures(self):
+        return {}
+
     def connect(self, hello: Hello) -> Refusal | None:
         """A node says `hello`: as in Peers, an earlier connection under its name is replaced."""
         refusal = self._admit(hello)
