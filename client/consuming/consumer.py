@@ -336,8 +336,6 @@ class _Prefetcher:
         #: The durations of the last two lease requests. A request that got fewer messages than it asked for counts as
         #: 0, since it may have waited for them. Only the shorter duration is used, so a single delay has no effect.
         self._request_seconds = 0.0, 0.0
-        #: The most messages that a lease request asks for. Late responses lower it.
-        self._request_size_max = MESSAGES_MAX
         #: True while a call of `_release_idle` is scheduled.
         self._idle_timer_set = False
         #: Buffer of prefetched messages. After the iteration has ended, it holds an end marker: None after a normal
@@ -560,7 +558,7 @@ class _Prefetcher:
             await asyncio.sleep(pause_seconds)
             pause_seconds = min(pause_seconds * 2, PAUSE_SECONDS_MAX)
 
-        self._request_size_max = 1
+        self._limit_request_size(1)
         return []
 
     def _adapt_request_size(self, count: int, seconds: float) -> None:
@@ -572,9 +570,19 @@ class _Prefetcher:
             return
         fitting_count = int(count * self._lease_seconds * TRANSFER_FRACTION / max(seconds, 0.001))
         if seconds > self._lease_seconds * LATE_FRACTION:
-            self._request_size_max = max(fitting_count, 1)
+            self._limit_request_size(max(fitting_count, 1))
         else:  # the time may have passed in a long poll, so it never lowers the limit
-            self._request_size_max = min(max(self._request_size_max, fitting_count), MESSAGES_MAX)
+            self._limit_request_size(max(self._request_size_max, fitting_count))
+
+    @property
+    def _request_size_max(self) -> int:
+        return self._client.leases.request_sizes.get(self._queue, MESSAGES_MAX)
+
+    def _limit_request_size(self, count: int) -> None:
+        if count < MESSAGES_MAX:
+            self._client.leases.request_sizes[self._queue] = count
+        else:
+            self._client.leases.request_sizes.pop(self._queue, None)
 
     async def _lease(self, request: _Request, *, wait_seconds: float) -> list[LeasedMessage]:
         return await self._client.lease(self._queue, wait_seconds=wait_seconds, **request.arguments)

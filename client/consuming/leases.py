@@ -106,6 +106,8 @@ class Leases:
         self.results = results
         self.coding = coding
         self._settlements = Settlements(settle)
+        #: Queue -> the most messages to ask for, after a late response. It outlives consumers, which a worker replaces.
+        self.request_sizes: dict[str, int] = {}
         self.take_acks = self._settlements.take_acks
         self._held: WeakSet[LeaseHolder] = WeakSet()
         #: The event loop of the deliveries, cached because `asyncio.get_running_loop` is slow.

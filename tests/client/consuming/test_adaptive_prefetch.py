@@ -114,3 +114,16 @@ def test_a_consumer_asks_for_fewer_messages_while_responses_are_late(message_sec
             assert queue.sizes[-1] == 20
 
     virtual_time.run(scenario())
+
+
+def test_the_next_consumer_of_a_client_remembers_that_responses_were_late() -> None:
+    async def scenario() -> None:
+        async with NarrowLink(4) as queue:
+            for _ in range(2):
+                queue.sizes.clear()
+                async with Consumer(queue, "jobs", prefetch=0) as consumer:
+                    for delivery in await asyncio.gather(*[anext(consumer) for _ in range(5)]):
+                        await delivery.ack()
+        assert max(queue.sizes) <= 3
+
+    virtual_time.run(scenario())
