@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import importlib
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
-from types import ModuleType
 
 import click
 from click.core import ParameterSource
 
 from raftq.cli.common.connection import resolve_credentials, resolve_urls
+from raftq.cli.workers.environ_fallbacks import environ_fallbacks
 from raftq.client.connection import environment
 from raftq.common.urls import DEFAULT_URL
 from raftq.node.exit_codes import Fatal
@@ -29,37 +28,19 @@ def cluster_defaults() -> Iterator[None]:
     except Fatal as error:  # matters only if the application names no cluster
         unreadable = error
 
-    with forced_namespace(namespace_flag()):
+    with forced_namespace(namespace_flag()), environ_fallbacks(_local_variables()):
         yield
 
     if os.environ.get("RAFTQ_URL"):
         return
     if unreadable is not None:
         raise unreadable
-    _export_local_cluster()
+    os.environ.update({name: value for name, value in _local_variables().items() if not os.environ.get(name)})
 
 
-def import_application(name: str) -> ModuleType:
-    """Import a module. If it fails for lack of the cluster's variables, import it again with those of ./data."""
-    try:
-        return importlib.import_module(name)
-    except Exception as error:
-        lacks_variable = any(variable in str(error).upper() for variable in ("RAFTQ_URL", "RAFTQ_CA"))
-        if not (lacks_variable and _export_local_cluster()):
-            raise
-    return importlib.import_module(name)
-
-
-def _export_local_cluster() -> bool:
-    """Return False if there is none, or if the application has named a cluster."""
-    urls = os.environ.get(environment.LOCAL_URL_VARIABLE)
-    if not urls or os.environ.get("RAFTQ_URL"):
-        return False
-
-    os.environ["RAFTQ_URL"] = urls
-    if (ca_file := os.environ.get(environment.LOCAL_CA_VARIABLE)) and not os.environ.get("RAFTQ_CA"):
-        os.environ["RAFTQ_CA"] = ca_file
-    return True
+def _local_variables() -> dict[str, str]:
+    sources = {"RAFTQ_URL": environment.LOCAL_URL_VARIABLE, "RAFTQ_CA": environment.LOCAL_CA_VARIABLE}
+    return {name: value for name, source in sources.items() if (value := os.environ.get(source))}
 
 
 def export_cluster_environment() -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib
 import logging
 import sys
 from collections.abc import Iterable
@@ -9,7 +10,7 @@ from pathlib import Path
 from traceback import walk_tb
 from types import ModuleType
 
-from raftq.cli.workers.cluster_environment import forced_namespace, import_application, namespace_flag
+from raftq.cli.workers.cluster_environment import forced_namespace, namespace_flag
 from raftq.cli.workers.log_setup import LogFlags, adjust_logging
 from raftq.client.client import AsyncClient
 from raftq.client.encoding.tracebacks import frames_of
@@ -30,7 +31,7 @@ def load_worker(name: str) -> Worker:
 
     sys.path.insert(0, str(Path.cwd()))
     try:
-        module = import_application(module_name)
+        module = importlib.import_module(module_name)
         variables = [attribute] if attribute else _worker_variables(module)
         loaded = getattr(module, variables[0], None)
     except Exception as error:

@@ -7,7 +7,7 @@ from unittest import mock
 import pytest
 
 from raftq import AsyncClient, Worker
-from raftq.cli.workers.cluster_environment import cluster_defaults, import_application
+from raftq.cli.workers.cluster_environment import cluster_defaults
 from raftq.cli.workers.worker import worker
 from raftq.client.connection import environment
 from raftq.node.exit_codes import Fatal
@@ -70,9 +70,9 @@ def test_the_namespace_flag_wins_during_and_after_the_import():
     assert AsyncClient().namespace == "shop"
 
 
-def test_an_application_that_requires_the_variables_gets_those_of_this_folder(local_ca, monkeypatch, tmp_path):
-    Path("needs_url.py").write_text("import os\nfound = os.environ['RAFTQ_URL'], os.environ['RAFTQ_CA']")
-    monkeypatch.syspath_prepend(tmp_path)
+def test_an_application_that_reads_the_variables_gets_those_of_this_folder(local_ca):
     with cluster_defaults():
-        assert import_application("needs_url").found == (LOCAL, local_ca)
-    assert environment.access(OTHER).ca_file is None
+        assert (os.environ["RAFTQ_URL"], os.getenv("RAFTQ_CA", "other")) == (LOCAL, local_ca)
+        assert "RAFTQ_URL" not in os.environ  # so `load_dotenv()` would set it
+        os.environ.pop("RAFTQ_CA", None)
+    assert (dict(os.environ)["RAFTQ_CA"], environment.access(OTHER).ca_file) == (local_ca, None)
