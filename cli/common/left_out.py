@@ -18,7 +18,7 @@ _MISSING: Final = {
     "part": "part of a batch, or of a chain whose failure message was sent",
     "before_since": "from before --since, but after the recovery or restore of the backup's cluster",
     "wait": "archived while waiting for a signal, without the timeout",
-    "gone": "copied by an earlier restore, undo or replay, and gone since: it is unknown whether finished or lost",
+    "gone": "copied by an earlier restore, undo or replay, and gone since: unknown whether finished, replaced or lost",
     "unchecked": "copied by an earlier restore, undo or replay: it is unknown whether still there, finished or lost",
     "duplicate": "the queue has got a message with the same dedup id",
     "replaced": "superseded by a newer message with the same replace key",

@@ -102,3 +102,29 @@ def test_a_filter_chooses_its_exact_handler_and_a_deleted_queue_stops_no_other(p
     confirm(page, "Delete", "delete")
     see(page, "1 of 2 jobs were deleted.")
     assert bodies(client, "cased-b") == ["Cased"]
+
+
+def test_the_panel_spares_a_job_that_got_its_signal(page, url, client):
+    first, *_ = await_payments(client, "panelled")
+    open_jobs(page, url, state="waiting", job=f"panelled {first}")
+    page.get_by_label(f"Message {first}").get_by_role("button", name="Delete").click()
+    client.signal("panelled", "payment-0")
+    confirm(page, "Delete", "panelled")
+    see(page, "the message is no longer in that state")
+    assert len(bodies(client, "panelled")) == 3
+
+
+def test_unchanged_messages_of_every_kind_are_deleted_from_the_list_of_all_states(page, url, client):
+    ids = [each.id for each in client.enqueue("mixed", [NewMessage(body=n) for n in range(5)]).messages]
+    leased = iter(client.lease("mixed", max=4))
+    for seconds in 0, 9000:
+        client.nack("mixed", [next(leased).receipt], delay_seconds=seconds, reason="Timeout")
+        client.release("mixed", [next(leased).receipt], delay_seconds=seconds)
+
+    page.goto(f"{url}/#/queues/mixed/messages?state=any")
+    for message_id in ids:
+        page.get_by_label(f"Select {message_id}").check()
+    press(page, "Delete 5 selected")
+    confirm(page, "Delete", "mixed")
+    see(page, "5 messages were deleted.")
+    assert bodies(client, "mixed") == []

@@ -82,9 +82,12 @@ const conditionOf = (message) => [message.id, kindOf(message).one, isFailed(mess
 const readMessages = async (queue, ids) => {
   const unlessGone = (error) => (error.status === 404 && error.fields.type ? null : Promise.reject(error));
   const messages = [];
-  for (const chunk of toChunks(ids)) messages.push(...(await Promise.all(chunk.map((id) => readMessage(queue, id).catch(unlessGone)))));
+  for (const id of ids) messages.push(await readMessage(queue, id).catch(unlessGone));
   return messages.filter(Boolean);
 };
+
+/** Return whether the message still exists, but is no longer as it was shown. */
+export const hasChanged = async (queue, shown) => (await readMessages(queue, [shown.id])).some((current) => conditionOf(current) !== conditionOf(shown));
 
 const kindCounts = (label, messages) => {
   const counts = Object.values(KINDS).map((kind) => [kind, messages.filter((message) => kindOf(message) === kind).length]);

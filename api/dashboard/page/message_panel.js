@@ -3,8 +3,8 @@
 import { notice, requestDialog } from "./dialog.js";
 import { h } from "./dom.js";
 import { endLease } from "./end_leases.js";
-import { path } from "./http.js";
-import { cancelMessageButton } from "./message_actions.js";
+import { path, request } from "./http.js";
+import { cancelMessageButton, hasChanged } from "./message_actions.js";
 import { messageContent } from "./message_content.js";
 import { editMessage, mayEdit } from "./message_edit.js";
 import { messageHistory } from "./message_history.js";
@@ -19,8 +19,12 @@ export const messagePanel = (queue, message, controls) => {
   const { changed } = controls;
   const actionButton = (action, text) => {
     const buildRequest = () => ({ method: "POST", path: path`v1/queues/${queue}/messages/${action}`, body: { ids: [message.id] } });
+    const send = async (item) => {
+      const isSpared = action === "delete" && (await hasChanged(queue, message));
+      return isSpared ? { results: [{ status: "no longer in that state" }] } : request(item.method, item.path, item.body);
+    };
     const onClick = async () => {
-      const response = await requestDialog({ title: `${text}: ${message.id}?`, button: text, name: action === "delete" ? queue : null, buildRequest });
+      const response = await requestDialog({ title: `${text}: ${message.id}?`, button: text, name: action === "delete" ? queue : null, buildRequest, send });
       if (!response) return;
       const [{ status }] = response.results;
       if (status !== "done") notice(`Nothing was changed: the message is ${status}.`);
