@@ -67,7 +67,7 @@ def modules_of(examples: list[Example]) -> dict[str, str]:
     program = None
     for block, line in examples:
         name = module_name(block.text) or MODULES.get(block.name)
-        if name is None and is_continuation(block.text):
+        if name is None and is_continuation(block.text) and block.name not in PREAMBLES:
             name = program
         if name is None or (name in modules and not is_continuation(block.text)):
             name = program = f"line_{line}"

@@ -16,7 +16,7 @@ def worker_with(client, fails, is_bulk=False, seconds=60):
     worker = Worker(client, retries=1, dead_letter_queue="dead", circuit_breaker_seconds=seconds)
 
     async def one(number: int) -> None:
-        await asyncio.sleep(0.05)
+        await asyncio.sleep(0.05 + number * 1e-6)  # timers with equal deadlines run in no defined order
         if fails(number):
             raise ConnectionError
 
