@@ -7,11 +7,9 @@ gets the status of its own receipt. A lease request can take over the acks that 
 from __future__ import annotations
 
 import asyncio
-from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from itertools import cycle
 from typing import Any, Literal
 
 import msgspec
@@ -22,11 +20,6 @@ from raftq.client.models import Settled
 from raftq.requests import REQUEST_PROGRESS_BYTES_MAX
 
 RECEIPTS_MAX = 1000
-#: A fast worker sends this many lingering acks at once. It starts no job while twice as many are unconfirmed
-#: (`SETTLING_MAX`), so it can work on one half while the other half is in flight.
-LINGERING_MAX = 50
-#: A worker is fast if it has acked this many jobs within the last second.
-FAST_ACKS = 1000
 #: Maximum total size of the job results in one ack request.
 RESULTS_BYTES_MAX = 4 * 1024 * 1024
 _NO_RESULT = msgspec.msgpack.encode(None)
@@ -49,8 +42,6 @@ class Action(msgspec.Struct, frozen=True):
     options: tuple[tuple[str, Any], ...] = ()
     #: How long the first call waits for further calls to share its request.
     linger_seconds: float = 0.0
-    #: Actions that differ only in this have their requests in flight at the same time.
-    lane: int = 0
 
 
 class _Call(PendingCall):
@@ -95,9 +86,6 @@ class CarriedAcks:
 class Settlements:
     def __init__(self, settle: Settle) -> None:
         self._coalescers: Coalescers[Action, _Call] = Coalescers(lambda action: _ActionCoalescer(settle, action))
-        self._lanes = cycle((1, 2))
-        #: When the latest acks began to linger.
-        self._ack_times: deque[float] = deque(maxlen=FAST_ACKS)
 
     def settle(self, action: Action, receipt: str, result: bytes = b"") -> asyncio.Future[str]:
         """Add a receipt to the next request for this action.
@@ -108,20 +96,7 @@ class Settlements:
         coalescer = self._coalescers[action]
         future: asyncio.Future[str] = coalescer.loop.create_future()
         coalescer.waiting.append(_Call(future, receipt, result))
-
-        if action.linger_seconds:
-            self._ack_times.append(coalescer.loop.time())
-            if len(coalescer.waiting) == LINGERING_MAX and self._is_fast():
-                coalescer.loop.call_soon(self._end_lingering, action, coalescer)  # this iteration may add more calls
         return future
-
-    def _is_fast(self) -> bool:
-        return len(self._ack_times) == FAST_ACKS and self._ack_times[-1] - self._ack_times[0] < 1
-
-    def _end_lingering(self, action: Action, coalescer: Coalescer[_Call]) -> None:
-        """Send the waiting acks now, and not as background work."""
-        self._add_calls(Action(action.queue, action.verb, lane=next(self._lanes)), list(coalescer.waiting))
-        coalescer.waiting.clear()
 
     def take_acks(self, queue: str) -> CarriedAcks | None:
         """Remove the waiting acks of the queue, for a lease request. Acks that share a request with a result stay."""

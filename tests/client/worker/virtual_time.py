@@ -47,9 +47,9 @@ class _VirtualLoop(asyncio.SelectorEventLoop):
         callback(*args)
 
 
-def run(test: Coroutine[Any, Any, Any]) -> Any:
+def run(test: Coroutine[Any, Any, None]) -> None:
     with asyncio.Runner(loop_factory=_VirtualLoop, debug=False) as runner:
-        return runner.run(test)
+        runner.run(test)
 
 
 def now() -> float:
