@@ -176,7 +176,7 @@ export const runBulkAction = async (queue, action, { messages: listed, cursor, b
   if (!results.length) return false;
   const changed = results.filter((item) => item.status === "done").length;
   const all = pluralize(targets.length, "message was", "messages were");
-  const explanation = results.some((item) => item.status === "skipped") ? " Some have changed, run again or left the queue meanwhile." : "";
+  const explanation = results.some((item) => item.status === "skipped") ? " Some have run again, changed or left the queue meanwhile." : "";
   notice(`${changed === targets.length ? "" : `${count(changed)} of `}${all} ${done}.${explanation}`);
   return true;
 };
