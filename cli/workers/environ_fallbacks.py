@@ -9,30 +9,29 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any
 
 
 @contextmanager
 def environ_fallbacks(fallbacks: Mapping[str, str]) -> Iterator[None]:
     """In this block, `os.environ[name]` and `os.getenv(name)` return the fallbacks, until RAFTQ_URL is set."""
     environ = os.environ
-    original: Any = type(environ)
+    original = type(environ)
 
-    class WithFallbacks(original):  # type: ignore[misc]
-        def __contains__(self, name: str) -> bool:
-            return name in iter(self) if name in fallbacks else bool(super().__contains__(name))
+    class WithFallbacks(os._Environ[str]):
+        def __contains__(self, name: object) -> bool:
+            return name in list(self) if name in fallbacks else super().__contains__(name)
 
         def _falls_back(self, name: str) -> bool:
             return name in fallbacks and name not in self and "RAFTQ_URL" not in self
 
-        def __getitem__(self, name: str) -> Any:
+        def __getitem__(self, name: str) -> str:
             return fallbacks[name] if self._falls_back(name) else super().__getitem__(name)
 
         def __delitem__(self, name: str) -> None:
             if not self._falls_back(name):
                 super().__delitem__(name)
 
-        def setdefault(self, name: str, value: str) -> Any:
+        def setdefault(self, name: str, value: str) -> str:
             if name not in self:
                 self[name] = value
             return self[name]
