@@ -311,7 +311,7 @@ STARTERS: Final[dict[str, Callable[[Path, Sequence[str]], AbstractContextManager
 
 
 def _processes(programs: Sequence[subprocess.Popen[bytes]]) -> list[list[int]]:
-    """Return, for each of these programs, its process id and those of all its children."""
+    """Return the process ids of each program, including its children."""
     sessions: dict[int, list[int]] = {program.pid: [] for program in programs}
     for path in Path("/proc").glob("[0-9]*"):
         pid = int(path.name)

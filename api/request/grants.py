@@ -15,7 +15,7 @@ from raftq.replication.replica import NotLeader
 ALL = "*"
 EXPIRED = "This token has expired: use another."
 
-#: What an operation requires: one scope, or any of several scopes.
+#: The required scope of an operation, or several scopes of which one is enough.
 Required = Scope | Literal["consume or cancel", "admin or cancel", "admin or produce", "admin, consume or cancel"]
 #: The scopes that satisfy a requirement, where these are more than the required scope itself. None stands for "any
 #: scope", which lets a token read definitions and counts. `cancel` and `backup` do not permit that.

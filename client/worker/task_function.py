@@ -42,7 +42,7 @@ _FOREIGN_METHODS = {
 
 
 class CallOptions(TypedDict, total=False):
-    """The options of `TaskCaller.using`: those of `Queue.enqueue`, and `when`, `queue` and `outbox`."""
+    """The options of `TaskCaller.using`: all options of `Queue.enqueue`, plus `when`, `queue` and `outbox`."""
 
     queue: str | None
     priority: int | None
@@ -79,7 +79,7 @@ class TaskCaller(Generic[P, R_co]):
         return self._task._definition.queue_of(self._options)
 
     def using(self, **options: Unpack[CallOptions]) -> TaskCaller[P, R_co]:
-        """Return the task with options for its messages, which override those of the decorator. None removes one.
+        """Return the task with message options that override the decorator's defaults. None removes an option.
 
         Args:
             **options: The options of `Queue.enqueue`, `when` for a follow-up message, and one of the task's queues as

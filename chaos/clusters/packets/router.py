@@ -34,7 +34,7 @@ _TARGET: Final = 16
 
 
 class Link(msgspec.Struct, frozen=True):
-    """What happens to the packets from one host to another."""
+    """The network conditions from one host to another."""
 
     delay_seconds: float = 0.0
     #: Share of lost packets.

@@ -1,1 +1,1 @@
-"""What surrounds each call of a handler, in the worker and in a child process alike."""
+"""The context around each call of a handler, in the worker and in a child process alike."""

@@ -1,1 +1,1 @@
-"""What the decorators of a `Worker` have registered: queues with their handlers, and schedules."""
+"""The registry of a `Worker`: queues with their handlers, and schedules."""

@@ -1,4 +1,4 @@
-"""What a `Worker` hands to its run loop: the queues with their handlers, and the limits."""
+"""The input of a worker's run loop: the queues with their handlers, and the limits."""
 
 from __future__ import annotations
 

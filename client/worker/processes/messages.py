@@ -70,7 +70,7 @@ class ForwardedLogRecord(NamedTuple):
 
 
 class Verdict(NamedTuple):
-    """What the handler's retry policy says of an exception, in the process that has raised it.
+    """The retry policy's decision on an exception, in the process that has raised it.
 
     The worker gets only a copy of the exception, which may lack the class, the cause or some attributes.
     """
