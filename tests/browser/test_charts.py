@@ -151,6 +151,64 @@ def test_a_queue_marks_its_pauses(page: Any, url: str, client: Client) -> None:
     plot(page, "Waiting").locator(".mark", has_text="paused by").wait_for(state="attached")
 
 
+def test_a_mark_just_after_the_first_figure_is_shown(page, url, client):
+    client.enqueue("marked", [NewMessage(body=1)])
+    # The chart merges the figures of 20 seconds, and these begin with such an interval.
+    now = int(time.time()) // 20 * 20
+    page.clock.set_fixed_time(now)
+    history = {
+        **{name: [5] * 601 for name in ("ready", "leased", "delayed", "enqueued", "acked", "failed")},
+        "until_ms": now * 1000,
+        "step_seconds": 5,
+        "marks": [{"at_ms": (now - 2999) * 1000, "kind": "restart", "node": "n2"}],
+    }
+    page.route("**/v1/history?*", lambda route: route.fulfill(json=history))
+
+    page.goto(url)
+
+    plot(page).locator(".mark", has_text="n2 restarted").wait_for(state="attached")
+
+
+def test_a_history_that_the_network_lost_is_requested_again_within_seconds(page, url, client):
+    client.enqueue("cut-off", [NewMessage(body=1)])
+    page.clock.install()
+    open_queue(page, url, "cut-off")
+    plot(page, "Waiting").locator("path.line.line-ready").wait_for(state="attached")
+
+    now = time.time()
+    page.clock.set_fixed_time(now)
+    page.route("**/cut-off/history?*", lambda route: route.abort())
+    with page.expect_event("requestfailed", lambda request: "/history?" in request.url):
+        client.pause("cut-off")
+    page.get_by_role("button", name="Resume").first.wait_for()
+    page.unroute("**/cut-off/history?*")
+
+    with page.expect_response("**/cut-off/history?*") as repeated:
+        page.clock.set_fixed_time(now + 10)
+    assert repeated.value.ok
+
+
+def test_a_late_history_does_not_replace_a_newer_one(page, url, client):
+    client.enqueue("overtaken", [NewMessage(body=1)])
+    held = []
+    page.route("**/overtaken/history?*", lambda route: held.append((route, route.fetch())), times=1)
+    open_queue(page, url, "overtaken")
+    plot(page, "Waiting").locator("path.line.line-ready").wait_for(state="attached")
+    while not held:
+        page.wait_for_timeout(20)
+
+    client.pause("overtaken")
+    mark = plot(page, "Waiting").locator(".mark", has_text="paused by")
+    mark.wait_for(state="attached")
+
+    [(route, response)] = held
+    with page.expect_request_finished(lambda request: request == route.request):
+        route.fulfill(response=response)
+    page.evaluate("fetch('healthz').then(() => new Promise(requestAnimationFrame))")
+
+    assert mark.count() == 1
+
+
 def test_a_spike_does_not_flatten_the_rest_of_the_hour(page: Any, url: str) -> None:
     told(page, lambda ago: 90_000 if 600 < ago <= 640 else 5)
     page.goto(url)

@@ -16,6 +16,8 @@ const RETENTION_MS = 10 * MINUTE;
 /** Rates are averaged over this time. */
 const RATE_WINDOW_MS = 5 * SECOND;
 const POLL_MS = MINUTE;
+/** Replaces POLL_MS after a failed request, and while the live points cannot continue the history. */
+const QUICK_POLL_MS = 5 * SECOND;
 const POINTS_MAX = 200;
 const STEPS = [1, 2, 5, 10, 20, 30, 60, 120, 300, 600].map((count) => count * SECOND);
 
@@ -65,13 +67,16 @@ const toPoints = (history) => {
   }));
 };
 
-/** Reduce the points to about POINTS_MAX. A merged point has the average rates and the last message counts. */
+/**
+ * Reduce the points to about POINTS_MAX. A merged point has the average rates, and the last time and message counts.
+ * The first point stays apart, because the chart shows no mark before it.
+ */
 const downsample = (points) => {
   const step = STEPS.find((item) => (points.at(-1).at - points[0].at) / item <= POINTS_MAX) ?? STEPS.at(-1);
-  const buckets = [];
-  for (const point of points) {
+  const buckets = [{ points: [points[0]] }];
+  for (const point of points.slice(1)) {
     const group = Math.floor(point.at / step);
-    if (buckets.at(-1)?.group === group) buckets.at(-1).points.push(point);
+    if (buckets.at(-1).group === group) buckets.at(-1).points.push(point);
     else buckets.push({ group, points: [point] });
   }
   return buckets.map(({ points: bucket }) => {
@@ -129,6 +134,10 @@ const charts = (recent, url, { read = readHistory, coversSameQueues = () => true
   let marks = [];
   let sameQueues = true;
   let loadedAt = -Infinity;
+  // Loads are numbered, because they can end in any order.
+  let startedLoads = 0;
+  let shownLoad = 0;
+  let failedLoad = 0;
   let loadedState = "";
   let drawnAt = 0;
   const point = (time) => {
@@ -159,9 +168,15 @@ const charts = (recent, url, { read = readHistory, coversSameQueues = () => true
     loadedState = `${live.leader} ${isPaused()}`;
     const historyUrl = url();
     if (!historyUrl) return;
+
+    const number = ++startedLoads;
     try {
       const [hour, day] = await Promise.all([read(historyUrl, "1h"), RANGES[range] > HOUR && read(historyUrl, "24h")]);
-      sameQueues = await coversSameQueues();
+      const isSame = await coversSameQueues();
+      if (number < shownLoad) return;
+
+      shownLoad = number;
+      sameQueues = isSame;
       onLoad(sameQueues);
       const last = toPoints(hour);
       const points = day ? [...toPoints(day).filter((item) => item.at < last[0].at), ...last] : last;
@@ -170,8 +185,10 @@ const charts = (recent, url, { read = readHistory, coversSameQueues = () => true
       const clockOffset = age - Math.min(Math.max(age, 0), (hour.step_seconds + 2) * SECOND);
       rows = points.map((item) => ({ ...item, at: item.at + clockOffset }));
       marks = (day || hour).marks.map((mark) => ({ at: mark.at_ms + clockOffset, text: MARK_LABELS[mark.kind]?.(mark) ?? mark.kind, kind: mark.kind }));
-    } catch {
+    } catch (error) {
       // Without the node's history, the points sampled in the browser are still drawn.
+      const isTemporary = error.status === 0 || error.status >= 500;
+      if (isTemporary) failedLoad = Math.max(failedLoad, number);
     }
     draw();
   };
@@ -190,7 +207,8 @@ const charts = (recent, url, { read = readHistory, coversSameQueues = () => true
     update() {
       if (!live.complete) return;
       const hasChanged = live.leader !== null && `${live.leader} ${isPaused()}` !== loadedState;
-      if (hasChanged || Date.now() - loadedAt >= (sameQueues ? POLL_MS : RATE_WINDOW_MS)) load();
+      const reloadsSoon = !sameQueues || failedLoad === startedLoads;
+      if (hasChanged || Date.now() - loadedAt >= (reloadsSoon ? QUICK_POLL_MS : POLL_MS)) load();
       if (Date.now() - drawnAt < SECOND) return;
       drawnAt = Date.now();
       draw();
