@@ -81,6 +81,12 @@ def test_the_readme_the_tutorial_and_the_example_applications_work(tmp_path: Pat
     assert re.search("13 passed|12 passed, 1 skipped", printed), printed  # one needs PostgreSQL
 
 
+def test_the_programs_of_the_django_page_work(tmp_path: Path) -> None:
+    extract(tmp_path, *PATHS, "tests")
+    printed = run_tests(tmp_path, "-m", "", "-k", "not each_option", "tests/django/test_documented.py")
+    assert "2 passed" in printed
+
+
 def test_a_late_payment_is_refunded(load: Load, raftq_recorder: Recorder, tmp_path: Path, monkeypatch, capsys) -> None:
     monkeypatch.chdir(tmp_path)
     with closing(sqlite3.connect("shop.db")) as db:
