@@ -56,11 +56,12 @@ def urls() -> str:
 
 def access(own_urls: str | Sequence[str] | None = None) -> Access:
     """`own_urls` are the URLs that the program has named, if any. Raises ValueError."""
-    return Access(
-        forced_namespace or variable("RAFTQ_NAMESPACE"),
-        variable("RAFTQ_TOKEN"),
-        _ca_file(own_urls),
-    )
+    return Access(default_namespace(), variable("RAFTQ_TOKEN"), _ca_file(own_urls))
+
+
+def default_namespace() -> str | None:
+    """Unlike `access`, this never reads RAFTQ_URL, so a later `.env` file can still choose the cluster."""
+    return forced_namespace or variable("RAFTQ_NAMESPACE")
 
 
 def _ca_file(own_urls: str | Sequence[str] | None) -> str | None:
@@ -99,7 +100,7 @@ def proxy_variable(url: str) -> str | None:
 
 def warn_of_ignored_namespace() -> None:
     """Call this for a client that was given URLs, but no namespace."""
-    if (namespace := access().namespace) not in (None, "default"):
+    if (namespace := default_namespace()) not in (None, "default"):
         _log.warning_once(
             f"a client with a URL ignores RAFTQ_NAMESPACE={namespace}, unlike a Worker with a URL: pass "
             f"namespace={namespace!r}, or leave out the URL and set RAFTQ_URL"

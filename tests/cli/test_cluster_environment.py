@@ -96,3 +96,10 @@ def test_an_empty_variable_counts_as_unset():
     os.environ["RAFTQ_URL"] = ""
     with cluster_defaults():
         assert os.environ["RAFTQ_URL"] == LOCAL
+
+
+def test_an_env_file_wins_after_a_client_of_a_third_cluster_is_created():
+    with cluster_defaults():
+        AsyncClient("http://127.0.0.1:2")
+        os.environ.setdefault("RAFTQ_URL", OTHER)
+    assert cluster() == (OTHER, None)

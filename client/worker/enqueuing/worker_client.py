@@ -193,7 +193,7 @@ class WorkerClient:
         """The namespace that the program has named for the worker, if any."""
         running = self._running
         client = self._urls() if running is None else running[0]
-        return client.namespace if isinstance(client, AsyncClient) else environment.access().namespace
+        return client.namespace if isinstance(client, AsyncClient) else environment.default_namespace()
 
     @property
     def _running(self) -> tuple[AsyncClient, WorkerLoop] | None:
