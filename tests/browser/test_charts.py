@@ -11,6 +11,7 @@ import pytest
 
 from raftq.client.models import NewMessage
 from raftq.client.sync import Client
+from raftq.node.local.polling import wait_until
 from tests.browser.steps import open_queue, press
 
 pytestmark = pytest.mark.browser
@@ -169,23 +170,45 @@ def test_a_mark_just_after_the_first_figure_is_shown(page, url, client):
     plot(page).locator(".mark", has_text="n2 restarted").wait_for(state="attached")
 
 
-def test_a_history_that_the_network_lost_is_requested_again_within_seconds(page, url, client):
-    client.enqueue("cut-off", [NewMessage(body=1)])
+def open_with_stopped_clock(page, url, client, queue):
+    """Open a new queue, whose history the page then never polls by itself. Return the page's time."""
+    client.enqueue(queue, [NewMessage(body=1)])
     page.clock.install()
-    open_queue(page, url, "cut-off")
+    with page.expect_response(f"**/{queue}/history?*"):
+        open_queue(page, url, queue)
     plot(page, "Waiting").locator("path.line.line-ready").wait_for(state="attached")
 
     now = time.time()
     page.clock.set_fixed_time(now)
-    page.route("**/cut-off/history?*", lambda route: route.abort())
-    with page.expect_event("requestfailed", lambda request: "/history?" in request.url):
-        client.pause("cut-off")
-    page.get_by_role("button", name="Resume").first.wait_for()
-    page.unroute("**/cut-off/history?*")
+    return now
 
-    with page.expect_response("**/cut-off/history?*") as repeated:
+
+def test_a_history_that_the_network_lost_is_requested_again_within_seconds(page, url, client):
+    now = open_with_stopped_clock(page, url, client, "cut-off")
+    day = "**/cut-off/history?range=24h"
+    page.route(day, lambda route: route.abort(), times=1)
+    with page.expect_event("requestfailed", lambda request: request.url.endswith("range=24h")):
+        press(page, "24 h")
+
+    with page.expect_response(day) as repeated:
         page.clock.set_fixed_time(now + 10)
     assert repeated.value.ok
+
+
+def test_a_pause_that_a_slow_node_had_not_reported_is_marked_within_seconds(page, url, client):
+    now = open_with_stopped_clock(page, url, client, "unreported")
+    history = "**/unreported/history?*"
+    marks = []
+    figures = page.request.get(f"{url}/v1/queues/unreported/history?range=1h").json()
+    figures["until_ms"] = int(now * 1000)
+    page.route(history, lambda route: route.fulfill(json=figures | {"marks": marks}))
+
+    with page.expect_response(history):
+        client.pause("unreported")
+    marks.append({"at_ms": int((now + 5) * 1000), "kind": "pause", "by": "ada"})
+    page.clock.set_fixed_time(now + 10)
+
+    plot(page, "Waiting").locator(".mark", has_text="paused by ada").wait_for(state="attached")
 
 
 def test_a_late_history_does_not_replace_a_newer_one(page, url, client):
@@ -194,8 +217,7 @@ def test_a_late_history_does_not_replace_a_newer_one(page, url, client):
     page.route("**/overtaken/history?*", lambda route: held.append((route, route.fetch())), times=1)
     open_queue(page, url, "overtaken")
     plot(page, "Waiting").locator("path.line.line-ready").wait_for(state="attached")
-    while not held:
-        page.wait_for_timeout(20)
+    wait_until(lambda: page.evaluate("true") and held, 60, "the first history")  # routes run only during a call
 
     client.pause("overtaken")
     mark = plot(page, "Waiting").locator(".mark", has_text="paused by")

@@ -16,7 +16,7 @@ const RETENTION_MS = 10 * MINUTE;
 /** Rates are averaged over this time. */
 const RATE_WINDOW_MS = 5 * SECOND;
 const POLL_MS = MINUTE;
-/** Replaces POLL_MS after a failed request, and while the live points cannot continue the history. */
+/** Replaces POLL_MS after a load that may have missed something, and while the live points cannot continue the history. */
 const QUICK_POLL_MS = 5 * SECOND;
 const POINTS_MAX = 200;
 const STEPS = [1, 2, 5, 10, 20, 30, 60, 120, 300, 600].map((count) => count * SECOND);
@@ -137,7 +137,7 @@ const charts = (recent, url, { read = readHistory, coversSameQueues = () => true
   // Loads are numbered, because they can end in any order.
   let startedLoads = 0;
   let shownLoad = 0;
-  let failedLoad = 0;
+  let doubtfulLoad = 0;
   let loadedState = "";
   let drawnAt = 0;
   const point = (time) => {
@@ -163,13 +163,17 @@ const charts = (recent, url, { read = readHistory, coversSameQueues = () => true
     if (first >= 0) for (const item of both) item.update(downsample(points.slice(first)), marks);
   };
 
+  const state = () => `${live.leader} ${isPaused()}`;
+
   const load = async () => {
     loadedAt = Date.now();
-    loadedState = `${live.leader} ${isPaused()}`;
+    const expectsMark = loadedState !== "" && loadedState !== state();
+    loadedState = state();
     const historyUrl = url();
     if (!historyUrl) return;
 
     const number = ++startedLoads;
+    if (expectsMark) doubtfulLoad = number; // a response lacks the marks of a slow node
     try {
       const [hour, day] = await Promise.all([read(historyUrl, "1h"), RANGES[range] > HOUR && read(historyUrl, "24h")]);
       const isSame = await coversSameQueues();
@@ -188,7 +192,7 @@ const charts = (recent, url, { read = readHistory, coversSameQueues = () => true
     } catch (error) {
       // Without the node's history, the points sampled in the browser are still drawn.
       const isTemporary = error.status === 0 || error.status >= 500;
-      if (isTemporary) failedLoad = Math.max(failedLoad, number);
+      if (isTemporary) doubtfulLoad = Math.max(doubtfulLoad, number);
     }
     draw();
   };
@@ -206,8 +210,8 @@ const charts = (recent, url, { read = readHistory, coversSameQueues = () => true
     load,
     update() {
       if (!live.complete) return;
-      const hasChanged = live.leader !== null && `${live.leader} ${isPaused()}` !== loadedState;
-      const reloadsSoon = !sameQueues || failedLoad === startedLoads;
+      const hasChanged = live.leader !== null && state() !== loadedState;
+      const reloadsSoon = !sameQueues || doubtfulLoad === startedLoads;
       if (hasChanged || Date.now() - loadedAt >= (reloadsSoon ? QUICK_POLL_MS : POLL_MS)) load();
       if (Date.now() - drawnAt < SECOND) return;
       drawnAt = Date.now();
