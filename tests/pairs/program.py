@@ -45,7 +45,8 @@ class Visit:
 def invoice_type() -> Any:
     import pydantic
 
-    return pydantic.create_model("Invoice", note=(str, pydantic.Field(alias="Note")), lines=(dict[int, Decimal], ...))
+    note = pydantic.Field(alias="Note")
+    return pydantic.create_model("Invoice", note=(str, note), lines=(dict[int, Decimal], ...), paid=(bool, False))
 
 
 class ServiceDown(Exception):
@@ -243,6 +244,7 @@ class Program:
                 group=delivery.group,
                 priority=delivery.priority,
                 signal=delivery.signal,
+                set_fields=sorted(getattr(body, "model_fields_set", ())),
             )
 
         def job(body, delivery: SyncDelivery) -> str:

@@ -41,6 +41,7 @@ def check_delivery(scenario: Scenario) -> None:
     for n, call in calls:
         _check_metadata(scenario, n, call)
         _check_checkpoint(scenario, call)
+        _check_unset_fields(scenario, call)
     follow_ups = {"follow-up": len(handled), "batch part": 1}.get(scenario.rows["option"], 0)
     expect("follow-up messages", scenario.calls("after"), [SECRET] * follow_ups)
     if scenario.rows["option"] == "error callback":
@@ -88,6 +89,14 @@ def _check_checkpoint(scenario: Scenario, call: dict[str, Any]) -> None:
     is_copy = rows["failure"] == "event hits dead letters" and "replay" in rows["event"]
     if rows["checkpoint"] != "none" and "kept_key" in call:
         expect("the checkpoint was kept", call["kept_key"], not is_copy)
+
+
+def _check_unset_fields(scenario: Scenario, call: dict[str, Any]) -> None:
+    """A task's unset field stays unset, unless the model has travelled as a result or as the sender's own JSON."""
+    rows = scenario.rows
+    is_argument = scenario.is_task and SEND[rows["send"]].knows_handler and rows["send"] != "chain result"
+    if is_argument and rows["body"] == "pydantic":
+        expect("set fields", call["set_fields"], ["lines", "note"])
 
 
 def _check_error_callbacks(scenario: Scenario) -> None:

@@ -5,6 +5,7 @@ Otherwise `model_dump(exclude_unset=True)` would turn a partial update into one 
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Mapping
 from typing import Any, Literal, get_origin
 
@@ -27,16 +28,32 @@ def without_unset(value: Any, plain: Any) -> Any:
         name: str = names.get(key) or key
         member = getattr(value, name, None)
         is_unset = name in fields and name not in value.model_fields_set
-        sparse = without_unset(member, item)
-        if not (is_unset and _is_restored(member, sparse, fields[name])):
-            kept[key] = sparse
+        if not (is_unset and _is_restored(member, item, fields[name])):
+            kept[key] = without_unset(member, item)
     return kept
 
 
-def _is_restored(value: Any, sparse: Any, field: Any) -> bool:
+def _is_restored(value: Any, plain: Any, field: Any) -> bool:
     """A tag chooses the member of a union, and a factory such as `date.today` would give the worker another value."""
     if get_origin(field.annotation) is Literal and len(field.annotation.__args__) == 1:
         return False
-    if field.default_factory is not None:
-        return isinstance(field.default_factory, type) and sparse in ([], {})
-    return bool(value == field.default)
+
+    sparse = without_unset(value, plain)
+    if (factory := field.default_factory) is not None:
+        if _returns_a_literal(factory):
+            return bool(value == factory())
+        is_class = isinstance(get_origin(factory) or factory, type)
+        return is_class and not sparse
+
+    # Equal models can differ in which of their fields are set.
+    return bool(value == field.default and sparse == without_unset(field.default, plain))
+
+
+def _returns_a_literal(factory: Any) -> bool:
+    """A function that reads no name, such as `lambda: ["user"]`, returns the same on every machine."""
+    if not inspect.isfunction(factory):
+        return False
+
+    code = factory.__code__
+    has_inner_code = any(map(inspect.iscode, code.co_consts))
+    return not (code.co_names or code.co_varnames or code.co_freevars or has_inner_code)

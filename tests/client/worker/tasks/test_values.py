@@ -357,3 +357,32 @@ def test_an_emptied_value_of_a_factory_travels_without_the_other_unset_fields():
     model = Notifying()
     model.ways.clear()
     assert update_of(Notifying).message(model).body["value"] == {"ways": []}
+
+
+@pytest.mark.parametrize("kind", [list[str], dict[str, int], set, str, int])
+def test_the_empty_value_of_a_class_stays_unset(kind):
+    model = pydantic.create_model("Model", item=(kind, pydantic.Field(default_factory=kind)))
+    assert update_of(model).message(model()).body["value"] == {}
+
+
+def test_a_field_that_is_set_within_a_default_model_travels():
+    class Outer(pydantic.BaseModel):
+        inner: Patch = Patch()
+
+    model = Outer()
+    assert update_of(Outer).message(model).body["value"] == {}
+
+    model.inner.email = None
+    assert update_of(Outer).message(model).body["value"] == {"inner": {"email": None}}
+
+
+def test_the_literal_of_a_lambda_stays_unset_like_a_default():
+    roles = ["user"]
+
+    class User(pydantic.BaseModel):
+        tags: list[str] = pydantic.Field(default_factory=lambda: [])  # noqa: PIE807 - as people write it
+        ways: list[str] = pydantic.Field(default_factory=lambda: ["mail"])
+        shared: list[str] = pydantic.Field(default_factory=lambda: roles)
+        copied: list[str] = pydantic.Field(default_factory=lambda roles=roles: [*roles])
+
+    assert update_of(User).message(User()).body["value"].keys() == {"shared", "copied"}
