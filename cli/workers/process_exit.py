@@ -101,4 +101,8 @@ def exit_now(code: int) -> NoReturn:
     """Flush the logs and exit at once, without Python's normal shutdown."""
     logging.shutdown()
     sys.stdout.flush()
+
+    for child in multiprocessing.active_children():
+        if child.daemon:  # such as those of a `Pool`, which a normal shutdown would end too
+            child.kill()
     os._exit(code)

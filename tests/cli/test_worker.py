@@ -221,6 +221,32 @@ async def convert(_body: int) -> None:
     assert (process.returncode, out) == (0, b"")
 
 
+async def test_the_process_pool_of_an_abandoned_thread_ends_with_the_worker(raftq: Raftq, node: Node) -> None:
+    (raftq.folder / "tasks.py").write_text("""
+import multiprocessing, time
+from raftq import Worker
+
+worker = Worker()
+
+def hang():
+    print("begun 0", flush=True)
+    time.sleep(100)
+    print("finished", flush=True)
+
+@worker.handler("jobs", timeout_seconds=1, backoff_seconds=900)
+def convert(_body: int) -> None:
+    with multiprocessing.get_context("fork").Pool(1) as pool:
+        pool.apply(hang)
+""")
+    async with client_of(node) as client:
+        await enqueue(client, "jobs", 1)
+        process = await raftq.start("worker", "tasks:worker")
+        await begun(process)
+        process.send_signal(signal.SIGTERM)
+        out, _ = await process.communicate()  # a child process would hold the pipe open
+    assert (process.returncode, out) == (0, b"")
+
+
 async def test_it_ends_although_tasks_of_a_handler_ignore_their_cancellation(
     raftq: Raftq, program: Path, node: Node
 ) -> None:
