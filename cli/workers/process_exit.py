@@ -13,6 +13,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from concurrent.futures import thread as thread_executors
 from contextlib import suppress
+from multiprocessing.process import BaseProcess
 from queue import Empty
 from typing import Any, NoReturn
 
@@ -54,11 +55,21 @@ def _end_interrupted_work() -> bool:
     while _awaited_threads() or _has_handler_threads() or any(not c.daemon for c in multiprocessing.active_children()):
         if time.monotonic() >= deadline:
             _log.warning("jobs were cancelled, so the threads and child processes that still run end with the worker")
-            for child in multiprocessing.active_children():
-                child.kill()
+            _kill(multiprocessing.active_children())
             return False
         time.sleep(_POLL_SECONDS)
     return True
+
+
+def _kill(children: list[BaseProcess]) -> None:
+    """First keep each `Pool` from replacing its processes, as its `terminate` does. That method itself can block."""
+    if pools := sys.modules.get("multiprocessing.pool"):
+        for thread in threading.enumerate():
+            if getattr(thread, "_target", None) == pools.Pool._handle_workers:
+                vars(thread)["_state"] = pools.TERMINATE
+
+    for child in children:
+        child.kill()
 
 
 def _shut_down_executors() -> None:
@@ -102,7 +113,6 @@ def exit_now(code: int) -> NoReturn:
     logging.shutdown()
     sys.stdout.flush()
 
-    for child in multiprocessing.active_children():
-        if child.daemon:  # such as those of a `Pool`, which a normal shutdown would end too
-            child.kill()
+    # A normal shutdown would end these too, such as the processes of a `Pool`.
+    _kill([child for child in multiprocessing.active_children() if child.daemon])
     os._exit(code)

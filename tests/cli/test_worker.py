@@ -7,6 +7,7 @@ import logging
 import os
 import signal
 import socket
+import subprocess
 import sys
 import textwrap
 from pathlib import Path
@@ -245,6 +246,20 @@ def convert(_body: int) -> None:
         process.send_signal(signal.SIGTERM)
         out, _ = await process.communicate()  # a child process would hold the pipe open
     assert (process.returncode, out) == (0, b"")
+
+
+def test_a_pool_does_not_replace_the_processes_that_the_worker_kills() -> None:
+    program = """
+import multiprocessing, os
+from raftq.cli.workers.process_exit import _kill
+
+pool = multiprocessing.get_context("fork").Pool(2)
+pool.apply(abs, [1])
+_kill(multiprocessing.active_children())
+pool._worker_handler.join(100)
+os._exit(pool._worker_handler.is_alive())
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)
 
 
 async def test_it_ends_although_tasks_of_a_handler_ignore_their_cancellation(
