@@ -315,7 +315,7 @@ def test_all_found_waits_for_the_search_that_the_page_shows(page: Any, url: str,
     open_queue(page, url, queue)
     see(page, "2 found")
     held: list[Any] = []
-    page.route(re.compile("text=needle|state=delayed"), held.append)
+    page.route(re.compile("text=needle|state=delayed"), held.append, times=1)  # the deletion searches again
     with page.expect_request(re.compile("text=needle|state=delayed")):
         if change == "text":
             page.get_by_label("Search messages").fill("needle")
