@@ -29,10 +29,10 @@ def own_namespace():
 
 
 @asynccontextmanager
-async def running(folder, size):
+async def running(folder, size, settings=None):
     """Yield a cluster in three zones, and a client."""
     before = own_namespace()
-    cluster = PacketCluster(folder, size, Layout("zones"))
+    cluster = PacketCluster(folder, size, Layout("zones"), settings=settings)
     try:
         await cluster.set_up()
         async with AsyncClient([cluster.url(node) for node in cluster.nodes], patience=PATIENT) as client:
@@ -69,7 +69,8 @@ async def test_clients_stay_cut_off_until_each_cut_is_undone_and_probes_pass(tmp
 
 
 async def test_why_reports_the_slow_commits_of_a_narrow_link(tmp_path):
-    async with running(tmp_path, 2) as (cluster, client):
+    # Only a leader measures commits, and the link's lost packets can depose it before it has enough samples.
+    async with running(tmp_path, 2, {"election-ms-min": "10000", "election-ms-max": "12000"}) as (cluster, client):
         await cluster.degrade([("n1", "n2"), ("n2", "n1")], LinkDegradation(bytes_per_second=60_000))
         enqueue = asyncio.create_task(client.queue("jobs").enqueue(os.urandom(1 << 20)))
         await until_why_says(cluster, b"slow-commits")
