@@ -32,6 +32,7 @@ RELEASES = {
     "0.10.0": "17fbdf51",
     "0.11.0": "bc48ed93",
     "0.12.0": "f9304399",
+    "0.13.0": "acbdaa10",
 }
 NEWEST = max(RELEASES, key=Version)
 TESTED = list(RELEASES) if os.environ.get("UPGRADE_TESTS") == "all" else ["0.3.0", NEWEST]
