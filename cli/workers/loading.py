@@ -36,7 +36,8 @@ def load_worker(name: str) -> Worker:
         loaded = getattr(module, variables[0], None)
     except Exception as error:
         where = _application_line(error, module_name)
-        raise Fatal(Exit.USAGE, f"cannot import {module_name}: {type(error).__name__}: {error}{where}") from error
+        line = f"cannot import {module_name}: {type(error).__name__}: {error}{where}"
+        raise Fatal(Exit.USAGE, ". ".join([line, *getattr(error, "__notes__", ())])) from error
 
     if len(variables) > 1:
         choices = " or ".join(f"{module_name}:{variable}" for variable in variables)

@@ -37,7 +37,8 @@ else:
         try:
             return globals().setdefault(name, _create_worker([*filter(None, aliases.split(","))]))
         except AttributeError as error:  # of the project's code. It would read as if this module had no worker
-            raise ImportError(f"AttributeError: {error}").with_traceback(error.__traceback__) from None
+            text = ". ".join([f"AttributeError: {error}", *getattr(error, "__notes__", ())])
+            raise ImportError(text).with_traceback(error.__traceback__) from None
 
 
 def _create_worker(aliases: list[str]) -> Worker:

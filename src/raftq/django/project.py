@@ -17,7 +17,7 @@ from django.conf import settings
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.db import router, transaction
-from django.utils.module_loading import autodiscover_modules, import_string
+from django.utils.module_loading import import_string
 
 from raftq import outbox
 from raftq.client.log import Log
@@ -26,6 +26,7 @@ from raftq.client.worker.enqueuing.worker_client import WorkerClient
 from raftq.client.worker.task_job import WITHOUT_OUTBOX
 from raftq.client.worker.worker import Worker
 from raftq.django.message_outbox import MessageOutbox
+from raftq.django.task_modules import import_task_modules
 from raftq.outbox.schema import DIALECTS
 from raftq.outbox.task_rows import Destination
 from raftq.outbox.worker_relay import attach
@@ -54,7 +55,7 @@ def load_worker() -> Worker:
         raise ImproperlyConfigured('RAFTQ_WORKER needs "raftq.django" in INSTALLED_APPS')
 
     worker = named_worker()
-    autodiscover_modules("tasks")
+    import_task_modules()
     checks.run_checks()  # they import the URLs, and so the tasks of the views. `manage.py` reports their results
     return worker
 
@@ -114,14 +115,24 @@ def before_run(worker: Worker) -> None:
 
 def raftq_backends() -> list[Any]:
     """Return the raftq backends of TASKS. The one that may relay messages comes first."""
-    if not getattr(settings, "TASKS", None):
+    tasks = getattr(settings, "TASKS", None)
+    aliases = [alias for alias in tasks if _is_raftq_backend(tasks[alias])] if isinstance(tasks, Mapping) else []
+    if not aliases:
         return []
 
-    from raftq.django.backend import RaftqBackend
     from raftq.django.tasks_api import task_backends
 
-    backends = [task_backends[alias] for alias in sorted(task_backends.settings, key=lambda alias: alias != "default")]
-    return [backend for backend in backends if isinstance(backend, RaftqBackend)]
+    return [task_backends[alias] for alias in sorted(aliases, key=lambda alias: alias != "default")]
+
+
+def _is_raftq_backend(entry: object) -> bool:
+    """Does not import raftq's backend, which refuses the versions of django-tasks that other backends may need."""
+    path = entry.get("BACKEND") if isinstance(entry, Mapping) else None
+    if not isinstance(path, str) or path.startswith(("django.tasks.", "django_tasks.")):
+        return False
+
+    bases = getattr(import_string(path), "__mro__", ())
+    return any(base.__module__ == "raftq.django.backend" for base in bases)
 
 
 def backend_relay_problem() -> str | None:

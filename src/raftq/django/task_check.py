@@ -7,14 +7,13 @@ from contextlib import suppress
 from importlib import import_module
 from types import ModuleType
 
-from django.apps import apps
-
 from raftq.cli.check.decorators import Layer, layers
 from raftq.cli.check.report import Problem
 from raftq.client.errors import one_line
 from raftq.client.worker.arguments.error_texts import safe_name
 from raftq.client.worker.delivery import Rejected
 from raftq.django.jobs import Job
+from raftq.django.task_modules import apps_with_tasks
 from raftq.django.tasks_api import Task
 
 
@@ -26,9 +25,9 @@ class TaskCheck:
 
     def task_names(self, queue: str, backend: str) -> list[str]:
         """Return the queue's tasks in the module `tasks` of each app, and in all other modules imported so far."""
-        for app in () if self._has_imported_apps else apps.get_app_configs():
+        for app in () if self._has_imported_apps else apps_with_tasks():
             with suppress(Exception):  # a worker imports the module only for a message, and `problem` checks that
-                import_module(f"{app.name}.tasks")
+                import_module(f"{app}.tasks")
         self._has_imported_apps = True
         modules = [module for module in [*sys.modules.values()] if type(module) is ModuleType]
         # `isinstance` would evaluate Django's lazy objects.
