@@ -81,8 +81,9 @@ def check(
     """
     try:
         with redirect_stdout(sys.stderr):  # what the program prints must not mix with the result
-            with cluster_defaults():
+            with cluster_defaults() as imported:
                 loaded = {name: load_worker(name) for name in workers}
+                imported.workers += loaded.values()
             for worker in loaded.values():
                 check_namespace(worker)
             with errors_as_fatal(_HINTS):

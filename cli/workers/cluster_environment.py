@@ -3,39 +3,107 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
 import click
 from click.core import ParameterSource
 
 from raftq.cli.common.connection import resolve_credentials, resolve_urls
+from raftq.cli.workers.env_file import url_in_env_file
 from raftq.cli.workers.environ_fallbacks import environ_fallbacks
 from raftq.client.connection import environment
-from raftq.common.urls import DEFAULT_URL
+from raftq.client.log import Log
+from raftq.common.urls import DEFAULT_URL, node_urls
 from raftq.node.exit_codes import Fatal
+
+if TYPE_CHECKING:
+    from raftq.client.worker.worker import Worker
+
+_log = Log("raftq.worker")
+
+
+@dataclass
+class ApplicationImport:
+    #: The workers that the import has found. The importing code adds them.
+    workers: list[Worker] = field(default_factory=list)
+    #: After the import: the variables that have been set for the cluster in ./data.
+    exported: dict[str, str] = field(default_factory=dict)
 
 
 @contextmanager
-def cluster_defaults() -> Iterator[None]:
+def cluster_defaults() -> Iterator[ApplicationImport]:
     """Import the application in this block. Raises Fatal.
 
-    RAFTQ_URL is set only afterwards, because `load_dotenv()` does not replace a variable.
+    RAFTQ_URL is set only afterwards, because `load_dotenv()` does not replace a variable. It is not set for a worker of
+    another cluster, since settings that the application reads later would prefer it to `.env`.
     """
+    imported = ApplicationImport()
+    had_url = bool(os.environ.get("RAFTQ_URL"))
     unreadable = None
     try:
         _offer_local_cluster()
     except Fatal as error:  # matters only if the application names no cluster
         unreadable = error
 
-    with forced_namespace(namespace_flag()), environ_fallbacks(_local_variables()):
-        yield
+    local = _local_variables()
+    unset = {name: value for name, value in local.items() if not os.environ.get(name)}
+    with forced_namespace(namespace_flag()), environ_fallbacks(local):
+        yield imported
 
-    if os.environ.get("RAFTQ_URL"):
-        return
-    if unreadable is not None:
-        raise unreadable
-    os.environ.update({name: value for name, value in _local_variables().items() if not os.environ.get(name)})
+    clusters = _clusters_of(imported.workers)
+    if not os.environ.get("RAFTQ_URL"):
+        if unreadable is not None:
+            raise unreadable
+        if all(_nodes(local.get("RAFTQ_URL", "")) & nodes for nodes in clusters):
+            _export(local)
+
+    imported.exported = {name: value for name, value in unset.items() if os.environ.get(name) == value}
+    if not had_url:  # otherwise the user has overridden the file
+        _warn_of_unused_env_file(clusters)
+
+
+@contextmanager
+def repeated_import(exported: Mapping[str, str]) -> Iterator[None]:
+    """In a handler process, show the import the environment that the worker's import has seen."""
+    for name in exported:
+        os.environ.pop(name, None)
+    with environ_fallbacks(exported):
+        yield
+    _export(exported)
+
+
+def _export(variables: Mapping[str, str]) -> None:
+    os.environ.update({name: value for name, value in variables.items() if not os.environ.get(name)})
+
+
+def _clusters_of(workers: Sequence[Worker]) -> list[set[str]]:
+    """Return the nodes of each client of these workers."""
+    try:
+        return [_nodes(urls) for worker in workers for urls in worker._cluster_urls()]
+    except ValueError:  # the worker reports an invalid variable when it starts
+        return []
+
+
+def _nodes(urls: str | Sequence[str]) -> set[str]:
+    """Return the host and port of each URL, or nothing if a URL is invalid."""
+    try:
+        return {url.split("/")[2].replace("localhost:", "127.0.0.1:") for url in node_urls(urls)}
+    except ValueError:
+        return set()
+
+
+def _warn_of_unused_env_file(clusters: Sequence[set[str]]) -> None:
+    named = _nodes(url_in_env_file() or "")
+    used = set[str]().union(*clusters)
+    if named and used and named.isdisjoint(used):
+        _log.warning(
+            ".env has another RAFTQ_URL than the worker, which uses %s: to use the file, call load_dotenv() before "
+            "you read any setting, or export the variable",
+            ", ".join(sorted(used)),
+        )
 
 
 def _local_variables() -> dict[str, str]:

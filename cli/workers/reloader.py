@@ -11,6 +11,7 @@ import subprocess
 import sys
 import threading
 import time
+from collections.abc import Iterator
 from contextlib import suppress
 from importlib.util import cache_from_source, find_spec
 from pathlib import Path
@@ -25,8 +26,6 @@ _VARIABLE = "_RAFTQ_RELOADER"
 #: How long a worker may take to exit after its grace period, before it is killed.
 _EXIT_SECONDS = 15.0
 _POLL_SECONDS = 0.2
-#: The longest time for which changes are collected. A cluster in ./data writes files without a pause.
-_DEBOUNCE_MS = 300
 
 _log = Log("raftq.worker")
 
@@ -65,11 +64,14 @@ class Reloader:
 
     def run(self) -> None:
         """Run workers until SIGTERM or SIGINT. Raises Fatal."""
+        from raftq.cli.workers.source_watch import SourceWatch  # needs the extra `reload`
+
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, self._on_signal)
 
         stop_watching = threading.Event()
-        watcher = threading.Thread(target=self._watch, args=(stop_watching,), name="raftq-watch")
+        changes = SourceWatch(self._folder).changes(stop_watching)
+        watcher = threading.Thread(target=self._watch, args=(changes,), name="raftq-watch")
         watcher.start()
         _log.info("watching the Python files in %s", self._folder)
         try:
@@ -90,20 +92,10 @@ class Reloader:
             self._is_worker_signalled = True
             self._worker.send_signal(number)
 
-    def _watch(self, stop: threading.Event) -> None:
+    def _watch(self, changes: Iterator[set[str]]) -> None:
         try:
-            from watchfiles import PythonFilter, watch
-
-            # Otherwise each write to a log file in the folder would be logged, and cause the next write.
-            Log("watchfiles").setLevel("WARNING")
-            for changes in watch(
-                self._folder,
-                watch_filter=PythonFilter(),
-                debounce=_DEBOUNCE_MS,
-                stop_event=stop,
-                ignore_permission_denied=True,
-            ):
-                self._changes.put({path for _, path in changes})
+            for changed in changes:
+                self._changes.put(changed)
         except Exception as error:
             self._changes.put(error)
 

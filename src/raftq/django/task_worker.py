@@ -72,6 +72,10 @@ class TaskWorker(Worker):
             self._use_clients(clients)
             await super().run(signals=signals, until_empty=until_empty, queues=chosen, processes=processes)
 
+    def _cluster_urls(self) -> list[str | Sequence[str]]:
+        own = super()._cluster_urls() if self._own_queues else []
+        return own + [backend.settings.access()["urls"] for backend in self._backends]
+
     def _of_backends(self, queues: Sequence[str]) -> list[str]:
         return [queue for queue in queues if queue not in self._own_queues]
 

@@ -1,0 +1,20 @@
+"""Reads RAFTQ_URL from the file `.env`, to warn of a worker that uses another cluster. It loads nothing."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+_URL_LINE = re.compile(r"^[ \t]*(?:export[ \t]+)?RAFTQ_URL[ \t]*=(.*?)(?:[ \t]#.*)?$", re.MULTILINE | re.IGNORECASE)
+
+
+def url_in_env_file() -> str | None:
+    """Return None also if the value depends on other variables."""
+    path = Path(".env")
+    try:
+        text = path.read_text(encoding="utf-8-sig", errors="replace") if path.is_file() else ""  # a pipe would block
+    except OSError:
+        return None
+
+    values: list[str] = _URL_LINE.findall(text)
+    return values[-1].strip() if values and "$" not in values[-1] else None
