@@ -14,11 +14,12 @@ from urllib.parse import quote
 
 import click
 
-from raftq.cli.common.connection import call_cluster, print_if_json, print_result, queue_options
+from raftq.cli.common.connection import call_cluster, print_if_json, print_result, queue_options, wants_json
 from raftq.cli.common.name_arguments import queue_argument
 from raftq.cli.common.output import Styled, echo
 from raftq.cli.common.suggested_commands import complete_commands, suggest
 from raftq.cli.common.table_output import format_utc, terminal_width
+from raftq.cli.monitoring.unserved_queues import UnservedQueues, find_unserved_queues
 from raftq.client.errors import NotFound, RaftqError
 from raftq.client.models import Cause, Causes
 from raftq.client.older_errors import needs_release
@@ -65,8 +66,8 @@ def why(queue: str | None, mute: Sequence[str], unmute: Sequence[str]) -> None:
         _mute(queue, mute, unmute)
         return
 
-    async def find(client: AsyncClient) -> tuple[Causes, _QueueCounts]:
-        """Fetch the causes. If a queue was named, also fetch its counts."""
+    async def find(client: AsyncClient) -> tuple[Causes, _QueueCounts, UnservedQueues]:
+        """Fetch the causes. If a queue was named, also fetch its counts, and otherwise the queues without a worker."""
         path = "/v1/causes" if queue is None else f"/v1/queues/{queue_name(queue)}/causes"
         try:
             response = await client.read(path, Causes)
@@ -80,11 +81,16 @@ def why(queue: str | None, mute: Sequence[str], unmute: Sequence[str]) -> None:
             others = (await client.read(path, Causes)).causes
             known = {(cause.type, cause.node) for cause in others}
             response.causes[:] = others + [own for own in response.causes if (own.type, own.node) not in known]
-        if queue is None:
-            return response, _QueueCounts()
-        return response, await _read_counts(client, queue, is_optional=bool(response.causes))
 
-    response, counts = call_cluster(find, attempt_seconds=_ATTEMPT_SECONDS)
+        counts = _QueueCounts()
+        unserved = UnservedQueues(is_complete=True)
+        if queue is not None:
+            counts = await _read_counts(client, queue, is_optional=bool(response.causes))
+        elif not wants_json() and all(cause.queue for cause in response.causes):  # a node may hang otherwise
+            unserved = await find_unserved_queues(client, {cause.queue for cause in response.causes})
+        return response, counts, unserved
+
+    response, counts, unserved = call_cluster(find, attempt_seconds=_ATTEMPT_SECONDS)
     for cause in response.causes:
         cause.help = complete_commands(cause.help)
     fields: dict[str, Any] = {"causes": response.causes}
@@ -97,7 +103,7 @@ def why(queue: str | None, mute: Sequence[str], unmute: Sequence[str]) -> None:
     if counts.skipped_ticks:
         fields["skipped_ticks"] = counts.skipped_ticks
     if not print_if_json(fields):
-        headline = "nothing is stuck"
+        headline = "nothing is stuck yet" if unserved.names else "nothing is stuck"
         if response.recent_failures:
             headline += ", but attempts have failed"
         print_causes(response.causes)
@@ -108,6 +114,7 @@ def why(queue: str | None, mute: Sequence[str], unmute: Sequence[str]) -> None:
             echo(f"{queue}: {headline}. Its messages: {numbers}")
         if response.recent_failures:
             _print_failures(response.recent_failures)
+        _print_unserved(unserved)
         _print_dropped(counts)
         if response.muted:
             echo(f"muted: {', '.join(response.muted)}. To list one again: {suggest('why', queue, unmute='TYPE')}")
@@ -140,6 +147,16 @@ async def _read_skipped_ticks(client: AsyncClient, queue: str) -> dict[str, int]
         if page["cursor"] is None:
             return skipped
         cursor = f"&cursor={quote(page['cursor'])}"
+
+
+def _print_unserved(unserved: UnservedQueues) -> None:
+    if unserved.names:
+        names = ", ".join(unserved.names[:SIMILAR_MAX])
+        more = len(unserved.names) - SIMILAR_MAX
+        echo(f"messages wait, but no worker requests them, in {names}" + (f" and {more:,} more" if more > 0 else ""))
+        echo(f"Start a worker. For details: {suggest('why', unserved.names[0])}")
+    if not unserved.is_complete:
+        echo(f"not all queues were checked for a missing worker. To check one: {suggest('why', 'QUEUE')}")
 
 
 def _print_dropped(counts: _QueueCounts) -> None:

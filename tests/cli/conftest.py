@@ -67,6 +67,7 @@ class Raftq:
             mock.patch(
                 "raftq.client.connection.request_retries.SLOW_SECONDS", 25.0
             ),  # a busy machine causes no warnings
+            mock.patch("raftq.cli.monitoring.unserved_queues.SEARCH_SECONDS", 25.0),
             CliRunner().isolation(stdin) as (out, error, _),
         ):
             os.chdir(self.folder)

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import re
 from typing import Any, cast
+from unittest import mock
 
 import click
 import pytest
 
-from raftq import AsyncClient
+from raftq import AsyncClient, Grant
 from raftq.api.diagnosis.cause_types import TEMPLATES, CauseType
 from raftq.cli import commands
-from raftq.cli.monitoring import why_stuck
+from raftq.cli.monitoring import unserved_queues, why_stuck
 from raftq.node.exit_codes import Exit
 from tests.api.observed_machine import restart
 from tests.cli.conftest import Raftq
@@ -148,3 +149,47 @@ async def test_a_queue_shows_its_dropped_duplicates_and_skipped_ticks(raftq: Raf
     assert dropped.startswith(f"dropped duplicates: {duplicates} ")
     assert skipped.startswith("skipped ticks of sync-jobs: 3 ")
     assert (await raftq("why", "jobs", "--json")).json["skipped_ticks"] == {"sync-jobs": 3}
+
+
+async def test_the_summary_names_a_queue_without_a_worker_before_it_is_stuck(raftq: Raftq) -> None:
+    for queue in "forgotten", "served", "muted":
+        await raftq("enqueue", queue, "a", "b")
+    await raftq("lease", "served")
+    await raftq("why", "muted", "--mute", "no-consumer")
+
+    ended = await raftq("why")
+    assert ended.code == 0
+    assert ended.out.splitlines()[:2] == [
+        "nothing is stuck yet",
+        "messages wait, but no worker requests them, in forgotten",
+    ]
+    assert (await raftq("why", "--json")).json == {"causes": []}
+
+
+async def test_the_summary_names_it_beside_the_cause_of_another_queue(raftq: Raftq) -> None:
+    for queue in "forgotten", "resting":
+        await raftq("enqueue", queue, "a")
+    await raftq("queues", "pause", "resting")
+
+    ended = await raftq("why")
+    assert "(paused)" in ended.out
+    assert "no worker requests them, in forgotten\n" in ended.out
+
+
+async def test_the_summary_admits_an_unfinished_search_for_such_queues(raftq: Raftq, monkeypatch) -> None:
+    monkeypatch.setattr(unserved_queues, "_candidates", mock.Mock(side_effect=TimeoutError))
+    assert "not all queues were checked" in (await raftq("why")).out
+
+
+async def test_a_narrow_token_gets_the_queues_without_a_worker_that_it_may_see(raftq: Raftq) -> None:
+    for queue in "shop.mails", "exact", "foreign":
+        await raftq("enqueue", queue, "a")
+    grants = [Grant(scope="consume", names=names) for names in ("shop.*", "exact", "missing")]
+    async with AsyncClient(raftq.node.url) as client:
+        token = await client.create_token("shop", grants)
+    raftq.node.tokens_required = True
+    raftq.environment["RAFTQ_TOKEN"] = token.token
+
+    out = (await raftq("why")).out
+    assert "no worker requests them, in exact, shop.mails\n" in out
+    assert "not all queues" not in out
