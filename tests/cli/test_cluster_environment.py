@@ -7,7 +7,7 @@ from unittest import mock
 import pytest
 
 from raftq import AsyncClient, Worker
-from raftq.cli.workers.cluster_environment import cluster_defaults
+from raftq.cli.workers.cluster_environment import cluster_defaults, repeated_import
 from raftq.cli.workers.worker import worker
 from raftq.client.connection import environment
 from raftq.node.exit_codes import Fatal
@@ -103,3 +103,74 @@ def test_an_env_file_wins_after_a_client_of_a_third_cluster_is_created():
         AsyncClient("http://127.0.0.1:2")
         os.environ.setdefault("RAFTQ_URL", OTHER)
     assert cluster() == (OTHER, None)
+
+
+def import_application(create):
+    with cluster_defaults() as imported:
+        imported.workers.append(create())
+    return imported
+
+
+def test_the_local_url_is_not_exported_for_a_worker_of_another_cluster():
+    assert import_application(lambda: Worker(OTHER)).exported == {}
+    assert "RAFTQ_URL" not in os.environ
+
+
+@pytest.mark.parametrize("urls", [None, LOCAL, "localhost:7801"])
+def test_the_local_url_is_exported_for_a_worker_of_the_local_cluster(urls):
+    import_application(lambda: Worker(urls))
+    assert dict(os.environ)["RAFTQ_URL"] == LOCAL
+
+
+#: The ways in which loaders of settings use RAFTQ_URL.
+READERS = {
+    "copy": lambda: dict(os.environ).get("RAFTQ_URL", OTHER),
+    "in": lambda: os.environ["RAFTQ_URL"] if "RAFTQ_URL" in os.environ else OTHER,  # noqa: SIM401
+    "getenv": lambda: os.getenv("RAFTQ_URL", OTHER),
+    "load_dotenv": lambda: os.environ.setdefault("RAFTQ_URL", OTHER),
+    "nothing": lambda: None,
+}
+
+
+@pytest.mark.parametrize("second", READERS)
+@pytest.mark.parametrize("first", READERS)
+@pytest.mark.parametrize("of_worker", [0, 1])
+def test_the_import_of_a_handler_process_gets_the_urls_that_the_first_import_got(first, second, of_worker):
+    seen = []
+
+    def create():
+        seen.append([READERS[first](), READERS[second]()])
+        return Worker(seen[-1][of_worker])
+
+    imported = import_application(create)
+    of_parent = dict(os.environ)
+    with repeated_import(imported.exported):
+        create()
+
+    assert seen[0] == seen[1]
+    assert dict(os.environ) == of_parent
+
+
+@pytest.mark.parametrize(
+    ("text", "urls", "warns"),
+    [
+        (f"RAFTQ_URL={OTHER}", None, True),
+        (f"A=1\r\nexport RAFTQ_URL = '{OTHER}' # staging\r\n", None, True),
+        (f"RAFTQ_URL={OTHER}", OTHER, False),
+        (f"RAFTQ_URL={OTHER}\nRAFTQ_URL=https://localhost:7801/", None, False),
+        (f"# RAFTQ_URL={OTHER}", None, False),
+        ("RAFTQ_URL=https://${HOST}:7701", None, False),
+        ("RAFTQ_URL=", None, False),
+    ],
+)
+def test_an_env_file_with_a_url_that_the_worker_does_not_use_causes_a_warning(caplog, text, urls, warns):
+    Path(".env").write_text(text)
+    import_application(lambda: Worker(urls))
+    assert (".env has another RAFTQ_URL" in caplog.text) == warns
+
+
+def test_a_variable_overrides_the_env_file_without_a_warning(caplog):
+    Path(".env").write_text(f"RAFTQ_URL={OTHER}")
+    os.environ["RAFTQ_URL"] = LOCAL
+    import_application(Worker)
+    assert ".env" not in caplog.text
