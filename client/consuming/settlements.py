@@ -99,11 +99,12 @@ class Settlements:
         return future
 
     def take_acks(self, queue: str) -> CarriedAcks | None:
-        """Remove the waiting acks of the queue, for a lease request. Acks that share a request with a result stay."""
+        """Remove the waiting acks of the queue, for a lease request. It carries only plain acks."""
         for action, coalescer in self._coalescers.items():
             calls = coalescer.waiting
             if action.verb == "ack" and action.queue == queue and 0 < len(calls) <= RECEIPTS_MAX:
-                if any(call.result or call.is_in_doubt for call in calls):
+                is_plain = "results_dropped" not in dict(action.options)
+                if not is_plain or any(call.result or call.is_in_doubt for call in calls):
                     continue
                 acks = CarriedAcks(list(calls), partial(self._add_calls, Action(queue, "ack")))
                 calls.clear()

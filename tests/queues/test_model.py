@@ -427,6 +427,11 @@ class MachineModel(
         given = self.receipts(data)
         self.do(Ack(*given, request) if results is None else AckWithResults(*given, request, results(given[2])))
 
+    @precondition(lambda self: self.leases and self.model.version >= versions.DROPPED_RESULTS)
+    @rule(data=st.data(), request=REQUESTS)
+    def ack_dropped_results(self, data: st.DataObject, request: RequestKey | None) -> None:
+        self.do(commands.AckDroppedResults(*self.receipts(data), request))
+
     @precondition(lambda self: self.leases)
     @rule(data=st.data(), request=REQUESTS, delay_ms=st.sampled_from([None, None, 0, 500, 2_000]))
     def release(self, data: st.DataObject, request: RequestKey | None, delay_ms: int | None) -> None:

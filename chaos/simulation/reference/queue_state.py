@@ -22,6 +22,7 @@ from raftq.queues.commands import EnqueuePart, QueueSettings, Redrive
 from raftq.queues.features.message_history import Entry, FinishedHistoryRecord, Move
 from raftq.queues.features.pauses import Pause
 from raftq.queues.features.queue_options import RATE_MS
+from raftq.queues.features.results import DROPPED
 from raftq.queues.features.topics import filters
 from raftq.queues.reads import Delivery, PeekedMessage, QueueInfo
 from raftq.queues.replies import LeasedRange, RedriveProgress, Reply
@@ -557,7 +558,7 @@ class Queue:
             if state == "acked" and not (
                 self.outcomes.dead_letter_stays_dead and message.part.named_part.is_dead_letter
             ):
-                message.part.complete("acked", result)
+                message.part.complete("acked", b"" if result == DROPPED else result)
             else:
                 message.part.complete("cancelled" if reason == "cancelled" else "lost")
         nack_reason = message.nack_reason if state == "dead" else None

@@ -220,6 +220,7 @@ class Story:
         await self._revoked_attempts()
         await self._backups()
         await self._rescheduled()
+        await self._dropped_result()
         await self._large()
         await self._do(SkipIds())
         await self._do(RestartRetention())
@@ -300,6 +301,15 @@ class Story:
         position = sent.queue_number, 0, 2
         request = RequestKey("reschedule-1", 60 * MINUTE_MS)
         await self._do(commands.RescheduleMessage(name, position, name, position, MONTH_MS // 2, request))
+
+    async def _dropped_result(self) -> None:
+        """An outcome that says that its result is missing."""
+        name = "default/reports"
+        await self._do(DefineQueueWithOptions(name, QueueSettings(), options={"result_ms": MONTH_MS}))
+        await self._do(Enqueue(name, [_part("a")]))
+        number, lease = await self._lease(name, 1)
+        request = RequestKey("dropped-1", 60 * MINUTE_MS)
+        await self._do(commands.AckDroppedResults(name, number, [Slots(lease, [0])], request))
 
     async def _retried_deletions(self) -> None:
         """Cached replies that have outlived their queue, topic, subscription and schedule."""

@@ -176,7 +176,8 @@ def _settle_one(model: ModelState, meta: Meta, command: Any, queue: Queue, messa
     """Settle one message. Return whether the caller must dead-letter it."""
     match command:
         case Ack():
-            queue.end(message, "acked", result=result)
+            is_dropped = isinstance(command, commands.AckDroppedResults)
+            queue.end(message, "acked", result=commands.DROPPED if is_dropped else result)
             queue.counts["acked"] += 1
             return False
         case Reject():

@@ -115,9 +115,29 @@ async def test_while_a_disk_is_almost_full_acks_succeed_without_their_large_resu
     assert (large["state"], large["result"], large["reason"]) == (
         "acked",
         None,
-        "the result was not kept: a disk was almost full",
+        "the job has succeeded, but the result was not kept: a disk was almost full",
     )
     assert (small["result"], "reason" in small) == (7, False)
+
+
+@pytest.mark.parametrize("way", ["route", "stream"])
+async def test_an_outcome_says_that_its_worker_has_dropped_the_result(client: Client, way: str) -> None:
+    ids = await client.enqueue("a", "b")
+    dropped, plain = await client.lease(max=2)
+    await ack(client, way, dropped, results_dropped=True)
+    await ack(client, way, plain)
+
+    first, second = [await status(client, one) for one in ids]
+    assert (first["state"], first["result"]) == ("acked", None)
+    assert first["reason"].startswith("the job has succeeded")
+    assert "reason" not in second
+
+
+@pytest.mark.machine_version(versions.DROPPED_RESULTS - 1)
+async def test_during_an_upgrade_a_job_with_a_dropped_result_is_acked(client: Client) -> None:
+    [message] = await client.enqueue("a")
+    await ack(client, "route", *await client.lease(), results_dropped=True)
+    assert (await status(client, message))["state"] == "acked"
 
 
 async def test_results_in_msgpack_are_read_in_both_formats(client: Client) -> None:

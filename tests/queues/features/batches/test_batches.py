@@ -7,6 +7,7 @@ import pytest
 from raftq.queues import message_format
 from raftq.queues.commands import (
     Ack,
+    AckDroppedResults,
     AckWithResults,
     AppliedOption,
     CancelMessage,
@@ -467,6 +468,12 @@ def test_a_chain_passes_results_on(driver: Driver) -> None:
     assert sent(driver) == [(b"20", counts(acked=1))]
     ack(driver, queue=NEXT)
     assert not driver.keys(BATCH) + driver.keys(PART_RESULTS) + driver.keys(PARTS)
+
+
+def test_a_dropped_result_is_no_result_to_the_next_step(driver: Driver) -> None:
+    enqueue(driver, b"1", option=InBatch(then=[later(b"2", takes_result=True)]))
+    assert driver.settle(driver.lease(), 0, kind=AckDroppedResults) == [0]
+    assert sent(driver) == [(b"null", counts(acked=1))]
 
 
 def test_a_chain_follows_each_of_several_messages_and_counts_as_one_part(driver: Driver) -> None:
