@@ -17,6 +17,7 @@ _log = Log("raftq.worker")
 @contextmanager
 def logged_if_slow(step: str) -> Iterator[None]:
     loop = asyncio.get_running_loop()
+    timer: asyncio.TimerHandle
 
     def log(seconds: float) -> None:
         nonlocal timer
