@@ -7,6 +7,7 @@ from weakref import WeakValueDictionary
 
 import pytest
 
+from raftq import Worker
 from raftq.cli.workers.loading import load_worker
 from raftq.node.exit_codes import Fatal
 from tests.client.fake_nodes import client_of
@@ -71,6 +72,16 @@ async def test_a_worker_names_the_tasks_that_it_leaves_out(write, node, monkeypa
     records = [record for record in caplog.records if "another Worker()" in record.message]
     assert [record.levelname for record in records] == levels
     assert all("photos.crop" in record.message for record in records)
+
+
+async def test_the_worker_of_a_test_is_silent_about_the_tasks_of_the_application(write, node, caplog):
+    write(mails=OWN_WORKER.format(repr(node.url)) + task("send"))
+    load_worker("mails")
+    worker = Worker(node.url)
+    worker.task(name="local")(lambda: None)
+
+    await worker.run(until_empty=True, signals=False)
+    assert "another Worker()" not in caplog.text
 
 
 @pytest.mark.long

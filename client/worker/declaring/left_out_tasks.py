@@ -12,6 +12,10 @@ _log = Log("raftq.worker")
 
 def log_left_out_tasks(served: Sequence[QueueBinding], of_others: Iterable[QueueBinding], serves_all: bool) -> None:
     """`serves_all` is False if the user has chosen the queues."""
+    is_made_by_test = not any(handler.is_global for binding in served for handler in binding.handlers)
+    if is_made_by_test:
+        return
+
     own = {(binding.queue, handler.name) for binding in served for handler in binding.handlers}
     left_out: dict[str, set[str]] = {}
     for binding in of_others:
