@@ -19,6 +19,8 @@ specific group keys are in no wait queue: each is woken when its node applies a 
 
 The partitions of a queue with `max_leased` compete for its free leases. The leader wakes only as many of their waiters
 as leases are free, and serves their wait queues round robin. The invariant then holds for these wait queues together.
+
+Each node wakes its own waiters for jobs that wait for another release, see `routes/messages/unfit_offers.py`.
 """
 
 from __future__ import annotations
@@ -26,7 +28,8 @@ from __future__ import annotations
 import asyncio
 from bisect import bisect_left, insort
 from collections import Counter, OrderedDict, deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from itertools import count
 from operator import attrgetter
 from typing import NamedTuple
@@ -51,10 +54,10 @@ _LOCAL_NODE = ""
 class Waiter:
     """One long poll, from its first wait until it completes."""
 
-    __slots__ = ("abandoned", "awake", "future", "groups", "has_id", "is_early", "queue_name", "ticket")
+    __slots__ = ("abandoned", "awake", "future", "groups", "has_id", "is_early", "queue_name", "release", "ticket")
 
-    def __init__(self, lease: Lease, version: int) -> None:
-        """`version` is the version of the cluster's state machine.
+    def __init__(self, lease: Lease, version: int, release: str = "") -> None:
+        """`version` is the version of the cluster's state machine, and `release` that of the worker's program.
 
         Before `versions.AWS`, a `LeaseGroups` waits together with the other leases, because older nodes have no
         separate wait queue for it.
@@ -66,6 +69,7 @@ class Waiter:
             self.queue_name += _WHOLE_GROUPS
         #: If not None, wait only for messages with these group keys.
         self.groups = lease.groups
+        self.release = release
         self.ticket = next(_tickets)
         self.future: asyncio.Future[None] | None = None
         #: True from being woken until the waiter waits again or completes.
@@ -99,6 +103,9 @@ class _LocalWaiters:
     @property
     def first(self) -> Waiter:
         return self._waiters[0]
+
+    def __iter__(self) -> Iterator[Waiter]:
+        return iter(self._waiters)
 
     def add(self, waiter: Waiter) -> None:
         """Add a waiter. If it was woken and found no message, it gets its old position back."""
@@ -206,6 +213,8 @@ class Waiters:
         self.wait_queues: dict[str, _WaitQueue] = {}
         #: On a follower: names of the wait queues whose current counts have not been reported to the leader yet.
         self._unreported: set[str] = set()
+        #: Keys of the queues for which a call of `_wake_for_unfit_jobs` is scheduled.
+        self._unfit_keys: set[str] = set()
         self._closed = False
 
     def waiting(self) -> int:
@@ -244,6 +253,9 @@ class Waiters:
             self._schedule_report(waiter.queue_name)
         else:
             wait_queue.group_waiters[waiter] = None
+        if waiter.release:
+            with suppress(NotLeader):  # a snapshot is replacing the tables, after which all waiters are woken
+                self._node.replica.stale().listen_for_unfit_jobs(self.on_unfit_job)
         timer = loop.call_at(deadline, wake, waiter.future)
         try:
             await waiter.future
@@ -345,6 +357,32 @@ class Waiters:
                     self._wake_group_waiters(wait_queue)
         for wait_queue in to_count:
             self._wake(wait_queue)
+
+    def on_unfit_job(self, key: str) -> None:
+        """Called when a queue has a job that waits for another release. The current log entry may be incomplete."""
+        if self.wait_queues and key not in self._unfit_keys:
+            self._unfit_keys.add(key)
+            asyncio.get_running_loop().call_soon(self._wake_for_unfit_jobs, key)
+
+    def _wake_for_unfit_jobs(self, key: str) -> None:
+        """Wake the first waiter of each release that may get such a job. Waiters for other groups count separately."""
+        self._unfit_keys.discard(key)
+        try:
+            view = self._node.replica.stale()
+        except NotLeader:  # a snapshot is replacing the tables, after which all waiters are woken
+            return
+
+        partitions = [f"{key}.{offset}" for offset in range(view.partitions(key) or 0)]
+        for name in dict.fromkeys((*view.names(key), *partitions)):
+            if (wait_queue := self.wait_queues.get(name)) is None:
+                continue
+            first_waiters: dict[tuple[str, ...], Waiter] = {}
+            for waiter in (*wait_queue.local, *wait_queue.group_waiters):
+                if waiter.release and waiter.future is not None and not waiter.future.done():
+                    first_waiters.setdefault((waiter.release, *(waiter.groups or ())), waiter)
+            for waiter in first_waiters.values():
+                if view.may_have_unfit_jobs(name, waiter.release):
+                    wake(waiter.future)
 
     def _shared_limit(self, name: str) -> _SharedLimit | None:
         """Return the limit of this wait queue, if it belongs to a partitioned queue with `max_leased`."""

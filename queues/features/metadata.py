@@ -108,17 +108,17 @@ def define_with_metadata(
 ) -> tuple[QueueDefinedWithMetadata | Refused, list[Effect]]:
     key = command.queue
     table = state.component(QueueMetadata)
-    metadata = dict(table.get(key))
     if command.only_new and exists(state, key):
-        command = replace(command, only=[])
-    else:
-        metadata = apply_changes(metadata, command.metadata)
-        if len(records.encode(metadata)) > METADATA_BYTES_MAX:
-            return Refused("too_large", f"The notes of a queue have at most {METADATA_BYTES_MAX:,} bytes"), []
+        command = replace(command, only=[], metadata={})
+    elif len(records.encode(apply_changes(dict(table.get(key)), command.metadata))) > METADATA_BYTES_MAX:
+        return Refused("too_large", f"The notes of a queue have at most {METADATA_BYTES_MAX:,} bytes"), []
+
     reply, effects = partitions.define(state, meta, command)
     if isinstance(reply, Refused):
         return reply, []
     assert reply.settings is not None, reply
+
+    metadata = apply_changes(dict(table.get(key)), command.metadata)  # the definition may have removed a worker's note
     table.put(key, metadata)
     return QueueDefinedWithMetadata(reply.queue_number, reply.created, reply.settings, metadata), effects
 

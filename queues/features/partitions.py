@@ -261,8 +261,10 @@ def lease(state: State, meta: Meta, command: Lease) -> tuple[Reply, list[Effect]
     record = table.require(command.queue)
     apply = HANDLERS[type(command)]
     keys = record.partitions
+    effects = list[Effect]()
     for offset in range(record.next_lease_partition, record.next_lease_partition + record.count):
-        reply, effects = apply(state, meta, replace(command, queue=keys[offset % record.count]))
+        reply, partition_effects = apply(state, meta, replace(command, queue=keys[offset % record.count]))
+        effects += partition_effects
         if not isinstance(reply, Leased):
             return reply, effects
         if reply.ranges or state.component(SkipBudget).has_stopped(meta):

@@ -317,6 +317,8 @@ def body_of(route: Route, held: Held) -> dict[str, Any]:
             return {"name": "paid"}
         case _, "/restores":
             return {"id": "r"}
+        case "POST", "/limits":
+            return {"result_seconds": 60}
         case _, "/notes":
             return {"notes": {"tag.team": "red"}}
         case _, "/muted":

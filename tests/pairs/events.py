@@ -13,10 +13,11 @@ import tomli_w
 
 from raftq import DeadLetter, Grant, Message, NewMessage, Refused
 from raftq.cli.check.scan import check_workers
+from raftq.client.worker.failures import queue_setup, unfit_jobs
 from raftq.client.worker.jobs.isolation import record_lone_attempt
 from raftq.node.local.polling import wait_until
 from tests.pairs import waiting_poll
-from tests.pairs.program import NEVER_SECONDS
+from tests.pairs.program import NEVER_SECONDS, SECRET
 from tests.pairs.services import WAIT_SECONDS
 
 if TYPE_CHECKING:
@@ -132,6 +133,32 @@ def run_alone_after_crash(scenario: Scenario, queue: str) -> None:
             scenario.work(before_start=crash)
         assert verdicts.count("run") == len(expired) > 0, f"{len(expired)} leases expired, and led to {verdicts}"
         scenario.admin.change_queue(queue, {"max_failures": scenario.settings["max_failures"]})
+
+
+def leave_to_this_release(scenario: Scenario, queue: str) -> None:
+    """An older release refuses the jobs, with a delay that outlasts the scenario. The worker must get them at once."""
+
+    async def refuse() -> None:
+        with mock.patch.object(unfit_jobs, "DELAY_SECONDS_MIN", unfit_jobs.DELAY_SECONDS_MAX):
+            async with scenario.clients[1].queue(queue).consume(prefetch=0) as consumer:
+                delivery = await anext(consumer)
+                await delivery.release(delay_seconds=await unfit_jobs.next_delay_seconds(delivery, "older", SECRET))
+        text = scenario.root.story(delivery.id).holds[0].text
+        assert "another release" in text, text
+        assert (SECRET in text) == (scenario.handler_arguments["codec"] is None), text
+
+    if scenario.depth(queue):
+        scenario.work(before_start=lambda: scenario.await_(refuse()))
+
+
+def raise_limit(scenario: Scenario, queue: str) -> None:
+    """Two releases raise `max_failures`, whatever has happened to the queue, unless it was defined with a value."""
+    client = scenario.clients[1]
+    for retries in 60, 70:
+        scenario.await_(queue_setup.ensure_dead_letter_queue(client, scenario.queue, scenario.dead, retries))
+    if scenario.rows["queue"] != "timed":
+        scenario.settings["max_failures"] = 72
+    assert scenario.root.queue_settings(scenario.queue)["max_failures"] == scenario.settings["max_failures"]
 
 
 def purge(scenario: Scenario, queue: str) -> None:
@@ -341,6 +368,7 @@ FAILURE = {
     "release with a reason": Steps(second=lambda scenario, _: scenario.work("release")),
     "lease compared with holds": Steps(second=compare_holds_with_lease),
     "lone attempt": Steps(second=run_alone_after_crash),
+    "another release": Steps(second=leave_to_this_release),
     "redrive": Steps(second=reject_and_redrive),
     "retry_on": Steps(second=reject_find_and_redrive),
     "edit": Steps(second=reject_and_edit),
@@ -368,6 +396,7 @@ MEANWHILE = {
     "cancelled batch": Steps(second=cancel_batch),
     "cancelled job": Steps(second=watch_and_cancel),
     "rescheduled job": Steps(second=look_up_and_reschedule),
+    "raised limit": Steps(second=raise_limit),
     "waiting poll": Steps(waiting_poll.start, waiting_poll.finish),
     "waiting consumer": Steps(waiting_poll.start_consumer, waiting_poll.finish_consumer),
     "check": Steps(check, check),

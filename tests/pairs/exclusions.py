@@ -64,6 +64,9 @@ INEXPRESSIBLE = [
     f"send=declared schedule, option={'|'.join(name for name in OPTION if name != 'none')}",
     "send=declared schedule, group=two",
     "send=declared schedule, codec=sender only",
+    # Only raftq's own workers name their release.
+    "failure=another release, handler=SQS consumer|Recorder",
+    "failure=another release, send=Celery task",
     # A bulk handler has no `kind`.
     "handler=bulk, kinds=*",
     # An SQS consumer runs no tasks, and the attribute `kind` would be one too many for AWS.
@@ -100,7 +103,7 @@ INEXPRESSIBLE = [
     "handler=Recorder, queue=fair|partitioned|ordered partitions|no dedup window|SQS FIFO",
     "handler=Recorder, event=*",
     "handler=Recorder, failure=lease compared with holds|lone attempt|redrive|retry_on|edit|event hits dead letters",
-    "handler=Recorder, meanwhile=worker|waiting poll|waiting consumer|check|export + apply",
+    "handler=Recorder, meanwhile=worker|waiting poll|waiting consumer|check|export + apply|raised limit",
 ]
 
 #: The manual says what is lost here. Each has three rows or more, so other scenarios still test all of its pairs.

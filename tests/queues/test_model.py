@@ -107,6 +107,7 @@ from tests.queues.model.archive_rules import ArchiveRules
 from tests.queues.model.batch_rules import BatchRules
 from tests.queues.model.coalescing_rules import CoalescingRules
 from tests.queues.model.copy_rules import CopyRules
+from tests.queues.model.deployment_rules import DeploymentRules
 from tests.queues.model.edit_rules import EditRules
 from tests.queues.model.fair_queue_rules import TurnRules
 from tests.queues.model.lease_limit_rules import LeaseLimitRules
@@ -156,6 +157,7 @@ class MachineModel(
     PauseRules,
     SignalRules,
     QuarantineRules,
+    DeploymentRules,
     RescheduleRules,
     RetriedDeletionRules,
     TimerTurnRules,

@@ -17,6 +17,7 @@ from raftq.api.request import attempts, auth, leader_redirect
 from raftq.api.request.context import WAITS_LIMIT
 from raftq.api.request.reads import linearizable_view
 from raftq.api.routes.messages.pending_lease import PendingLease
+from raftq.api.routes.messages.unfit_offers import UnfitOffers
 from raftq.api.state.long_poll_waiters import Waiter
 from raftq.queues import commands
 from raftq.queues.views.view import View
@@ -27,12 +28,13 @@ READ_RETRIES = 2
 
 
 class LongPoll:
-    __slots__ = ("_ctx", "_deadline", "_request", "_waiter")
+    __slots__ = ("_ctx", "_deadline", "_offers", "_request", "_waiter")
 
     def __init__(self, request: PendingLease) -> None:
         self._request = request
         self._ctx = request.ctx
-        self._waiter = Waiter(request.command, request.ctx.node.replica.stale().version)
+        self._offers = UnfitOffers(request)
+        self._waiter = Waiter(request.command, request.ctx.node.replica.stale().version, self._offers.release)
         self._deadline = 0.0
 
     async def run(self) -> Committed | None:
@@ -61,6 +63,8 @@ class LongPoll:
                 return await self._poll()
             finally:
                 ctx.shared.waiters.leave(waiter)
+                if self._offers.are_pending():
+                    ctx.shared.waiters.on_unfit_job(self._request.command.queue)
                 if wait_seconds:
                     waits.release(ctx.client)
 
@@ -90,11 +94,20 @@ class LongPoll:
             )
             if has_turn and self._is_ready(view) and (committed := await self._lease(command, view)):
                 return committed
+            unfit = self._offers.command(ctx.node.replica.stale()) if has_turn else None
+            if unfit is not None and (committed := await self._lease(unfit, view)):
+                return committed
             if self._has_timed_out():
                 return None
             # There is no await between this check and the wait, so no wake-up can be lost.
             if not (has_turn and self._is_ready(ctx.node.replica.stale())):
-                await ctx.shared.waiters.wait(waiter, self._deadline)
+                await ctx.shared.waiters.wait(waiter, self._next_look())
+
+    def _next_look(self) -> float:
+        """Return the event loop time at which the poll looks for messages again, unless it is woken earlier."""
+        if not self._offers.are_pending():
+            return self._deadline
+        return min(asyncio.get_running_loop().time() + self._offers.next_pause_seconds(), self._deadline)
 
     def _can_wait_without_read(self) -> bool:
         """Return whether this node leads, and has neither a message nor an error for the new poll.
@@ -107,7 +120,7 @@ class LongPoll:
         if not request.wait_seconds:
             return False
         is_established_leader = ctx.node.leads() and not ctx.shared.elected_term and replica.accepts_commands()
-        if not is_established_leader:
+        if not is_established_leader or self._offers.are_pending():
             return False
         view = replica.stale()
         try:

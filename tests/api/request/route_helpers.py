@@ -60,6 +60,7 @@ BODIES: dict[str, Any] = {
     f"POST {QUEUE}/signals": {"name": "paid"},
     f"POST {QUEUE}/signals/copies": {"signals": [{"name": "paid", "value_json": "1", "expires_at_ms": 10**13}]},
     f"POST {QUEUE}/signals/delete": {"name": "paid"},
+    f"POST {QUEUE}/limits": {"result_seconds": 60},
     f"PUT {QUEUE}/notes": {"notes": {"tag.team": "red"}},
     f"PUT {QUEUE}/muted": {"types": ["paused"]},
     "POST /v1/cluster/backups": {},

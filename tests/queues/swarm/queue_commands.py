@@ -153,6 +153,32 @@ def reschedule(load: Workload, kind: Any) -> Any:
     )
 
 
+@generates(c.RaiseLimits, weight=2)
+def raise_limits(load: Workload, kind: Any) -> Any:
+    return kind(any_queue(load), load.pick(0, 2, 21, 22), load.pick(0, 1, 1_000, 100_000))
+
+
+@generates(c.LeaseUnfit, weight=6)
+def lease_unfit(load: Workload, kind: Any) -> Any:
+    """Offer any delayed messages, some of which have changed since."""
+    queue = part = load.queue()
+    if count := load.view.partitions(queue):
+        part = f"{queue}.{load.random.randrange(count)}"
+    if load.view.queue(part) is None:
+        return None
+
+    offers = []
+    for message in load.view.peek(part, load.pick("delayed", "delayed", "any"), 12)[0]:
+        position = load.view.number_of(part), message.priority, message.number
+        offers += [c.Offer(position, message.deliveries + load.pick(0, 0, 0, 1), message.due_ms or 0)] * load.pick(
+            1, 1, 2
+        )
+    groups = load.maybe("chosen groups", None, [load.group()])
+    return kind(
+        load.pick(queue, part), load.pick(1, 3, 100), None, load.request(), groups=groups, worker="w1", offers=offers
+    )
+
+
 @generates(c.Expire, weight=14, essential=True)
 def expire(load: Workload, kind: Any) -> Any:
     return kind(1_000 if load.uses("long steps") else load.pick(2, 3))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from raftq.queues.features.unique_jobs import PREFIXES
+from raftq.queues.leases import Lease
 from raftq.queues.views.trackers.failure_streaks import FailureReads
 from tests.queues.swarm.workload import Workload
 
@@ -15,6 +16,10 @@ def read_all(load: Workload) -> None:
         view.timings(key, view.wall_ms)
         view.lookahead(key).size(0, 30, 1 << 20)
         view.ready(key, [load.group()], whole_groups=True)
+        view.raisable_limits(key)
+        view.index_unfit_jobs(key)
+        view.may_have_unfit_jobs(key, "new")
+        view.unfit_offers(Lease(key, 3), "new", view.wall_ms)
         _look_up_keys(load, key)
         if view.partitions(key) is None:
             _read_queue(load, key)

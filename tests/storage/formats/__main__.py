@@ -221,6 +221,7 @@ class Story:
         await self._backups()
         await self._rescheduled()
         await self._dropped_result()
+        await self._deployed()
         await self._large()
         await self._do(SkipIds())
         await self._do(RestartRetention())
@@ -310,6 +311,24 @@ class Story:
         number, lease = await self._lease(name, 1)
         request = RequestKey("dropped-1", 60 * MINUTE_MS)
         await self._do(commands.AckDroppedResults(name, number, [Slots(lease, [0])], request))
+
+    async def _deployed(self) -> None:
+        """Limits that a worker has raised, and a delayed job that was offered to another release."""
+        name = "default/deployed"
+        await self._do(DefineQueue(name, commands.QueueSettings(dead_letter_queue="default/deployed-dead")))
+        await self._do(commands.RaiseLimits(name, 32, MONTH_MS))
+        sent = await self._do(Enqueue(name, [_part("a", "b")]))
+        leased = await self._do(commands.Lease(name, 2))
+        await self._do(
+            commands.ReleaseLater(name, sent.queue_number, [commands.Slots(leased.lease_id, [0, 1])], delay_ms=MONTH_MS)
+        )
+        [first, _], _ = self._replica.stale().peek(name, "delayed", 2)
+        offer = commands.Offer((sent.queue_number, first.priority, first.number), first.deliveries, first.due_ms)
+        request = RequestKey("unfit-1", 60 * MINUTE_MS)
+        assert (await self._do(commands.LeaseUnfit(name, 2, MONTH_MS, request, worker="new", offers=[offer]))).ranges
+        await self._do(commands.LeaseUnfit(name, 1, None, request, 100, settle=True, replay_only=True))
+        await self._do(DefineQueue(f"{name}-groups", QueueSettings(max_leased_per_group=1)))
+        await self._do(commands.LeaseUnfit(f"{name}-groups", 1, None, request, groups=["ada"]))
 
     async def _retried_deletions(self) -> None:
         """Cached replies that have outlived their queue, topic, subscription and schedule."""

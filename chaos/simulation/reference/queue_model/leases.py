@@ -9,6 +9,8 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any, Final
 
+import msgspec
+
 from raftq.chaos.simulation.reference import message_history_audit, queue_state
 from raftq.chaos.simulation.reference.queue_model.enqueue import add_moved
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
@@ -31,6 +33,10 @@ def lease_messages(model: ModelState, meta: Meta, command: Lease, queue: Queue) 
         return TOO_EARLY
     if command.groups is not None and queue.settings.max_leased_per_group is None:
         return INVALID
+    if isinstance(command, commands.LeaseUnfit):
+        _end_offered_delays(model, meta, command, queue)
+        fields = msgspec.structs.astuple(command)[:-1]
+        return lease_messages(model, meta, commands.LeaseBy(*fields), queue)
     candidates = [m for m in queue.leasable() if command.groups is None or (m.group in command.groups and m.group)]
     uses_round_robin = queue.is_fair and command.groups is None
     candidates = queue.round_robin.order(candidates) if uses_round_robin else candidates
@@ -93,6 +99,18 @@ def lease_messages(model: ModelState, meta: Meta, command: Lease, queue: Queue) 
         queue.counts["acked"] += len(taken)
         return Leased(queue.number, model.last_lease, queue_state.ranges(taken), meta.wall_ms + lease_ms)
     return _store_lease(model, meta, queue, taken, lease_ms, getattr(command, "worker", None))
+
+
+def _end_offered_delays(model: ModelState, meta: Meta, command: commands.LeaseUnfit, queue: Queue) -> None:
+    if queue.settings.paused or command.replay_only:
+        return
+    offers = [offer for offer in command.offers if offer.position[0] == queue.number]
+    for offer in offers[: min(command.max, queue.allowance())]:
+        for message in queue.in_state("delayed"):
+            actual = commands.Offer(queue.id_of(message), message.deliveries, message.due_ms or 0)
+            if message.deliveries and offer == actual:
+                queue.end_delay(message, meta.wall_ms, model.version)
+    queue.update_round_robin()
 
 
 def _store_lease(

@@ -49,6 +49,7 @@ from raftq.chaos.simulation.reference.queue_model.signals import copy_signals, d
 from raftq.chaos.simulation.reference.queue_model.tokens import apply_to_token
 from raftq.chaos.simulation.reference.queue_model.topics import apply_to_topic, publish
 from raftq.chaos.simulation.reference.queue_model.transactions import transact_partitioned
+from raftq.chaos.simulation.reference.queue_model.worker_limits import raise_limits
 from raftq.chaos.simulation.reference.queue_state import Message, Queue
 from raftq.queues import commands, replies, versions
 from raftq.queues.commands import Ack, DefineQueue, Enqueue, Extend, Lease, Nack, QueueSettings, Redrive, Reject
@@ -272,6 +273,8 @@ class Model(ModelState):
                 return pause_by_operator(self, meta, command)
             case commands.DefineQueueWithOptions():
                 return define_with_options(self, meta, command)
+            case commands.RaiseLimits():
+                return raise_limits(self, meta, command)
         partitioned = self.partitioned.get(command.queue)
         queue = self.queues.get(command.queue)
         if partitioned is not None:

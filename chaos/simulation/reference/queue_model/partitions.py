@@ -21,6 +21,7 @@ from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import (
 )
 from raftq.chaos.simulation.reference.queue_model.refusals import INVALID
 from raftq.chaos.simulation.reference.queue_model.transactions import enqueue_partitioned, partition_key
+from raftq.chaos.simulation.reference.queue_model.worker_limits import take_from_workers
 from raftq.chaos.simulation.reference.queue_state import Partitioned, Queue
 from raftq.queues import commands, replies
 from raftq.queues.commands import DefineQueue, Enqueue, Lease, Redrive
@@ -38,7 +39,7 @@ def apply_to_partitioned(model: ModelState, meta: Meta, command: Any, partitione
         case Redrive() | commands.CancelRedrive() | commands.ManageMessages() | commands.RescheduleMessage():
             return Refused("partitioned")
         case DefineQueue():
-            return _define_partitions(command, partitioned, partitions)
+            return _define_partitions(model, command, partitioned, partitions)
         case commands.DeleteQueue():
             count = sum(len(queue.messages) for queue in partitions)
             for queue in partitions:
@@ -86,7 +87,9 @@ def create_partitions(model: ModelState, meta: Meta, command: DefineQueue, count
     return QueueDefined(model.partitioned[key].number, created=True, settings=command.settings)
 
 
-def _define_partitions(command: DefineQueue, partitioned: Partitioned, partitions: list[Queue]) -> Reply:
+def _define_partitions(
+    model: ModelState, command: DefineQueue, partitioned: Partitioned, partitions: list[Queue]
+) -> Reply:
     if command.partitions not in (None, len(partitions)):
         return Refused("partitions_fixed")
     settings = new_settings(command, partitions[0])
@@ -96,4 +99,5 @@ def _define_partitions(command: DefineQueue, partitioned: Partitioned, partition
         return Refused("not_empty")
     for queue in partitions:
         apply_settings(queue, settings, command)
+    take_from_workers(model, command)
     return QueueDefined(partitioned.number, created=False, settings=settings)

@@ -20,6 +20,7 @@ from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import (
     toggles_group_limit,
 )
 from raftq.chaos.simulation.reference.queue_model.refusals import INVALID, TOO_EARLY, UNKNOWN_QUEUE
+from raftq.chaos.simulation.reference.queue_model.worker_limits import take_from_workers
 from raftq.chaos.simulation.reference.queue_state import Queue
 from raftq.queues import commands, replies
 from raftq.queues.commands import DefineQueue
@@ -44,6 +45,7 @@ def define_queue(model: ModelState, meta: Meta, command: DefineQueue, queue: Que
     if settings.max_leased_per_group is None and "group_rate" in queue.options:
         return INVALID
     apply_settings(queue, settings, command)
+    take_from_workers(model, command)
     return QueueDefined(queue.number, created=False, settings=settings)
 
 
@@ -53,18 +55,18 @@ def define_with_metadata(model: ModelState, meta: Meta, command: commands.Define
     key = command.queue
     before = model.metadata.get(key, {})
     only = command.only
-    metadata: dict[str, str] | None = before
+    changes = command.metadata
     if command.only_new and (key in model.queues or key in model.partitioned):
         only = []
-    else:
-        metadata = merge_metadata(before, command.metadata)
-    if metadata is None:
+        changes = {}
+    elif merge_metadata(before, changes) is None:
         return Refused("too_large")
     reply = model.dispatch(meta, DefineQueue(key, command.settings, command.create, only, command.partitions))
     if not isinstance(reply, QueueDefined):
         return reply
     assert reply.settings is not None
-    model.metadata[key] = metadata
+    merged = model.metadata.get(key, {}) | changes
+    metadata = model.metadata[key] = {name: text for name, text in sorted(merged.items()) if text is not None}
     if isinstance(command, commands.DefineQueueWithInitialOptions) and reply.created and command.partitions is None:
         model.queues[key].options = command.options
     return replies.QueueDefinedWithMetadata(reply.queue_number, reply.created, reply.settings, metadata)
@@ -100,6 +102,7 @@ def define_with_options(model: ModelState, meta: Meta, command: commands.DefineQ
         if owner is not None:
             owner.options = before
         return reply
+    take_from_workers(model, command)
     partitioned = model.partitioned.get(key)
     for queue in [model.queues[queue_key] for queue_key in (partitioned.keys if partitioned else [key])]:
         queue.announce_all = _rates(before) != _rates(options) or any(

@@ -23,6 +23,10 @@ BUSY_SECONDS = 10.0
 #: With `gaps`: how long a wave of the first queue's jobs takes all slots, and how long they are then idle.
 WAVE_SECONDS, GAP_SECONDS = [1.5, 4.0], [0.3, 1.0, 2.0]
 WAVES_MIN = 25
+#: With `deploys`: the releases of the program, and the times between two steps of a deployment.
+RELEASES, RELEASE_SECONDS = ("old", "new"), [0.5, 3.0, 15.0, 35.0]
+#: With these features, nothing is deployed: a job could wait for its release for an hour, and then rightly fail.
+OUTLASTS_DEPLOYMENTS = frozenset({"long", "slow-rate", "gaps", "slow-start", "breaker"})
 #: From the manual: the default `max_failures`.
 FAILURES_MAX = 20
 
@@ -56,6 +60,7 @@ QUEUE_SETTINGS = {
 }
 SHAPES = {
     "tasks": "the handlers that take single jobs are tasks",
+    "deploys": "with `tasks`, releases are deployed and rolled back, and some jobs fit only one of them",
     "retry-later": "flaky jobs raise RetryLater",
     "bulk": "the handlers take lists",
     "returns": "bulk handlers return their exceptions",
@@ -137,7 +142,7 @@ def features_of(seed):
         "two-clusters": share / 2,
     }
     shares |= dict.fromkeys(("slow-start", "recycle", "child-dies", "failed-start"), 0.5)  # they need `processes`
-    shares |= dict.fromkeys(("threads", "swallows", "erratic"), 0.5)
+    shares |= dict.fromkeys(("threads", "swallows", "erratic", "deploys"), 0.5)
     costly = "quick-first", "slow-rate", "group-rate", "no-retries", "gaps", "periodic"
     shares |= dict.fromkeys(costly, 0.0)
     if Random(f"{seed}/shared slots").random() < 0.2:
@@ -152,6 +157,8 @@ class Message:
     kind: str
     group: str | None = None
     batch: str | None = None
+    #: The only release that can run the job, if any.
+    release: str | None = None
     has_follow_up: bool = False
     id: str | None = None
     may_be_removed: bool = False
@@ -203,6 +210,7 @@ class Plan:
         self.messages = []
         self.total_concurrency = Random(seed).randint(1, 4) if "total" in features else None
         self.queues = [self._queue(name) for name in "ab"[: 1 + bool(features & {"two-queues", "two-clusters"})]]
+        self.deploys = any(message.release for message in self.messages)
 
     def add(self, queue, kind):
         self.messages.append(message := Message(len(self.messages), kind))
@@ -225,6 +233,10 @@ class Plan:
             message.has_follow_up = "chain" in features and index % 3 == 0
             message.batch = None if message.has_follow_up else batch
             message.may_be_removed = message.kind == "expires"
+        if queue.is_task and "deploys" in features and not features & OUTLASTS_DEPLOYMENTS:
+            releases = Random(f"{self._seed}/{name}/releases")
+            for message in queue.messages:
+                message.release = releases.choice([None, None, None, *RELEASES])
         if name == "a" and "processes" in features:
             queue.processes = rng.randint(1, 3)
         if "long" in features and "hangs" not in features:

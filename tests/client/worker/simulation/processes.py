@@ -21,6 +21,7 @@ from raftq.client.worker.processes import pool  # noqa: F401 - imported before i
 from tests.client.fake_nodes import carried_acks, unknown_ack_field
 from tests.client.memory_node import EPOCH_SECONDS, URL, MemoryConnection
 from tests.client.worker.simulation.child_processes import SimulatedChild
+from tests.client.worker.simulation.plan import RELEASES
 
 #: A second address of the node, which stands for the rest of the cluster while `URL` is silent.
 OTHER_URL = "http://y"
@@ -39,6 +40,8 @@ class Process(NodeLoop):
             world.scheduler, self.clock, self.random, lambda error: world.check(False, "exception", (name, error))
         )
         self.world, self.name, self.worker, self.partitioned_until = world, name, None, 0.0
+        #: The release of a worker's program, and that of the worker which replaces it.
+        self.release = self.next_release = RELEASES[0]
         #: Queue -> the number of running calls, and its maximum.
         self.running, self.peak = Counter(), Counter()
         #: Queue -> the start of its latest call.

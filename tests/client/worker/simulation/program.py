@@ -69,7 +69,7 @@ def _waves(world, queue):
 async def enqueue(client, queue, messages):
     new = [
         NewMessage(
-            body={"number": each.number, "intact": True},
+            body={"number": each.number, "intact": True} | ({each.release: True} if each.release else {}),
             attributes={"kind": "job", "raftq_kind_for": queue.name} if queue.is_task else {},
             group=each.group,
             batch=each.batch,
@@ -120,6 +120,12 @@ class Handler:
         async def task(number: int, intact: bool) -> Any:
             return await one({"number": number, "intact": intact}, current_async_delivery())
 
+        async def old_task(number: int, intact: bool, old: bool = False) -> Any:
+            return await task(number, intact)
+
+        async def new_task(number: int, intact: bool, new: bool = False) -> Any:
+            return await task(number, intact)
+
         async def many(bodies: list[Any], deliveries: list[Delivery]) -> Any:
             entries = await self._call(bodies, deliveries)
             if "named" not in self._world.features:
@@ -134,6 +140,8 @@ class Handler:
         decorator, function = (worker.bulk_handler, many) if queue.size else (worker.handler, one)
         if queue.is_task:
             decorator, function = partial(worker.task, name="job", dead_letter_queue="dead"), task
+            if self._world.plan.deploys:
+                function = {"old": old_task, "new": new_task}[self._process.release]
         accepted = inspect.signature(decorator).parameters
         options = {name: value for name, value in (queue.options | {"size": queue.size}).items() if name in accepted}
         if "no-retries" in self._world.features:

@@ -34,7 +34,8 @@ async def watch_starts(world, queue):
             has_started = queue.calls > calls if rate_seconds else process.started_at[queue.name] > world.now - 1
             # Queues take turns, so each finished job of another queue frees a slot for the limited queue too.
             could_start = rate_seconds or _has_free_slot(world, process, queue)
-            is_held_up = waiting and could_start and not has_started and not world.is_probing
+            fits = any(each.release in (None, process.release) for each in waiting)
+            is_held_up = fits and could_start and not has_started and not world.is_probing
             free_seconds[process] = free_seconds[process] + 1 if is_held_up else 0
         bound = START_SECONDS + (2 * (rate_seconds + plan.BUSY_SECONDS) if rate_seconds else 0)  # one lease is wasted
         world.check(max(free_seconds.values(), default=0) <= bound, "held-up", waiting[:1])
@@ -100,6 +101,9 @@ def _seconds_max(world):
             # Each crash repeats the long jobs, and so does the search of a list.
             crashes = 1 + attempts * sum(message.kind == "poison" for message in world.plan.messages)
             seconds += (long_seconds + queue.options["lease_seconds"]) * (crashes + 2 + 8 * bool(queue.size))
+        if world.plan.deploys:  # in an ordered group, each job may need the next deployment
+            deployments = kinds.total() if "ordered" in world.features else attempts + 2
+            seconds += deployments * 3 * (max(plan.RELEASE_SECONDS) + 2)
         if queue.processes:
             start_seconds = 80 if "slow-start" in world.features else 0.1
             seconds += 30 + start_seconds * (2 + calls / 7 + (kinds["poison"] + kinds["hangs"]) * 8)
@@ -110,7 +114,7 @@ async def check_slots(world, client, queue):
     """With enough slow messages, each worker must reach its concurrency again."""
     await client.queue(queue.name).define(dead_letter_queue="dead")
     world.is_probing = True
-    await asyncio.sleep(1.5)  # a worker that has just ended starts again
+    await asyncio.sleep(1.5 + plan.GRACE_SECONDS * world.plan.deploys)  # a worker that has just ended starts again
     workers, wanted = world.workers(), min(queue.options["concurrency"], world.plan.total_concurrency or math.inf)
     if queue.processes:
         wanted = min(queue.options["concurrency"], queue.processes)

@@ -85,6 +85,7 @@ class Safety:
         self._check_alone(process, queue, jobs)
         for message, delivery in jobs:
             self._check_start(queue, message, delivery)
+            check(message.release in (None, process.release), "runs-in-another-release", message)
             # A message whose lease has expired gets an extra attempt.
             is_last = delivery.failures >= max(queue.options["retries"] + (delivery.nack_reason is None), 1)
             check(len(jobs) == 1 or not is_last, "last-attempt-in-a-list", message)
@@ -132,7 +133,8 @@ class Safety:
         """With one worker and one slot, first attempts start in enqueue order."""
         shared_slots = queue.processes or self._world.plan.total_concurrency
         has_one_slot = 1 in (queue.options["concurrency"], shared_slots) and "two-workers" not in self._features
-        if has_one_slot and message.group is None and not self._features & RETURNS_MESSAGES:
+        keeps_order = message.group is None and not self._features & RETURNS_MESSAGES and not self._world.plan.deploys
+        if has_one_slot and keeps_order:
             self._check(message.number >= self._last_started[queue.name], "start-order", message)
             self._last_started[queue.name] = message.number
 
@@ -142,6 +144,10 @@ class Safety:
             return
         workers = 1 + ("two-workers" in self._features)
         self._releases[message.number] += 1
+        if self._world.plan.deploys:  # the delay doubles, and the other release gets the job once after each refusal
+            allowed = RELEASES_MAX * workers + 2 * math.log2(1 + self._world.now / 10)
+            self._check(self._releases[message.number] <= allowed, "released-again-and-again", message)
+            return
         self._check(self._releases[message.number] <= RELEASES_MAX * workers, "released-again-and-again", message)
         if queue.has_slow_rate:
             released = sum(each.count("release") for each in queue.messages)

@@ -8,9 +8,9 @@ from functools import partial
 from raftq import Batching
 from raftq.chaos.simulation.event_loop import Scheduler
 from tests.client.memory_node import MemoryNode
-from tests.client.worker.simulation import program, progress
+from tests.client.worker.simulation import deployments, program, progress
 from tests.client.worker.simulation.faults import Fault
-from tests.client.worker.simulation.plan import FAULTS, Plan
+from tests.client.worker.simulation.plan import FAULTS, RELEASES, Plan
 from tests.client.worker.simulation.processes import Cluster, Process, deterministic
 from tests.client.worker.simulation.safety import Safety
 
@@ -64,7 +64,7 @@ class World:
         if not process.is_closed():
             self.trace(process.name, "ends")
             process.close()
-            self.scheduler.after(1.0, self._spawn, "worker", program.work)
+            self.scheduler.after(1.0, self._spawn, "worker", program.work, process.next_release)
 
     def run(self):
         scheduler = self.scheduler
@@ -80,8 +80,9 @@ class World:
                 process.close()
         return self
 
-    def _spawn(self, name, main):
+    def _spawn(self, name, main, release=RELEASES[0]):
         self._processes.append(process := Process(self, f"{name}{len(self._processes)}"))
+        process.release = process.next_release = release
         process.create_task(main(process))
         return process
 
@@ -109,6 +110,8 @@ class World:
             self._spawn("worker", program.work)
         for queue in self.plan.queues:
             asyncio.get_running_loop().create_task(progress.watch_starts(self, queue))
+        if self.plan.deploys:
+            asyncio.get_running_loop().create_task(deployments.deploy_and_roll_back(self))
         faults = [
             Fault(self, self.scheduler.rng_for(f"{name}{count}")).strike(name)
             for name in FAULTS
