@@ -23,7 +23,7 @@ _SIGNS = {"create": "+", "change": "~", "delete": "-", "adopt": "="}
 
 @dataclass
 class Change:
-    #: adopt: the schedule already matches the file, and only gets the file's mark.
+    #: adopt: it already matches the file. A schedule only gets the file's mark, and workers stop raising a limit.
     action: Literal["create", "change", "delete", "adopt"]
     kind: Kind
     name: str
@@ -60,7 +60,7 @@ class Plan:
 
     @property
     def is_empty(self) -> bool:
-        """Whether the cluster matches the file. The marks of adopted schedules do not count as a difference."""
+        """Whether the cluster matches the file. An adoption does not count as a difference."""
         return all(change.action == "adopt" for change in self.changes)
 
     def lines(self) -> list[str]:

@@ -145,6 +145,19 @@ async def test_a_schedule_without_a_mark_is_adopted_and_later_deleted(raftq: Raf
     assert await schedule_names(client) == []
 
 
+async def test_a_limit_that_equals_the_files_value_is_adopted_from_the_workers(
+    raftq: Raftq, client: AsyncClient
+) -> None:
+    await client.queue("mails").define(dead_letter_queue="dead")
+    await client._raise_limits("mails", {"result_seconds": 60})
+    file = "[queues.mails]\nmax_failures = 20\nresult_seconds = 60\n"
+    assert "= queue mails: workers no longer raise max_failures or result_seconds" in (await apply(raftq, file)).out
+
+    settings = await client._raise_limits("mails", {"max_failures": 30, "result_seconds": 600})
+    assert (settings["max_failures"], settings["result_seconds"]) == (20, 60)
+    assert "queue mails: workers" not in (await apply(raftq, file)).out
+
+
 async def test_a_removed_schedule_sends_nothing_more(raftq: Raftq, client: AsyncClient) -> None:
     """cheddar-me/gouda#17: only the cluster has the schedule, so a worker of an old release cannot enqueue it."""
     await apply(raftq, "[queues.mails]\n" + schedule("weekly"))

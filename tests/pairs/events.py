@@ -151,13 +151,12 @@ def leave_to_this_release(scenario: Scenario, queue: str) -> None:
         scenario.work(before_start=lambda: scenario.await_(refuse()))
 
 
-def raise_limit(scenario: Scenario, queue: str) -> None:
-    """Two releases raise `max_failures`, whatever has happened to the queue, unless it was defined with a value."""
+def raise_limit(scenario: Scenario, queue: str, retries: int = 70) -> None:
+    """A worker raises `max_failures`, whatever has happened to the queue, unless it was defined with a value."""
     client = scenario.clients[1]
-    for retries in 60, 70:
-        scenario.await_(queue_setup.ensure_dead_letter_queue(client, scenario.queue, scenario.dead, retries))
+    scenario.await_(queue_setup.ensure_dead_letter_queue(client, scenario.queue, scenario.dead, retries))
     if scenario.rows["queue"] != "timed":
-        scenario.settings["max_failures"] = 72
+        scenario.settings["max_failures"] = retries + 2
     assert scenario.root.queue_settings(scenario.queue)["max_failures"] == scenario.settings["max_failures"]
 
 

@@ -29,7 +29,7 @@ from raftq.node.local.polling import wait_until
 from raftq.outbox.schema import TABLE
 from raftq.testing import Recorder
 from tests.pairs import celery_tasks, services, sqs_consumer
-from tests.pairs.events import EVENT, FAILURE, LATE, MEANWHILE, nothing
+from tests.pairs.events import EVENT, FAILURE, LATE, MEANWHILE, nothing, raise_limit
 from tests.pairs.program import ACCESS, NEVER_SECONDS, PROGRAM_VARIABLE, SECRET, Program
 from tests.pairs.sending import SEND, json_text
 from tests.pairs.services import WAIT_SECONDS, Services
@@ -123,6 +123,9 @@ class Scenario(Program):
         self.send(list(range(LATE)))
         failure, event = FAILURE[self.rows["failure"]], EVENT[self.rows["event"]]
         meanwhile = MEANWHILE[self.rows["meanwhile"]]
+        # An unrelated row chooses whether the event meets a default or a raised limit.
+        if self.rows["meanwhile"] == "raised limit" and self.rows["group"] == "two":
+            raise_limit(self, self.queue, 60)
         has_early_signal = self.rows["option"] == "signal" and self.rows["event"] != "none"
         if has_early_signal:
             self.receiver.signal(self.queue, "early", SECRET)
