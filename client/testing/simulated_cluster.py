@@ -108,6 +108,8 @@ class SimulatedCluster:
         self._jobs: dict[str, Job] = {}
         #: Message id -> final state of each completed message, in the API's format.
         self._final_states: dict[str, dict[str, Any]] = {}
+        #: Message id -> whether the transaction that has put the message into the outbox was rolled back.
+        self.rollback_checks: dict[str, Callable[[], bool]] = {}
         self._batches: dict[Key, SimulatedBatch] = defaultdict(lambda: SimulatedBatch(created_at_ms=self.wall_ms()))
 
     def wall_ms(self, seconds: float | None = None) -> int:
@@ -210,6 +212,10 @@ class SimulatedCluster:
         if message.id not in self._jobs:
             self._store(self._new_job(message))
         return self._jobs[message.id]
+
+    def is_rolled_back(self, job: Job) -> bool:
+        check = self.rollback_checks.get(job.message.id)
+        return check is not None and not job.deliveries and check()
 
     def status(self, message_id: str) -> dict[str, Any]:
         """Return the state or the outcome of a message, in the API's format."""

@@ -2,14 +2,18 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator
+from types import SimpleNamespace
 
 import django
 import pytest
 from django.conf import settings
 from django.core.management import call_command
 from django.db import connection
+from django.test import override_settings
 
-from raftq import Client
+from raftq import Client, Worker
+from raftq.client.worker.tasks import django_support
+from raftq.django import transactions
 from raftq.testing import Server
 from tests.django import settings as project
 
@@ -17,6 +21,7 @@ settings.configure(**{name: value for name, value in vars(project).items() if na
 django.setup()
 
 Run = Callable[..., None]
+REVERSED = SimpleNamespace(encode=lambda data: data[::-1], decode=lambda data: data[::-1])
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -56,3 +61,25 @@ def run(client: Client) -> Run:
         asyncio.run(worker.run(until_empty=True, queues=queues))
 
     return run
+
+
+@pytest.fixture
+def shop(client, monkeypatch):
+    """The project's RAFTQ_WORKER, with the task `note`."""
+    from tests.django import tasks
+
+    worker, seen = Worker(codec=REVERSED), []
+
+    @worker.task
+    def note(text: str):
+        seen.append(text)
+
+    def run():
+        asyncio.run(worker.run(until_empty=True))
+        return seen
+
+    monkeypatch.setattr(tasks, "worker", worker, raising=False)
+    for module in django_support, transactions:
+        monkeypatch.setattr(module._log, "_warned", set())
+    with override_settings(RAFTQ_WORKER="tests.django.tasks.worker"):
+        yield SimpleNamespace(worker=worker, note=note, run=run, seen=seen)

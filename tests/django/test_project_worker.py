@@ -2,7 +2,6 @@
 
 import asyncio
 from contextlib import suppress
-from types import SimpleNamespace
 
 import pytest
 from asgiref.sync import async_to_sync, sync_to_async
@@ -14,29 +13,8 @@ import raftq.django
 from raftq import Worker, outbox
 from raftq.cli.check.scan import check_workers
 from raftq.client.worker.enqueuing.worker_client import WorkerClient
-from raftq.client.worker.tasks import django_support
 from raftq.testing import Recorder
 from tests.django import settings, tasks
-
-REVERSED = SimpleNamespace(encode=lambda data: data[::-1], decode=lambda data: data[::-1])
-
-
-@pytest.fixture
-def shop(client, monkeypatch):
-    worker, seen = Worker(codec=REVERSED), []
-
-    @worker.task
-    def note(text: str):
-        seen.append(text)
-
-    def run():
-        asyncio.run(worker.run(until_empty=True))
-        return seen
-
-    monkeypatch.setattr(tasks, "worker", worker, raising=False)
-    monkeypatch.setattr(django_support._log, "_warned", set())
-    with override_settings(RAFTQ_WORKER="tests.django.tasks.worker"):
-        yield SimpleNamespace(worker=worker, note=note, run=run, seen=seen)
 
 
 async def blocking_in_async_code(task, text):
@@ -198,22 +176,3 @@ def test_under_a_recorder_the_transaction_of_a_test_case_does_not_count(shop):
     finally:
         TestCase._rollback_atomics(blocks)
     assert shop.seen == ["outside", "inside"]
-
-
-def test_the_retry_of_an_async_task_gets_a_new_connection_after_a_broken_one(shop, monkeypatch):
-    def break_connection():
-        connection = connections["default"]
-        connection.ensure_connection()
-        connection.connection.close()
-        if connection.vendor == "sqlite":  # which calls every connection usable
-            monkeypatch.setattr(connection, "is_usable", lambda: False)
-
-    @shop.worker.task(retries=1, backoff_seconds=0)
-    async def query():
-        await sync_to_async(lambda: connections["default"].cursor().execute("SELECT 1"))()
-        await sync_to_async(connections.close_all)()
-        shop.seen.append("done")
-
-    asyncio.run(sync_to_async(break_connection)())
-    query.enqueue()
-    assert shop.run() == ["done"]

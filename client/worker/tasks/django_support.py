@@ -10,7 +10,7 @@ import asyncio
 import os
 import sys
 from collections.abc import Callable, Sequence
-from concurrent.futures import Future
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
@@ -22,6 +22,7 @@ from raftq.client.integrations import imported
 from raftq.client.log import Log
 from raftq.client.models import NextMessage
 from raftq.client.worker.enqueuing.worker_client import WorkerClient
+from raftq.client.worker.threads import django_connections
 
 #: How long a blocking call in async code waits for the thread that has its transaction.
 _THREAD_WAIT_SECONDS = 30.0
@@ -56,35 +57,24 @@ def warn_if_not_set_up() -> None:
         )
 
 
-async def recover_connections(error: Exception) -> None:
-    """Called when an async task has failed. Async jobs share one thread's connections, which nothing renews."""
-    database = imported("django.db")
-    sync = imported("asgiref.sync")
-    if database is None or sync is None:
-        return
-
-    def close_broken() -> None:
-        for connection in database.connections.all(initialized_only=True):
-            if connection.connection is not None and not connection.is_usable():
-                connection.close()
-
-    if any(isinstance(each, database.Error) for each in (error, error.__context__)):
-        with suppress(Exception):  # the job's own error matters more
-            await sync.sync_to_async(close_broken)()
-
-
 def store_in_transaction(client: WorkerClient, messages: Sequence[NextMessage]) -> bool:
     """Return True if the messages are now in the outbox, and False if the caller must send them."""
     if _settings() is None:
         return False
 
     store = partial(_store_in_this_thread, client, messages)
-    if store():
-        return True
+    is_stored = store() or _store_in_waiting_thread(store)
+    if not is_stored:
+        _warn_without_autocommit()
+    return is_stored
 
-    storing = _in_waiting_thread(store) if _has_outbox() else None
+
+def _store_in_waiting_thread(store: Callable[[], bool]) -> bool:
+    is_needed = _has_outbox() and asyncio._get_running_loop() is not None and _may_have_transaction_elsewhere()
+    storing = _in_waiting_thread(store) if is_needed else None
     if storing is None:
         return False
+
     with suppress(TimeoutError):
         storing.exception(_THREAD_WAIT_SECONDS)
     if storing.cancel():
@@ -98,17 +88,59 @@ async def astore_in_transaction(client: WorkerClient, messages: Sequence[NextMes
         return False
 
     store = partial(_store_in_this_thread, client, messages)
-    if store():
-        return True
+    is_stored = store() or await _astore_in_other_thread(store)
+    if not is_stored:
+        _warn_without_autocommit()
+    return is_stored
 
+
+async def _astore_in_other_thread(store: Callable[[], bool]) -> bool:
     sync = imported("asgiref.sync")
-    if sync is None or _is_within(sync.SyncToAsync.thread_handler):
+    if sync is None or _is_within(sync.SyncToAsync.thread_handler) or not _may_have_transaction_elsewhere():
         return False
-    if _has_outbox():
+
+    has_waiting_thread = getattr(sync.AsyncToSync.executors, "current", None) is not None
+    if _has_outbox() and not has_waiting_thread:
         return bool(await sync.sync_to_async(store)())
 
-    warning = _in_waiting_thread(store)
-    return warning is not None and await asyncio.wrap_future(warning)
+    storing = _in_waiting_thread(store)
+    return storing is not None and await asyncio.wrap_future(storing)
+
+
+def _may_have_transaction_elsewhere() -> bool:
+    """Return False if it is known that the thread which runs this async code's queries has no transaction."""
+    if WorkerClient.project is None:  # only the app tracks the connections from the start
+        return True
+
+    transactions = [connection for connection in django_connections.tracked() if _has_transaction(connection)]
+    if not transactions:
+        return False
+
+    threads = _threads_of_sync_to_async()
+    return threads is None or any(each._thread_ident in threads or each.allow_thread_sharing for each in transactions)
+
+
+def _threads_of_sync_to_async() -> set[int] | None:
+    """Return the ids of the threads that `sync_to_async` could choose here, or None if asgiref does not show them."""
+    sync = imported("asgiref.sync")
+    try:
+        executor = getattr(sync.AsyncToSync.executors, "current", None)
+        if executor is None and (context := sync.SyncToAsync.thread_sensitive_context.get(None)):
+            executor = sync.SyncToAsync.context_to_thread_executor.get(context)
+        elif executor is None:
+            waiting_for_loop = sync.AsyncToSync.loop_thread_executors.get(asyncio.get_running_loop())
+            executor = waiting_for_loop or sync.SyncToAsync.single_thread_executor
+
+        if isinstance(executor, ThreadPoolExecutor):
+            return {thread.ident for thread in tuple(executor._threads) if thread.ident}
+
+        threads = set()
+        while executor is not None:  # an executor that has quit passes its calls to the one around it
+            threads.add(executor._work_thread.ident)
+            executor = getattr(executor, "_old_executor", None)
+    except AttributeError:
+        return None
+    return threads
 
 
 def _is_within(thread_handler: Callable[..., Any]) -> bool:
@@ -146,8 +178,8 @@ def _store_in_this_thread(client: WorkerClient, messages: Sequence[NextMessage])
 
 def _store(client: WorkerClient, messages: Sequence[NextMessage], transactions: Sequence[Any]) -> bool:
     project = WorkerClient.project
-    if project is not None and project.store(client, messages, transactions):
-        return True
+    if project is not None and project.owns(client):
+        return project.store(messages, transactions)
 
     _log.warning_once(
         "a task was enqueued in a Django transaction, and is sent at once: it can run before the commit, and after a "
@@ -155,6 +187,17 @@ def _store(client: WorkerClient, messages: Sequence[NextMessage], transactions: 
         "it sent at once, write task.using(outbox=False)"
     )
     return False
+
+
+def _warn_without_autocommit() -> None:
+    """Called for a call that is sent at once. It cannot wait for a commit, since a script may never commit."""
+    for alias, database in _settings().DATABASES.items():
+        if not database.get("AUTOCOMMIT", True):
+            _log.warning_once(
+                f"the database {alias!r} has AUTOCOMMIT off, but raftq sees no transaction before its first query, so "
+                "a task was sent at once, and a rollback does not undo it: enqueue in transaction.atomic(), and then "
+                "commit. If you want it sent at once, write task.using(outbox=False)"
+            )
 
 
 def _open_transactions() -> list[Any]:
@@ -170,4 +213,10 @@ def _has_transaction(connection: Any) -> bool:
     # With a recorder, code in a `TestCase` behaves as in production. Without one, no job may leave the test.
     testing = imported("raftq.client.testing.recorder")
     is_recorded = testing is not None and testing.Recorder.running is not None
-    return not (is_recorded and all(block._from_testcase for block in connection.atomic_blocks))
+    return not (is_recorded and is_of_test_case(connection))
+
+
+def is_of_test_case(connection: Any) -> bool:
+    """Return whether only a `TestCase` has opened the transaction."""
+    blocks = tuple(connection.atomic_blocks)
+    return bool(blocks) and all(block._from_testcase for block in blocks)

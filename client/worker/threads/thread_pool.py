@@ -24,9 +24,9 @@ from types import AsyncGeneratorType, GeneratorType
 from typing import Any, NamedTuple
 
 from raftq.client.errors import Rejected
-from raftq.client.integrations import imported, report_failure
 from raftq.client.log import Log
 from raftq.client.pauses import PauseQueue
+from raftq.client.worker.threads import django_connections
 from raftq.client.worker.threads.executor_threads import Leftovers, running_calls
 from raftq.client.worker.threads.forks import call_and_end_forks
 
@@ -169,8 +169,9 @@ def _new_thread() -> SimpleQueue[_Job | None]:
     jobs: SimpleQueue[_Job | None] = SimpleQueue()
 
     def work() -> None:
-        while (job := jobs.get()) is not None:
-            job()
+        with django_connections.pool_thread():
+            while (job := jobs.get()) is not None:
+                job()
 
     threading.Thread(target=work, name=NAME, daemon=True).start()
     return jobs
@@ -178,11 +179,7 @@ def _new_thread() -> SimpleQueue[_Job | None]:
 
 def outcome_of(call: Callable[[], Any]) -> Outcome:
     try:
-        _refresh_django()
-        try:
-            return Outcome(call_and_end_forks(call))
-        finally:
-            _refresh_django()
+        return Outcome(django_connections.call_like_request(partial(call_and_end_forks, call)))
     except BaseException as error:
         return Outcome(error=own_error(error))
 
@@ -210,19 +207,6 @@ def check_result(name: str, result: Any) -> None:
     if has_type(result, *LAZY):
         kind = type(result).__name__
         raise TypeError(f"{name} returned a {kind}, whose work was not done: iterate over it there")
-
-
-def _refresh_django() -> None:
-    """Close this thread's broken and expired database connections, as Django does before and after each request."""
-    database = imported("django.db")
-    if database is None:
-        return
-    conf = imported("django.conf")
-    try:
-        if conf is not None and conf.settings.configured:
-            database.close_old_connections()
-    except Exception as error:
-        report_failure("Django", error)
 
 
 def name_of(function: Callable[..., Any]) -> str:

@@ -1,11 +1,20 @@
 from __future__ import annotations
 
+from typing import Any
+
 from django.apps import AppConfig
+from django.conf import settings
 from django.core import checks
+from django.db import connections, router
+from django.db.backends.signals import connection_created
+from django.db.models.signals import pre_migrate
 
 from raftq.client.worker.enqueuing.worker_client import WorkerClient
+from raftq.client.worker.threads import django_connections
 from raftq.django import project
 from raftq.django.system_checks import check_sqlite, check_worker
+from raftq.django.transactions import watch_callbacks
+from raftq.outbox.schema import DIALECTS, TABLE, statements
 
 
 class RaftqConfig(AppConfig):  # type: ignore[misc]
@@ -17,6 +26,30 @@ class RaftqConfig(AppConfig):  # type: ignore[misc]
         checks.register(check_sqlite)
         checks.register(check_worker)
 
+        pre_migrate.connect(_create_table_without_migrations, sender=self)
+
+        django_connections.track()
+        if len(settings.DATABASES) > 1:
+            connection_created.connect(watch_callbacks)
+            for connection in django_connections.tracked():
+                watch_callbacks(connection)
+
         WorkerClient.project = project
         if project.has_worker():
             project.outbox_database()
+
+
+def _create_table_without_migrations(sender: AppConfig, using: str, **_: Any) -> None:
+    """Without migrations, as in many tests, Django would create the table from its model, which lacks most columns."""
+    from django.db.migrations.loader import MigrationLoader  # slow to import
+
+    migrations_module, _is_explicit = MigrationLoader.migrations_module(sender.label)
+    connection = connections[using]
+    if migrations_module is not None or connection.vendor not in DIALECTS:
+        return
+
+    is_allowed = router.allow_migrate_model(using, sender.get_model("OutboxMessage"))
+    if is_allowed and TABLE not in connection.introspection.table_names():
+        with connection.schema_editor() as editor:
+            for statement in statements(connection.vendor):
+                editor.execute(statement)

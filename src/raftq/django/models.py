@@ -1,10 +1,13 @@
-"""The Django model of the outbox: `OutboxTask` is a task that was enqueued in a database transaction."""
+"""The Django models of the outbox: one table for Django's own tasks, and one for all other messages."""
 
 from __future__ import annotations
 
 import uuid
+from typing import Any
 
 from django.db import models
+
+from raftq.outbox.schema import TABLE
 
 
 class OutboxTask(models.Model):  # type: ignore[misc]
@@ -34,3 +37,27 @@ class OutboxTask(models.Model):  # type: ignore[misc]
 
     def __str__(self) -> str:
         return f"{self.job['task']} {self.result_id}"
+
+
+class _NoRows(models.Manager):  # type: ignore[misc]
+    def get_queryset(self) -> Any:
+        return super().get_queryset().none()
+
+
+class OutboxMessage(models.Model):  # type: ignore[misc]
+    """Makes the table of `raftq.outbox.enqueue` known to Django, so that `flush` empties it. The ORM never uses it.
+
+    The SQL of `raftq.outbox.schema` creates the table. The model shows no rows, since loading a dump of them would send
+    their messages again.
+    """
+
+    number = models.BigAutoField(primary_key=True)
+
+    objects = _NoRows()
+
+    class Meta:
+        db_table = TABLE
+        base_manager_name = "objects"
+        default_permissions = ()
+        #: Of Django's databases, only PostgreSQL and SQLite have this feature, and the table.
+        required_db_features = ["supports_partial_indexes"]  # noqa: RUF012

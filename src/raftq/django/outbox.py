@@ -13,7 +13,7 @@ from uuid import UUID
 import msgspec
 from django.conf import settings
 from django.core.exceptions import ValidationError
-from django.db import connections, router, transaction
+from django.db import DatabaseError, connections, router, transaction
 
 from raftq.client.connection.request_ids import unique_id
 from raftq.client.encoding import tracing
@@ -22,7 +22,9 @@ from raftq.django.commit_callbacks import after_commit
 from raftq.django.jobs import Job, new_result
 from raftq.django.models import OutboxTask
 from raftq.django.tasks_api import TaskError, TaskResult, TaskResultDoesNotExist, TaskResultStatus
+from raftq.django.transactions import warn_if_row_begins_transaction
 from raftq.outbox import task_rows
+from raftq.outbox.schema import DJANGO_TABLE_ADVICE, is_table_missing
 
 
 def put(backend: str, instructions: task_rows.RelayInstructions, queue: str, job: Job) -> str | None:
@@ -50,7 +52,14 @@ def put(backend: str, instructions: task_rows.RelayInstructions, queue: str, job
     instructions.enqueued_at = None if settings.USE_TZ else datetime.now().astimezone()
     row.backend, row.job = task_rows.pack(backend, msgspec.to_builtins(job, enc_hook=encode_hook), instructions)
     row.expires_at = database_time(task_rows.HELD_EXPIRY) if others else None
-    row.save(using=own.alias)
+    warn_if_row_begins_transaction(own)
+    try:
+        row.save(using=own.alias)
+    except DatabaseError as error:
+        if is_table_missing(error, task_rows.TASK_TABLE):
+            error.add_note(DJANGO_TABLE_ADVICE)
+        raise
+
     if others:
         release = _Release(row, {each.alias for each in others})
         for other in others:

@@ -23,10 +23,11 @@ from raftq import outbox
 from raftq.client.log import Log
 from raftq.client.models import NextMessage
 from raftq.client.worker.enqueuing.worker_client import WorkerClient
-from raftq.client.worker.task_job import WITHOUT_OUTBOX
+from raftq.client.worker.tasks.django_support import is_of_test_case
 from raftq.client.worker.worker import Worker
 from raftq.django.message_outbox import MessageOutbox
 from raftq.django.task_modules import import_task_modules
+from raftq.django.transactions import surrounds_callback, warn_if_row_begins_transaction
 from raftq.outbox.schema import DIALECTS
 from raftq.outbox.task_rows import Destination
 from raftq.outbox.worker_relay import attach
@@ -66,29 +67,52 @@ def outbox_database() -> str:
     return str(router.db_for_write(apps.get_model("raftq", "OutboxTask")))
 
 
-def store(client: WorkerClient, messages: Sequence[NextMessage], transactions: Sequence[Any]) -> bool:
-    """Put the messages into the outbox, and return True, if they are for the project's worker."""
-    if not has_worker() or named_worker()._client is not client:
+def owns(client: WorkerClient) -> bool:
+    """Return whether this is the client of the project's worker."""
+    return has_worker() and named_worker()._client is client
+
+
+def store(messages: Sequence[NextMessage], transactions: Sequence[Any]) -> bool:
+    """Put the messages into the outbox and return True, unless they need wait for none of the open transactions."""
+    followed = []
+    for connection in transactions:
+        problem = _outbox_problem(messages, connection)
+        if problem is None:
+            followed.append(connection)
+        elif not _may_ignore(connection, transactions):
+            raise transaction.TransactionManagementError(
+                f"the task cannot wait for the commit: {problem}. {_advice(connection)}"
+            )
+    if not followed:
         return False
 
-    if problem := _outbox_problem(messages, transactions):
-        raise transaction.TransactionManagementError(
-            f"the task cannot wait for the commit: {problem}. {WITHOUT_OUTBOX}"
-        )
-
-    [connection] = transactions
+    [connection] = followed
+    warn_if_row_begins_transaction(connection)
     with transaction.atomic(connection.alias) if len(messages) > 1 else nullcontext():  # all or none
         for message in messages:
             outbox.enqueue(connection, message)
     return True
 
 
-def _outbox_problem(messages: Sequence[NextMessage], transactions: Sequence[Any]) -> str | None:
-    for connection in transactions:
-        if connection.alias != outbox_database():
-            return f"the database {connection.alias!r} has a transaction, but the outbox is in {outbox_database()!r}"
-        if connection.vendor not in DIALECTS:
-            return f"the outbox needs PostgreSQL or SQLite, not {connection.display_name}"
+def _may_ignore(connection: Any, transactions: Sequence[Any]) -> bool:
+    """For a transaction that the outbox cannot follow."""
+    # A test's other databases are rolled back together with the outbox.
+    is_beside_outbox = any(each.alias == outbox_database() and each is not connection for each in transactions)
+    return surrounds_callback(connection) or (is_beside_outbox and is_of_test_case(connection))
+
+
+def _advice(connection: Any) -> str:
+    at_once = "To send it at once, write task.using(outbox=False).enqueue(...)"
+    if not connection.in_atomic_block or not connection.commit_on_exit:  # Django has no `on_commit` without autocommit
+        return f"{at_once}. Do that after transaction.commit(using={connection.alias!r})"
+    return f"{at_once}, or enqueue it in transaction.on_commit(..., using={connection.alias!r})"
+
+
+def _outbox_problem(messages: Sequence[NextMessage], connection: Any) -> str | None:
+    if connection.alias != outbox_database():
+        return f"the database {connection.alias!r} has a transaction, but the outbox is in {outbox_database()!r}"
+    if connection.vendor not in DIALECTS:
+        return f"the outbox needs PostgreSQL or SQLite, not {connection.display_name}"
 
     if any(message.batch is not None for message in messages):
         return "its batch could end before the outbox sends it"

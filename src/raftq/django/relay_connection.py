@@ -11,11 +11,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import Any
 
 from django.db import connections, transaction
+from django.db.backends.utils import CursorWrapper
 
 from raftq.client.log import Log
 from raftq.outbox.connections import (
@@ -43,6 +45,16 @@ _numbers = count()
 _log = Log("raftq.worker")
 
 
+class _UntracedCursor(CursorWrapper):  # type: ignore[misc]
+    """Sentry and other tools replace these methods of the base class, and would report each poll."""
+
+    def execute(self, sql: str, params: Any = None) -> Any:
+        return self._execute_with_wrappers(sql, params, many=False, executor=self._execute)
+
+    def executemany(self, sql: str, param_list: Any) -> Any:
+        return self._execute_with_wrappers(sql, param_list, many=True, executor=self._executemany)
+
+
 class RelayConnection(Connection):
     """A connection to a database of any vendor. One thread at a time uses it."""
 
@@ -64,6 +76,8 @@ class RelayConnection(Connection):
             wrapper = connections.create_connection(self.label)
             options = self._options(wrapper)
             wrapper.settings_dict = wrapper.settings_dict | {"AUTOCOMMIT": True, "OPTIONS": options}
+            wrapper.is_of_raftq = True
+            wrapper.make_cursor = wrapper.make_debug_cursor = partial(_UntracedCursor, db=wrapper)
             wrapper.execute_wrappers.append(self._watch_statement)
             wrapper.inc_thread_sharing()
             self._wrapper = wrapper
@@ -93,7 +107,9 @@ class RelayConnection(Connection):
         wrapper = connections[self._private_alias] = self.wrapper
         if wrapper.connection is None:
             with self._watchdog.watching(is_query=False):
+                own_wrappers = wrapper.execute_wrappers.copy()
                 wrapper.ensure_connection()
+                wrapper.execute_wrappers[:] = own_wrappers  # monitoring tools add theirs to each new connection
         return self._private_alias
 
     def has_table(self, name: str) -> bool:

@@ -28,17 +28,19 @@ class _Exporter(list[Relay]):
 
 @contextmanager
 def exported(worker: Worker, relays: Sequence[Relay]) -> Iterator[None]:
-    """Add the metrics of the relays to those of the worker, during the block."""
+    """Tell the worker of its relays during the block: it exports their metrics, and is empty only when they are."""
     others = worker.counts.other_metrics
     if not any(isinstance(each, _Exporter) for each in others):
         others.append(_Exporter())
     [exporter] = [each for each in others if isinstance(each, _Exporter)]
     exporter += relays
+    worker.counts.relays += [relay.when_empty for relay in relays]
     try:
         yield
     finally:
         for relay in relays:
             exporter.remove(relay)
+            worker.counts.relays.remove(relay.when_empty)
 
 
 def as_text(relays: Iterable[Relay]) -> str:

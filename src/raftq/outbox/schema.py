@@ -19,6 +19,10 @@ if TYPE_CHECKING:
 TABLE = "raftq_outbox_messages"
 INDEX = f"{TABLE}_waiting"
 TABLE_MISSING_TEXT = f"the table {TABLE} is missing: create it with a migration. `raftq outbox sql` prints the SQL"
+DJANGO_TABLE_ADVICE = (
+    'run `python manage.py migrate`, with "raftq.django" in INSTALLED_APPS. A migration that enqueues needs '
+    '("raftq", "0002_outbox_messages") in its dependencies'
+)
 
 #: Types of the columns `number` and `enqueued_at`, by dialect.
 _TYPES = {
@@ -116,15 +120,15 @@ def placeholders(values: Sized) -> str:
     return ", ".join(["%s"] * len(values))
 
 
-def is_table_missing(error: BaseException) -> bool:
+def is_table_missing(error: BaseException, table: str = TABLE) -> bool:
     """Return whether the error means that the outbox table is missing.
 
     It may come from any driver, also wrapped by SQLAlchemy.
     """
     causes = [error, getattr(error, "orig", None), error.__cause__]
     if any("42P01" in (getattr(each, "sqlstate", None), getattr(each, "pgcode", None)) for each in causes):
-        return TABLE in str(error)
-    return f"no such table: {TABLE}" in str(error)
+        return table in str(error)
+    return f"no such table: {table}" in str(error)
 
 
 def _check(dialect: str) -> None:

@@ -9,6 +9,7 @@ import threading
 import time
 from collections.abc import Callable
 
+from raftq.client.encoding.tracing import untraced
 from raftq.client.errors import one_line
 from raftq.client.log import Log
 from raftq.outbox.interfaces import Backlog, DatabaseSurvey, Outbox, TableReport
@@ -48,7 +49,7 @@ class _Database:
         warnings = dict[str, int]()
         is_maintenance_due = time.monotonic() >= self._next_maintenance
         try:
-            with self._survey(is_maintenance_due) as tables:
+            with untraced(), self._survey(is_maintenance_due) as tables:
                 for name, examine in tables.items():
                     began = time.monotonic()
                     try:

@@ -2,7 +2,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from django.db import migrations
+from django.db import migrations, models
 
 from raftq.outbox.schema import DIALECTS, TABLE, statements
 
@@ -19,4 +19,20 @@ def remove(_apps: Any, editor: Any) -> None:
 
 class Migration(migrations.Migration):  # type: ignore[misc]
     dependencies = [("raftq", "0001_initial")]
-    operations = [migrations.RunPython(create, remove)]
+    operations = [
+        migrations.SeparateDatabaseAndState(
+            database_operations=[migrations.RunPython(create, remove)],
+            state_operations=[
+                migrations.CreateModel(
+                    name="OutboxMessage",
+                    fields=[("number", models.BigAutoField(primary_key=True, serialize=False))],
+                    options={
+                        "db_table": TABLE,
+                        "base_manager_name": "objects",
+                        "default_permissions": (),
+                        "required_db_features": ["supports_partial_indexes"],
+                    },
+                )
+            ],
+        )
+    ]
