@@ -1,0 +1,147 @@
+"""A worker's database connections. `combinations/` has a real PostgreSQL drop them."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+import sentry_sdk
+from asgiref.sync import async_to_sync, sync_to_async
+from django.db import DatabaseError, connection, connections, transaction
+from django.db.backends.signals import connection_created
+from django.db.backends.utils import CursorWrapper
+
+from raftq import outbox
+from raftq.outbox import relay_thread
+
+THREADS = {"shared": lambda function: sync_to_async(function)(), "to_thread": asyncio.to_thread}
+
+
+def query():
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT 1")
+    return connections["default"]
+
+
+@pytest.mark.parametrize("in_thread", THREADS.values(), ids=THREADS)
+def test_a_job_gets_a_new_connection_after_a_middleware_has_caught_an_error(shop, monkeypatch, in_thread):
+    def fail():
+        broken = query()
+        broken.connection.close()
+        monkeypatch.setattr(broken, "is_usable", lambda: False)  # SQLite calls every connection usable
+        with suppress(DatabaseError):
+            query()
+
+    @shop.worker.middleware
+    async def use_database(delivery, proceed):
+        await proceed()
+        await in_thread(fail if delivery.body["text"] == "breaks" else query)
+
+    shop.worker.concurrency = 1
+    shop.note.enqueue_many([shop.note.message("breaks"), shop.note.message("next")])
+    assert shop.run() == ["breaks", "next"]
+
+
+def test_healthy_connections_are_kept_without_a_query_and_closed_at_the_stop(shop, monkeypatch):
+    monkeypatch.setitem(connection.settings_dict, "CONN_MAX_AGE", None)
+    monkeypatch.setattr(type(connections["default"]), "is_usable", lambda _: pytest.fail("a needless query"))
+    used, shared_drivers = [], set()
+
+    @shop.worker.task(retries=0)
+    async def in_loop():
+        used.extend([await in_thread(query) for in_thread in THREADS.values()])
+        shared_drivers.add(await sync_to_async(lambda: connection.connection)())
+
+    @shop.worker.task(retries=0)
+    def in_thread():
+        used.append(query())
+
+    asyncio.run(sync_to_async(connections.close_all)())
+    own = query()
+    for task in in_loop, in_loop, in_thread:
+        task.enqueue()
+    shop.run()
+    assert [each.connection for each in used] == [None] * 5
+    assert len(shared_drivers) == 1
+    assert own.connection is not None
+
+
+def test_a_worker_leaves_the_transaction_of_a_test_open(shop):
+    @shop.worker.task(retries=0)
+    async def fail():
+        await sync_to_async(lambda: connection.cursor().execute("SELECT * FROM missing"))()
+
+    for _ in range(2):
+        fail.enqueue()
+    with transaction.atomic():
+        async_to_sync(shop.worker.run)(until_empty=True, signals=False)
+        assert not query().closed_in_transaction
+
+
+@pytest.mark.parametrize(
+    ("pool", "concurrency", "warns"),
+    [(True, 4, False), (True, 5, True), ({"max_size": 2, "min_size": 1}, 3, True), ({"min_size": 8}, 8, False)],
+)
+def test_a_worker_warns_if_its_threads_outnumber_the_pool(shop, monkeypatch, caplog, pool, concurrency, warns):
+    monkeypatch.setitem(connections["stock"].settings_dict, "OPTIONS", {"pool": pool})
+    shop.worker.concurrency = concurrency
+    shop.run()
+    assert ("pool of the database 'stock'" in caplog.text) == warns
+
+
+def test_until_empty_waits_for_the_rows_of_its_last_job_but_not_for_rows_that_stay(shop, monkeypatch):
+    @shop.worker.task
+    def step(number: int):
+        shop.seen.append(number)
+        if number < 3:
+            with transaction.atomic():
+                step.enqueue(number + 1)
+
+    for name in "IDLE_PAUSE_SECONDS", "BUSY_PAUSE_SECONDS":
+        monkeypatch.setattr(relay_thread, name, 0.3)
+    with transaction.atomic(), connection.cursor() as cursor:
+        for _ in range(2):
+            outbox.enqueue(connection, "raftq.tasks", "stays")
+        cursor.execute("UPDATE raftq_outbox_messages SET id = substr(id, 1, 36) || '[other]'")
+        cursor.execute("UPDATE raftq_outbox_messages SET refusal = 'no', id = 'a' WHERE number % 2 = 0")
+    step.enqueue(1)
+    assert shop.run() == [1, 2, 3]
+
+
+def test_until_empty_says_if_it_gives_up_on_an_outbox(shop, monkeypatch, caplog):
+    monkeypatch.setattr(relay_thread, "RETRY_SECONDS", 0.01)
+    monkeypatch.setitem(connection.settings_dict, "NAME", "/missing/folder")
+    shop.run()
+    assert "rows may still wait in the database default" in caplog.text
+
+
+def test_the_queries_of_a_job_are_instrumented_and_those_of_the_relay_are_not(shop, monkeypatch):
+    seen = {"patch": [], "wrapper": []}
+    execute = CursorWrapper.execute
+
+    def patched_execute(cursor, sql, params=None):
+        seen["patch"].append(sql)
+        return execute(cursor, sql, params)
+
+    def wrapper(execute, sql, *arguments):
+        seen["wrapper"].append(sql)
+        return execute(sql, *arguments)
+
+    def on_connection(connection, **_):
+        connection.execute_wrappers.append(wrapper)
+        scopes.append(sentry_sdk.get_isolation_scope())
+
+    @shop.worker.task
+    def select():
+        query()
+
+    with transaction.atomic():
+        select.enqueue()
+    scopes = []
+    monkeypatch.setattr(CursorWrapper, "execute", patched_execute)
+    connection_created.connect(on_connection)
+    try:
+        shop.run()
+    finally:
+        connection_created.disconnect(on_connection)
+    assert seen == {"patch": ["SELECT 1"], "wrapper": ["SELECT 1"]}
+    assert sentry_sdk.get_isolation_scope() not in scopes
