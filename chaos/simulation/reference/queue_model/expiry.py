@@ -69,6 +69,8 @@ def _all_due(model: ModelState, meta: Meta) -> list[tuple[Any, Any, Any]]:
 def _turn_of(model: ModelState, timer: tuple[Any, Any, Any]) -> int | None:
     """Return the queue number in whose turn a timer runs, or None for dedup ids and cached replies."""
     order, owner, record = timer
+    if any(owner is queue.signals for queue in model.queues.values()):
+        return int(order[2])
     if isinstance(owner, dict) and owner is not model.tokens:
         return None
     return int(order[2]) if isinstance(owner, Queue) and not isinstance(record, Pause) else 0
