@@ -1,7 +1,7 @@
 """Serializes message bodies and job results, and prepares new messages for sending.
 
 Bodies and results are JSON values. They may contain dataclasses, dates, Decimal, UUID, enums, subclasses of JSON's
-types, and pydantic models, which are recognised by their `model_dump` method.
+types and of dates, and pydantic models, which are recognised by their `model_dump` method.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec import structs
 
+from raftq.client.encoding import time_subclasses
 from raftq.client.encoding.recipients import addressed, recipient_of
 from raftq.client.encoding.tracing import outgoing_attributes
 from raftq.client.errors import one_line
@@ -79,6 +80,8 @@ def encode_hook(value: Any) -> Any:
     for convert in (str.__str__, int.__int__, float.__float__):
         with suppress(TypeError):
             return convert(value)
+    if (base := time_subclasses.base_class(type(value))) is not None:
+        return time_subclasses.as_base(value, base)
     raise TypeError(f"a body cannot contain {type(value).__name__}: use bytes or a JSON value")
 
 

@@ -21,7 +21,7 @@ from raftq.client.testing.simulated_namespaces import Key, SimulatedNamespaces
 from raftq.client.testing.simulated_pauses import SimulatedPauses
 from raftq.client.testing.simulated_topics import SimulatedTopics
 from raftq.client.testing.unsimulated import Unsimulated
-from raftq.requests import FAILURE_ATTRIBUTE, When
+from raftq.requests import DROPPED_RESULT_REASON, FAILURE_ATTRIBUTE, When
 
 JobOutcome = Literal["acked", "cancelled", "lost"]
 
@@ -325,8 +325,10 @@ class SimulatedCluster:
         batch = self.batch_of(message)
         return batch is not None and batch.is_cancelled
 
-    def ack(self, job: Job, result: Any) -> list[RecordedMessage]:
+    def ack(self, job: Job, result: Any, *, is_dropped: bool = False) -> list[RecordedMessage]:
         self._final_states[job.message.id] = {"state": "acked", "result": result, "ended_at_ms": self.wall_ms()}
+        if is_dropped:
+            self._final_states[job.message.id]["reason"] = DROPPED_RESULT_REASON
         if job.dead_letter is not None:
             return self._complete(job, "lost")
         job.result = result

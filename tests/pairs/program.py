@@ -17,7 +17,18 @@ from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from raftq import AsyncClient, BulkResult, Delivery, PauseQueue, Rejected, SyncDelivery, Worker, acheckpoint, checkpoint
+from raftq import (
+    AsyncClient,
+    BulkResult,
+    Delivery,
+    PauseQueue,
+    Rejected,
+    RetryLater,
+    SyncDelivery,
+    Worker,
+    acheckpoint,
+    checkpoint,
+)
 from raftq.client.worker.processes.worker_import import WorkerLocation
 from tests.pairs.task_adapter import TaskAdapter
 
@@ -247,11 +258,19 @@ class Program:
                 set_fields=sorted(getattr(body, "model_fields_set", ())),
             )
 
+        def returned_retry(error: ValueError) -> Any:
+            """An unrelated row chooses the form, so that the second form needs no more scenarios."""
+            if lifespan is None:
+                raise error
+            return RetryLater(f"ValueError: {error}")
+
         def job(body, delivery: SyncDelivery) -> str:
             try:
                 attempt(body, delivery, self.key())
             except ServiceDown as error:
                 delivery.release(delay_seconds=0.01, reason=str(error))
+            except ValueError as error:
+                return returned_retry(error)
             return SECRET
 
         async def async_job(body, delivery: Delivery) -> str:
@@ -259,6 +278,8 @@ class Program:
                 attempt(body, delivery, await self.async_key())
             except ServiceDown as error:
                 await delivery.release(delay_seconds=0.01, reason=str(error))
+            except ValueError as error:
+                return returned_retry(error)
             return SECRET
 
         def bulk_job(bodies, deliveries: list[SyncDelivery]) -> list[str | Exception]:

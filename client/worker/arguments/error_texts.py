@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 from typing import Any
 
 import msgspec
@@ -39,7 +40,8 @@ def join(path: str, name: str) -> str:
 def describe(error: BaseException, declared: Collection[str]) -> str:
     """declared: the field names of the type. Other steps of a path may be the keys of a dict, which are data."""
     if callable(errors := getattr(error, "errors", None)):
-        return ", ".join(sorted({_pydantic_text(detail, declared) for detail in errors()}))
+        with suppress(Exception):  # the program's own error may have another kind of `errors`
+            return ", ".join(sorted({_pydantic_text(detail, declared) for detail in errors()}))
     found = _MSGSPEC_PATH.fullmatch(str(error))
     if found is None or not isinstance(error, msgspec.ValidationError) or error.__cause__ is not None:
         return f"a validator raised {type(error.__cause__ or error).__name__}"

@@ -6,14 +6,22 @@ It compares the body with the converted value, so it need not choose among the m
 from __future__ import annotations
 
 import functools
+import operator
 from collections import deque
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
 from typing import Any
 
 import msgspec
 
-from raftq.client.worker.arguments import pydantic_types
+from raftq.client.worker.arguments import pydantic_types, validator_input
 from raftq.client.worker.arguments.error_texts import join, unknown_name
+from raftq.client.worker.arguments.records import field_names
+
+#: The keys and indexes of an `AliasPath`, after its first key.
+_Steps = tuple[str | int, ...]
+#: A key of a body -> the attributes that read its value, each with the steps to its part of that value.
+_Readers = dict[str, list[tuple[str, _Steps]]]
 
 
 def ignored_fields(body: Any, value: Any, declared: Collection[str], path: str = "") -> Iterator[str]:
@@ -31,13 +39,33 @@ def ignored_fields(body: Any, value: Any, declared: Collection[str], path: str =
                 yield from ignored_fields(sent, item, declared, join(path, key if key in declared else "*"))
             elif key not in declared:  # only a TypedDict drops keys
                 yield join(path, unknown_name(key))
-    elif (attributes := _attributes(value.__class__)) is not None:
-        for key, sent in body.items():
-            if key not in attributes:
-                if key not in (getattr(value, "__pydantic_extra__", None) or ()):
-                    yield join(path, unknown_name(key))
-            elif isinstance(sent, dict | list) and (name := attributes[key]) is not None:
-                yield from ignored_fields(sent, getattr(value, name, None), declared, join(path, key))
+    elif (readers := _readers(value.__class__)) is not None:
+        paths = list(_in_record(body, value, readers, declared, path))
+        if paths and validator_input.validators_of(value.__class__):
+            unused = validator_input.unused_input(body, value, frozenset(readers))
+            paths = list(_in_record(unused, value, readers, declared, path))
+        yield from paths
+
+
+def _in_record(
+    body: dict[str, Any], value: Any, readers: _Readers, declared: Collection[str], path: str
+) -> Iterator[str]:
+    for key, sent in body.items():
+        if key not in readers:
+            if key not in (getattr(value, "__pydantic_extra__", None) or ()):
+                yield join(path, unknown_name(key))
+        elif isinstance(sent, dict | list):
+            for name, part in _taken_parts(sent, readers[key]):
+                yield from ignored_fields(part, getattr(value, name, None), declared, join(path, key))
+
+
+def _taken_parts(sent: Any, readers: list[tuple[str, _Steps]]) -> Iterable[tuple[str, Any]]:
+    """Return each attribute with the part of `sent` that it takes. For one attribute, the first way that fits wins."""
+    parts: dict[str, Any] = {}
+    for name, steps in readers:
+        with suppress(LookupError, TypeError):
+            parts.setdefault(name, functools.reduce(operator.getitem, steps, sent))
+    return parts.items()
 
 
 def _in_array(body: list[Any], value: Any, declared: Collection[str], path: str) -> Iterator[str]:
@@ -58,46 +86,42 @@ def _in_array(body: list[Any], value: Any, declared: Collection[str], path: str)
 
 
 def declared_names(kind: Any) -> frozenset[str]:
-    """Return the names and aliases of the fields of a type and of all its nested types."""
+    """Return the names and aliases of the fields of a type and of all its nested types.
+
+    This reads no `__annotations__`: from Python 3.14 on, that raises NameError for a name under `TYPE_CHECKING`.
+    """
     names = set[str]()
-    pending = [kind]
-    seen = set[type]()
-    for nested in pending:
-        for part in pydantic_types.parts(nested):
-            if isinstance(part, type) and part not in seen:
-                seen.add(part)
-                names.update(_attributes(part) or (), getattr(part, "__annotations__", ()))
-                pending += [field.annotation for field in _pydantic_fields(part).values()]
+    for part in pydantic_types.all_parts(kind):
+        if isinstance(part, type):
+            names.update(_readers(part) or (), field_names(part) or ())
+            names.update(getattr(part, "__required_keys__", ()), getattr(part, "__optional_keys__", ()))
     return frozenset(names)
 
 
 @functools.lru_cache(maxsize=1024)
-def _attributes(kind: type) -> dict[str, str | None] | None:
-    """Map each key that a class reads to the attribute that gets its value, or to None if none gets it unchanged.
-
-    Return None if the keys are unknown: the class has no fields, or a validator of it receives the whole body.
-    """
+def _readers(kind: type) -> _Readers | None:
+    """Return the keys that a class reads, or None if the class has no fields."""
     if issubclass(kind, msgspec.Struct):
         tag = kind.__struct_config__.tag_field
         names = zip(kind.__struct_encode_fields__, kind.__struct_fields__, strict=True)
-        return {**dict.fromkeys([tag] if tag else []), **dict(names)}
+        return {**({tag: []} if tag else {}), **{key: [(name, ())] for key, name in names}}
     if (decorators := getattr(kind, "__pydantic_decorators__", None)) is not None:
-        if any(validator.info.mode != "after" for validator in decorators.model_validators.values()):
-            return None
-        keys: dict[str, str | None] = {}
-        for name, computed in decorators.computed_fields.items():
-            keys |= dict.fromkeys([name, computed.info.alias or name])
-        for name, field in _pydantic_fields(kind).items():
-            for alias in name, field.alias, *getattr(field.validation_alias, "choices", [field.validation_alias]):
-                if alias is not None:
-                    keys |= {alias: name} if isinstance(alias, str) else {alias.path[0]: None}
-        return keys
+        return _pydantic_readers(kind, decorators)
     if hasattr(kind, "__attrs_attrs__"):
-        return {field.name: field.name for field in kind.__attrs_attrs__}
-    return {name: name for name in kind.__dataclass_fields__} if hasattr(kind, "__dataclass_fields__") else None
+        return {field.name: [(field.name, ())] for field in kind.__attrs_attrs__}
+    if hasattr(kind, "__dataclass_fields__"):
+        return {name: [(name, ())] for name in kind.__dataclass_fields__}
+    return None
 
 
-def _pydantic_fields(kind: type) -> dict[str, Any]:
-    if not hasattr(kind, "__pydantic_decorators__"):
-        return {}
-    return getattr(kind, "__pydantic_fields__", None) or getattr(kind, "model_fields", {})  # the latter before 2.10
+def _pydantic_readers(kind: type, decorators: Any) -> _Readers:
+    readers: _Readers = {}
+    for name, computed in decorators.computed_fields.items():
+        readers |= {name: [], computed.info.alias or name: []}
+
+    for name, field in pydantic_types.fields_of(kind).items():
+        for alias in *getattr(field.validation_alias, "choices", [field.validation_alias]), field.alias, name:
+            if alias is not None:
+                key, *steps = [alias] if isinstance(alias, str) else alias.path
+                readers.setdefault(key, []).append((name, tuple(steps)))
+    return readers

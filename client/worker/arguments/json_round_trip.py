@@ -22,6 +22,7 @@ from raftq.client.encoding.body_encoding import to_json_value
 
 #: The types that survive JSON unchanged, even without a type annotation.
 _JSON_TYPES = (dict[str, Any], list[Any], str, int, float, NoneType)
+_SCALARS = frozenset({str, int, float, bool, NoneType})
 _SEQUENCES = (list, tuple, deque)
 
 
@@ -40,16 +41,14 @@ def _differences(declared: Any, sent: Any, received: Any, path: str, *, in_recor
     the sending side, so any difference is a loss. Elsewhere, the receiver's validators may legitimately change the
     value.
     """
-    if sent == received or _is_plain_form(declared, sent, received):
+    if _is_same_scalar(sent, received) or _is_plain_form(declared, sent, received):
         return
     options = _matching(declared, sent)
     if not options:
         if isinstance(sent, dict) and (fields := _fields(received.__class__)):
             for name in [name for name in fields if name in sent and hasattr(received, name)]:
-                before = sent[name]
                 after = getattr(received, name)
-                if before != after:
-                    yield from _differences(fields[name], before, after, f"{path}.{name}", in_record=False)
+                yield from _differences(fields[name], sent[name], after, f"{path}.{name}", in_record=False)
         return
     option = type(sent) if type(sent) in options else options[0]
     if (fields := _fields(_class_of(option))) is not None:
@@ -70,7 +69,7 @@ def _differences(declared: Any, sent: Any, received: Any, path: str, *, in_recor
     elif isinstance(sent, _SEQUENCES) and isinstance(received, _SEQUENCES):
         if len(sent) == len(received):
             for index, (before, after) in enumerate(zip(sent, received, strict=True)):
-                if before != after:
+                if not _is_same_scalar(before, after):
                     kind = tuple(_item_type(candidate, index) for candidate in options)
                     yield from _differences(kind, before, after, f"{path}[{index}]", in_record=in_record)
         elif in_record:
@@ -81,6 +80,11 @@ def _differences(declared: Any, sent: Any, received: Any, path: str, *, in_recor
             yield path
     elif (in_record or not _is_instance(received, option)) and not _is_equal(sent, received):
         yield path
+
+
+def _is_same_scalar(sent: Any, received: Any) -> bool:
+    """The `==` of a record may skip fields, or raise for another class. So may that of a container of records."""
+    return type(sent) in _SCALARS and type(received) in _SCALARS and sent == received
 
 
 def _is_plain_form(declared: Any, sent: Any, received: Any) -> bool:
@@ -126,7 +130,7 @@ def _in_mapping(
     options: list[Any], sent: Mapping[Any, Any], received: Mapping[Any, Any], path: str, *, in_record: bool
 ) -> Iterator[str]:
     for key, value in sent.items():
-        if key in received and value == received[key]:
+        if key in received and _is_same_scalar(value, received[key]):
             continue
         kinds = tuple(kind for option in options for kind in _value_types(option, key))
         if key in received:

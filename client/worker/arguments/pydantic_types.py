@@ -52,6 +52,30 @@ def parts(kind: Any) -> Iterator[Any]:
             yield from (value for base in part.__mro__ for value in vars(base).values() if not callable(value))
 
 
+def all_parts(kind: Any) -> Iterator[Any]:
+    """Like `parts`, with the fields of pydantic models."""
+    pending = [kind]
+    seen = set[type]()
+    for nested in pending:
+        for part in parts(nested):
+            yield part
+            if isinstance(part, type) and part not in seen:
+                seen.add(part)
+                pending += [field.annotation for field in fields_of(part).values()]
+
+
+def fields_of(kind: type) -> dict[str, Any]:
+    """Return the `FieldInfo` of each field of a pydantic model or dataclass. Other classes have none."""
+    if not hasattr(kind, "__pydantic_decorators__"):
+        return {}
+    return getattr(kind, "__pydantic_fields__", None) or getattr(kind, "model_fields", {})  # the latter before 2.10
+
+
+def is_tag(field: Any) -> bool:
+    """Return whether a model's field has only one possible value, which chooses the member of a union."""
+    return typing.get_origin(field.annotation) is typing.Literal and len(field.annotation.__args__) == 1
+
+
 def decoded(kind: Any, value: Any) -> Any:
     """Return the JSON value with the texts decoded that pydantic would read differently than msgspec wrote them.
 
@@ -110,12 +134,17 @@ def _aliased(kind: Any) -> Any:
     return getattr(kind, "__supertype__", None) or getattr(kind, "__value__", None)
 
 
-@functools.lru_cache(maxsize=1024)
 def _field_types(kind: type) -> dict[str, Any]:
     """Return the field types of a dataclass, Struct, NamedTuple or TypedDict. Other classes have none."""
     if dataclasses.is_dataclass(kind) or issubclass(kind, msgspec.Struct | tuple | dict):
         try:
-            return typing.get_type_hints(kind, include_extras=True)
+            return _type_hints(kind)
         except NameError:  # pydantic can resolve local names that `typing` cannot
             return {name: field.annotation for name, field in getattr(kind, "__pydantic_fields__", {}).items()}
     return {}
+
+
+@functools.lru_cache(maxsize=1024)
+def _type_hints(kind: type) -> dict[str, Any]:
+    """A NameError is not cached, since the name may be defined later."""
+    return typing.get_type_hints(kind, include_extras=True)

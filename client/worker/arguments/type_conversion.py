@@ -15,6 +15,7 @@ from typing import Any
 
 import msgspec
 
+from raftq.client.encoding import time_subclasses
 from raftq.client.integrations import imported
 from raftq.client.log import Log, RateLimitedLog
 from raftq.client.worker.arguments import pydantic_types
@@ -81,13 +82,15 @@ def task_reader(kind: Any) -> Callable[[Any], Any]:
         return reader(kind)
 
     for custom in _custom_types(msgspec.inspect.type_info(kind), set()):
-        if not is_path_type(custom) and not _accepts_body(custom):
+        if not (is_path_type(custom) or time_subclasses.stands_for_base(custom) or _accepts_body(custom)):
             raise TypeError(f"JSON cannot be converted into {getattr(custom, '__name__', custom)}")
-    return functools.partial(msgspec.convert, type=kind, str_keys=True, dec_hook=_decode_path)
+    return functools.partial(msgspec.convert, type=kind, str_keys=True, dec_hook=_decode_custom)
 
 
-def _decode_path(kind: type, value: Any) -> Any:
+def _decode_custom(kind: type, value: Any) -> Any:
     """msgspec refuses a returned value that is no instance of `kind`."""
+    if time_subclasses.stands_for_base(kind):
+        return msgspec.convert(value, time_subclasses.base_class(kind))
     return kind(value) if is_path_type(kind) and isinstance(value, str) else value
 
 

@@ -1,4 +1,4 @@
-"""Warns of a message with `wait_for` whose handler takes no delivery, and so cannot tell an approval from a refusal."""
+"""Warns of a message with `wait_for` whose job cannot tell an approval from a refusal, or does not try to."""
 
 from __future__ import annotations
 
@@ -25,3 +25,12 @@ def warn_of_job(handler: str, delivery: Delivery) -> None:
         _job_log.warning(f"{warning_text(handler)}. It now runs after a timeout", f", for {delivery.id}")
     elif delivery.signal is not None:
         _job_log.warning(f"{warning_text(handler)}. It now ignores a signal's value", f", for {delivery.id}")
+
+
+def warn_if_unread(task: str, delivery: Delivery) -> None:
+    """Called when a task has returned."""
+    if not delivery._was_signal_read and (delivery.timed_out or delivery.signal is not None):
+        _log.warning_once(
+            f"`{task}` has waited for a signal, but has read neither its value nor whether it came, so it also runs "
+            "after a refusal or a timeout: check current_delivery().signal or .timed_out"
+        )

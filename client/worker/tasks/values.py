@@ -2,22 +2,27 @@
 
 from __future__ import annotations
 
-import dataclasses
 from collections import OrderedDict, deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from datetime import datetime, time
+from enum import Enum
 from functools import cached_property
+from numbers import Number
 from pathlib import PurePath
 from types import NoneType
 from typing import Any, NamedTuple, get_origin
 
 import msgspec
 
+from raftq.client.encoding import time_subclasses
 from raftq.client.encoding.body_encoding import encode_hook
 from raftq.client.worker.arguments import pydantic_types
 from raftq.client.worker.arguments.error_texts import join
+from raftq.client.worker.arguments.ignored_fields import ignored_fields
 from raftq.client.worker.arguments.json_round_trip import union_members
+from raftq.client.worker.arguments.records import field_names, has_complete_eq
+from raftq.client.worker.arguments.similar_classes import SimilarClasses
 from raftq.client.worker.arguments.type_conversion import is_path_type, task_reader
 from raftq.client.worker.tasks.unset_fields import without_unset
 
@@ -46,6 +51,32 @@ class ValueType:
     def _has_models(self) -> bool:
         return pydantic_types.has_rules(self.kind)
 
+    @cached_property
+    def similar_classes(self) -> SimilarClasses:
+        return SimilarClasses(self.kind)
+
+    @cached_property
+    def has_classes_of_program(self) -> bool:
+        classes = (part for part in pydantic_types.parts(self.kind) if isinstance(part, type))
+        return self._has_models or any(field_names(each) is not None or issubclass(each, Enum) for each in classes)
+
+    @cached_property
+    def _has_complete_eq(self) -> bool:
+        classes = (part for part in pydantic_types.all_parts(self.kind) if isinstance(part, type))
+        return all(has_complete_eq(each) for each in classes if field_names(each) is not None)
+
+    def is_unchanged(self, sent: Any, received: Any) -> bool:
+        """For a large value, `==` is many times as fast as `first_change`."""
+        with suppress(Exception):
+            if self._has_complete_eq and received == sent:
+                return True
+        return first_change(sent, received, "") is None
+
+    def first_dropped_field(self, plain: Any, value: Any, path: str) -> str | None:
+        """Return the path of a field that `read` has not taken from `plain`."""
+        is_unconverted = value is plain or (not self.has_classes_of_program and value == plain)
+        return None if is_unconverted else next(ignored_fields(plain, value, (), path), None)
+
     def write(self, value: Any) -> Any:
         """Return the JSON form of an argument. Raises like `to_plain`."""
         plain = to_plain(value)
@@ -71,7 +102,7 @@ class ValueType:
 
 def to_plain(value: Any) -> Any:
     """Return the JSON form of a value. Raises TypeError, ValueError or RecursionError."""
-    return msgspec.json.decode(_encode(value))
+    return msgspec.json.decode(to_json(value))
 
 
 def _encode_other(value: Any) -> Any:
@@ -80,10 +111,12 @@ def _encode_other(value: Any) -> Any:
     try:
         return encode_hook(value)
     except TypeError:
+        if time_subclasses.base_class(type(value)) is not None:
+            raise
         raise TypeError(f"JSON has no {type(value).__name__}: pass an id, a list or a dataclass instead") from None
 
 
-_encode = msgspec.json.Encoder(enc_hook=_encode_other).encode
+to_json = msgspec.json.Encoder(enc_hook=_encode_other).encode
 
 
 def _is_lazy_text(value: Any) -> bool:
@@ -93,7 +126,7 @@ def _is_lazy_text(value: Any) -> bool:
 
 
 class Change(NamedTuple):
-    """A part of an argument that would not arrive as it was sent."""
+    """A part of a value that would not arrive as it was sent."""
 
     path: str
     sent: Any
@@ -104,6 +137,11 @@ class Change(NamedTuple):
         """Whether the value would arrive in its JSON form."""
         return type(self.sent) not in _JSON_CLASSES and type(self.received) in _JSON_CLASSES
 
+    @property
+    def is_conversion(self) -> bool:
+        """Whether the value would arrive in its JSON form, or was sent in that form and would get a class."""
+        return (type(self.sent) in _JSON_CLASSES) != (type(self.received) in _JSON_CLASSES)
+
     def __str__(self) -> str:
         """The text has no values, since they may be secrets."""
         if type(self.sent) is type(self.received):
@@ -113,24 +151,28 @@ class Change(NamedTuple):
         )
 
 
-def first_change(sent: Any, received: Any, path: str) -> Change | None:
-    """Compare part by part, since `==` may skip fields, or compare identities. Lists and tuples count as equal."""
-    if type(sent) in _SCALARS:
-        return None if sent == received else Change(path, sent, received)
+def first_change(sent: Any, received: Any, path: str, counts: Callable[[Change], bool] | None = None) -> Change | None:
+    """Compare part by part, since `==` may skip fields, or compare identities. Lists and tuples count as equal.
+
+    counts: returns False for a change that is to be skipped.
+    """
+    if type(sent) in _SCALARS and type(received) in _SCALARS and sent == received:
+        return None
 
     parts = _parts(sent, received, path)
     if parts is None:
-        return None if _is_equal(sent, received) else Change(path, sent, received)
+        found = None if _is_equal(sent, received) else Change(path, sent, received)
+        return found if found is not None and (counts is None or counts(found)) else None
 
     for part in parts:
-        if (change := first_change(*part)) is not None:
+        if (change := first_change(*part, counts)) is not None:
             return change
     return None
 
 
 def _parts(sent: Any, received: Any, path: str) -> Iterable[tuple[Any, Any, str]] | None:
     """Return the pairs of fields or items with their paths, or None unless both values have the same shape."""
-    if (names := _field_names(sent)) is not None:
+    if (names := field_names(type(sent))) is not None:
         if _class_of(sent) is not _class_of(received):
             return None
         return ((getattr(sent, name, None), getattr(received, name, None), join(path, name)) for name in names)
@@ -152,17 +194,6 @@ def _parts(sent: Any, received: Any, path: str) -> Iterable[tuple[Any, Any, str]
     return None
 
 
-def _field_names(value: Any) -> Iterable[str] | None:
-    kind = type(value)
-    if hasattr(kind, "model_fields"):
-        return [*kind.model_fields, "model_extra", *getattr(kind, "__private_attributes__", ())]
-    if dataclasses.is_dataclass(kind):
-        return [field.name for field in dataclasses.fields(kind)]
-    if hasattr(kind, "__attrs_attrs__"):
-        return [field.name for field in kind.__attrs_attrs__]
-    return getattr(kind, "_fields" if isinstance(value, tuple) else "__struct_fields__", None)
-
-
 def _class_of(record: Any) -> type:
     """pydantic creates a subclass for the parameters of a generic model."""
     kind = type(record)
@@ -170,7 +201,10 @@ def _class_of(record: Any) -> type:
 
 
 def _is_equal(sent: Any, received: Any) -> bool:
-    if _field_names(sent) is not None:  # of another class
+    """The `==` of a program's class may raise for any other class. So it never gets a JSON form or another record."""
+    if field_names(type(sent)) is not None or field_names(type(received)) is not None:
+        return False
+    if type(received) in _JSON_CLASSES and not (isinstance(sent, str | Number) or _is_lazy_text(sent)):
         return False
     if isinstance(sent, datetime | time) and isinstance(received, datetime | time):
         # `==` ignores the offset, and is always false in the hour that repeats when daylight saving time ends.

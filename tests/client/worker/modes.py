@@ -14,7 +14,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-from raftq import AsyncClient, Delivery, Rejected, Worker
+from raftq import AsyncClient, Delivery, Rejected, RetryLater, Worker
 from raftq.client.worker.processes.worker_import import WorkerLocation
 
 MODES = ("coroutine", "thread", "process")
@@ -66,6 +66,10 @@ def build(mode: str, options: dict[str, Any], handler: dict[str, Any], client: A
                 raise ConnectionError("no route")
             case "raises once" if not delivery.failures:
                 raise ConnectionError("no route")
+            case "returns a retry once" if not delivery.failures:
+                return RetryLater(delay_seconds=0)
+            case "returns too much":
+                return "x" * 70_000
             case "rejects":
                 raise Rejected("no such user")
             case "nacks once" if not delivery.failures:

@@ -43,6 +43,19 @@ async def test_each_outcome_of_a_job_settles_its_message(program: Program, clien
     assert (os.getpid() in program.pids("began")) == (mode != "process")
 
 
+async def test_neither_a_returned_retry_nor_a_dropped_result_passes_for_a_result(
+    program: Program, client: AsyncClient, mode: str
+) -> None:
+    worker = program.worker(mode, {"retries": 1, "result_seconds": 60})
+    ids = await program.enqueue("returns a retry once", "returns too much")
+    await worker.run(signals=False, until_empty=True)
+
+    retried, dropped = await client.jobs(QUEUE, ids)
+    assert (retried.result, dropped.state) == ("RETURNS A RETRY ONCE", "acked")
+    assert "the job has succeeded" in dropped.reason
+    assert await program.counts("acked", "nacked") == [2, 1]
+
+
 async def test_middlewares_wrap_a_job_in_their_order_and_see_its_exception(program: Program, mode: str) -> None:
     worker, seen = program.worker(mode, {"retries": 0}), []
 

@@ -32,3 +32,9 @@ def test_the_timeout_of_a_job_that_has_ended_cannot_strike_the_next_job(worker: 
     signal.raise_signal(child.TIMEOUT_SIGNAL)  # as if the timer had fired just now: raises no TimeoutError
     timer.join(60)
     assert not timer.is_alive()
+
+
+def test_a_job_that_is_logging_whenever_its_timeout_strikes_gets_the_warning(worker: Any, caplog: Any) -> None:
+    with child._job_timeout(WorkSpec("chatter", 1000), SimpleNamespace(), worker), worker.lock:
+        signal.raise_signal(child.TIMEOUT_SIGNAL)
+    assert "chatter has caught the TimeoutError" in caplog.text

@@ -62,6 +62,8 @@ SHAPES = {
     "tasks": "the handlers that take single jobs are tasks",
     "deploys": "with `tasks`, releases are deployed and rolled back, and some jobs fit only one of them",
     "retry-later": "flaky jobs raise RetryLater",
+    "returns-retry": "with `retry-later`, jobs of single messages return their RetryLater",
+    "bad-results": "some results that no batch needs cannot be stored",
     "bulk": "the handlers take lists",
     "returns": "bulk handlers return their exceptions",
     "named": "with `returns`, bulk handlers return a BulkResult",
@@ -178,6 +180,9 @@ class Message:
     def result(self):
         """Some jobs have no result, so that acks with and without one share a request."""
         return self.number if self.number % 3 else None
+
+    def has_bad_result(self, features):
+        return "bad-results" in features and self.number % 6 == 1 and self.batch is None
 
     def count(self, *verbs):
         return sum(verb in verbs for verb in self.leases.values())

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import math
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 from typing import Any
@@ -173,6 +174,8 @@ class Handler:
         if any(errors) and not (self._queue.size and "returns" in world.features):
             if len(jobs) == 1:
                 safety.verdicts[deliveries[0].receipt] = "failed"
+            if "returns-retry" in world.features and not self._queue.size and isinstance(errors[0], RetryLater):
+                return errors
             raise next(filter(None, errors))
         for (message, delivery), error in zip(jobs, errors, strict=True):
             safety.on_verdict(message, delivery, has_failed=error or message.kind == "nacks")
@@ -181,7 +184,8 @@ class Handler:
             settle = {"acks": delivery.ack, "nacks": delivery.nack, "transacts": transact}.get(message.kind)
             if error is None and settle is not None:
                 await self._request(delivery, settle())
-        return [error or message.result for (message, _), error in zip(jobs, errors, strict=True)]
+        results = [math.nan if message.has_bad_result(world.features) else message.result for message, _ in jobs]
+        return [error or result for result, error in zip(results, errors, strict=True)]
 
     async def _outlive(self, delivery):
         """A thread tries the guards of a critical step, during or after the worker's nack or release."""

@@ -283,7 +283,10 @@ class Safety:
     async def _check_results(self, client, queue):
         acked = [each for each in queue.messages if each.count("ack") and not each.may_be_removed]
         for message, job in zip(acked, await client.jobs(queue.name, [each.id for each in acked]), strict=True):
-            result = None if message.kind in ("acks", "transacts") else message.result
+            settles_itself = message.kind in ("acks", "transacts")
+            is_dropped = message.has_bad_result(self._features) and not settles_itself
+            result = None if settles_itself or is_dropped else message.result
+            self._check(bool(job.reason) == is_dropped, "wrong-result", (job.reason, message))
             self._check((job.state, job.result) == ("acked", result), "wrong-result", (job.result, message))
 
     def _check_attempts(self, message, retries, is_dead):

@@ -1,0 +1,50 @@
+"""Inspects *records*: instances of dataclasses, NamedTuples, Structs, attrs classes and pydantic models."""
+
+from __future__ import annotations
+
+import dataclasses
+import inspect
+from collections import deque
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any
+
+
+def field_names(kind: type) -> Iterable[str] | None:
+    """Return the attributes that make up an instance, or None if the class is no record."""
+    if hasattr(kind, "model_fields"):
+        return [*kind.model_fields, "model_extra", *getattr(kind, "__private_attributes__", ())]
+    if dataclasses.is_dataclass(kind):
+        return [field.name for field in dataclasses.fields(kind)]
+    if hasattr(kind, "__attrs_attrs__"):
+        return [field.name for field in kind.__attrs_attrs__]
+    return getattr(kind, "_fields" if issubclass(kind, tuple) else "__struct_fields__", None)
+
+
+def has_complete_eq(kind: type) -> bool:
+    """Return whether a record's `==` is known to compare its class and all its fields."""
+    if dataclasses.is_dataclass(kind) and not all(field.compare for field in dataclasses.fields(kind)):
+        return False
+
+    compare: Any = kind.__eq__
+    if not inspect.isfunction(compare):
+        return hasattr(kind, "__struct_fields__")
+    return compare.__module__ == "pydantic.main" or compare.__code__.co_filename == "<string>"  # `dataclass` wrote it
+
+
+def records_in(value: Any, *, nested: bool = True) -> Iterator[Any]:
+    """Yield the records in a value and in its containers. nested: also those in the fields of other records."""
+    pending = [value]
+    seen = set[int]()
+    for item in pending:
+        if item is None or isinstance(item, str | int | float) or id(item) in seen:
+            continue
+        seen.add(id(item))
+
+        if (names := field_names(type(item))) is not None:
+            yield item
+            if nested:
+                pending += [getattr(item, name, None) for name in names if not name.startswith("_")]
+        elif isinstance(item, Mapping):
+            pending += item.values()
+        elif isinstance(item, list | tuple | set | frozenset | deque):
+            pending += item

@@ -1,0 +1,101 @@
+"""Checks the results of a task: before a worker stores one, and after a reader or the next step has converted it.
+
+A result is refused only if it would arrive as another declared class, or with a changed field. Each other difference is
+logged once, except for the conversion to and from JSON that an annotation, or its absence, asks for.
+"""
+
+from __future__ import annotations
+
+import functools
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+
+from raftq.client.log import Log
+from raftq.client.worker.arguments.json_round_trip import first_difference
+from raftq.client.worker.arguments.records import records_in
+from raftq.client.worker.tasks.values import Change, ValueType, first_change, to_json
+from raftq.requests import RESULT_BYTES_MAX
+
+_ADVICE = (
+    "Give similar classes a tag field, such as `kind: Literal[...]`, and let no validator change a value that it has "
+    "already converted"
+)
+
+_log = Log("raftq.worker")
+
+
+def checked_result(name: str, value_type: ValueType, result: Any, *, may_refuse: bool) -> Any:
+    """Return the result in the form in which the client sends it. Raises ValueError if it would arrive wrong.
+
+    The settlement reports a result that is too large or no JSON, and its readers one that does not fit its type.
+    """
+    may_change = value_type.has_classes_of_program or value_type.has_paths
+    if result is None or not may_change:
+        return result
+
+    try:
+        text = to_json(result)
+        if len(text) > RESULT_BYTES_MAX:
+            return result
+        plain = msgspec.json.decode(text)
+        received = value_type.read(plain)
+        is_equal = value_type.is_unchanged(result, received)
+    except Exception:  # the program's serializers, validators and comparisons may raise anything
+        return result
+
+    if is_equal:
+        return plain if value_type.has_paths else result  # the client cannot encode paths
+
+    path = None
+    with suppress(Exception):
+        path = first_difference(value_type.kind, result, received)
+    if path is not None and may_refuse:
+        raise ValueError(f"`{path}` would arrive as another class, or with another value. {_ADVICE}")
+
+    with suppress(Exception):
+        change = first_change(result, received, "result", None if path else _is_unexpected)
+        if change is not None:
+            _log.warning_once(f"the result of {name} does not arrive as it was returned: {change}")
+    return result
+
+
+def check_untyped_result(name: str, result: Any, *, may_refuse: bool) -> None:
+    """Check each record of a result without an annotation, as if the next step declared its class."""
+    for record in records_in(result, nested=False):
+        with suppress(_Untyped):
+            checked_result(name, _own_type(record.__class__), record, may_refuse=may_refuse)
+
+
+class _Untyped(Exception):
+    """JSON cannot be converted into a class. As an exception, this is not cached."""
+
+
+@functools.lru_cache(maxsize=256)
+def _own_type(kind: type) -> ValueType:
+    try:
+        value_type = ValueType(kind)
+    except Exception as error:  # an annotation is arbitrary code
+        raise _Untyped from error
+    if value_type.why_untyped:
+        raise _Untyped
+    return value_type
+
+
+def _is_unexpected(change: Change) -> bool:
+    is_private = change.path.rpartition(".")[2].startswith("_")
+    return is_private or not change.is_conversion
+
+
+def warn_of_doubts(what: str, value_type: ValueType, plain: Any, value: Any) -> None:
+    """Warn if `value`, which was read from a result, may differ from what its job has returned."""
+    if value_type.why_untyped and isinstance(plain, str | list | dict):
+        _log.warning_once(f"{what} stays plain JSON, since its annotation cannot be used: {value_type.why_untyped}")
+
+    if (classes := value_type.similar_classes.first_doubt(value)) is not None:
+        chosen, other = (each.__name__ for each in classes)
+        _log.warning_once(
+            f"{what} is read as {chosen}, but {other} has the same JSON, so the job may have returned that: give the "
+            "classes a tag field, such as `kind: Literal[...]`"
+        )
