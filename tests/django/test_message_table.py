@@ -29,7 +29,7 @@ def test_rows_survive_migrate_stay_out_of_dumps_and_are_flushed():
 
     for options in [], ["--all"]:
         call_command("dumpdata", *options, stdout=(dump := io.StringIO()))
-        assert dump.getvalue() == "[]"
+        assert dump.getvalue().strip() == "[]"
 
     call_command("flush", interactive=False, inhibit_post_migrate=True, verbosity=0)
     assert row_count() == 0
