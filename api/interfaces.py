@@ -140,6 +140,8 @@ class Archive(Protocol):
     """The archive files of this node. `node.archive` implements it."""
 
     enabled: bool
+    #: Whether it also keeps the logs and tracebacks of attempts.
+    keeps_logs: bool
     keep_seconds: float
 
     def purge_room(self) -> int:

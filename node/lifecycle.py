@@ -270,4 +270,10 @@ def _limits(config: Config, files_max: int) -> Limits:
 def _archive_budget(config: Config) -> Budget:
     """The archive stays well above the disk reserve, so that it is gone before the first enqueue is refused."""
     free_bytes_min = max(2 * config.disk_reserve_bytes, 128 << 20)
-    return Budget(config.archive_seconds, int(config.archive_bytes), int(config.archive_purge_bytes), free_bytes_min)
+    return Budget(
+        config.archive_seconds,
+        int(config.archive_bytes),
+        int(config.archive_purge_bytes),
+        free_bytes_min,
+        int(config.archive_log_bytes),
+    )

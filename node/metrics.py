@@ -12,7 +12,7 @@ from raftq.node.credentials.security import Security
 from raftq.node.log_buffer import dropped_total
 from raftq.node.reseed.upkeep import ReseedUpkeep
 from raftq.node.settings.config import Config
-from raftq.queues.archive.records import FINISHED, PURGED
+from raftq.queues.archive.records import FINISHED, LOGS, PURGED
 from raftq.replication.raft_replica import RaftReplica
 from raftq.replication.replica import NotLeader
 from raftq.storage.environment import Environment
@@ -53,6 +53,8 @@ def _metrics() -> Iterator[Metric]:
     yield Metric("raftq_archive_bytes", "gauge", text, lambda node: node.archive.size(FINISHED))
     text = "Size of this node's archive of messages from purged or deleted queues."
     yield Metric("raftq_archive_purge_bytes", "gauge", text, lambda node: node.archive.size(PURGED))
+    text = "Size of this node's archive of the logs and tracebacks of jobs."
+    yield Metric("raftq_archive_log_bytes", "gauge", text, lambda node: node.archive.size(LOGS))
     text = "Number of known gaps in this node's archive. Other nodes may have the missing messages."
     yield Metric("raftq_archive_gaps", "gauge", text, lambda node: node.archive.gap_count())
     text = "Log entries whose messages are missing from this node's archive, because of a full disk, a slow disk or "

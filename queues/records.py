@@ -298,3 +298,13 @@ def unsettled_slots(lease: LeaseRecord, slots: int = -1) -> Iterator[tuple[int, 
                 yield first + offset, message_range, message_range.first + offset
         remaining >>= message_range.count
         first += message_range.count
+
+
+class SentLog(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False):
+    """The log of one attempt, in a `KeepLogs` command."""
+
+    position: MessagePosition
+    delivery: int
+    #: How long before the command the attempt began.
+    age_ms: int
+    text: str

@@ -289,6 +289,12 @@ class Config(Struct, frozen=True, kw_only=True):
     archive_purge_bytes: Annotated[
         Size, about("Maximum disk space that the archive uses for purged and deleted queues.")
     ] = ByteCount(1 << 30)
+    archive_log_bytes: Annotated[
+        Size,
+        about(
+            "Maximum disk space that the archive uses for the logs and tracebacks of jobs. With 0, the node keeps none."
+        ),
+    ] = ByteCount(256 << 20)
     compress_bodies: Annotated[
         Switch,
         about(

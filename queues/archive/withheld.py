@@ -44,10 +44,8 @@ def withhold(state: State, record: Messages) -> dict[int, ArchiveMode]:
     block = Block(record.block)
     messages = block.messages(0, block.count)
     for offset, data in enumerate(messages):
-        if not data or (origin := message_format.extension_of(data).dead) is None:
-            continue
         number = record.first + offset
-        mode = _strictest(state, {origin, *_moves(state, (record.queue_number, record.priority, number))})
+        mode = mode_of_origins(state, data, (record.queue_number, record.priority, number)) if data else "on"
         if mode == "on":
             continue
         modes[number] = mode
@@ -58,6 +56,12 @@ def withhold(state: State, record: Messages) -> dict[int, ArchiveMode]:
     if modes:
         record.block = encode_block(block.enqueued_at_ms, message_format.pack(messages))
     return modes
+
+
+def mode_of_origins(state: State, data: bytes, position: MessagePosition) -> ArchiveMode:
+    """Return the strictest mode of the queues that a dead letter has passed, or "on" for any other message."""
+    origin = message_format.extension_of(data).dead
+    return "on" if origin is None else _strictest(state, {origin, *_moves(state, position)})
 
 
 def placeholders(record: Messages) -> dict[int, ArchiveMode]:

@@ -23,6 +23,7 @@ from raftq.queues import keys, message_format, records, versions
 from raftq.queues.command_base import Effect, Refused, handles
 from raftq.queues.expiry import CLEANUP_HANDLERS
 from raftq.queues.features import results
+from raftq.queues.features.redrives import EDITED, REDRIVEN
 from raftq.queues.features.results import Cancelled, CancelMessage, Results, queues_in
 from raftq.queues.hooks import AttemptOutcome, Feature, MoveCallback
 from raftq.queues.keys import table
@@ -99,6 +100,20 @@ class FinishedHistoryRecord(msgspec.Struct, array_like=True, gc=False):
     #: Queue key and position at which the message finished. Set only if the message had moved there (as a dead letter
     #: or by a redrive), and this record is stored under its original position.
     final_position: tuple[str, MessagePosition] | None = None
+
+    def last_run(self) -> tuple[int, int]:
+        """Return the deliveries and the enqueue time since the last redrive, without a stay as a dead letter."""
+        entries = self.history.entries
+        moves = [(offset, entry.origin) for offset, entry in enumerate(entries) if isinstance(entry, Move)]
+        if moves and (origin := moves[-1][1]).reason not in (REDRIVEN, EDITED):
+            return origin.deliveries, origin.enqueued_at_ms
+
+        start = moves[-1][0] if moves else 0
+        listed = [offset for offset, entry in enumerate(entries) if isinstance(entry, DeliveryAttempt)]
+        if listed and listed[0] < start:  # attempts are dropped from the front, so the last run is complete
+            return sum(offset > start for offset in listed), self.enqueued_at_ms
+        earlier = sum(move.deliveries for _, move in moves)
+        return len(listed) + max(self.history.dropped_attempts - earlier, 0), self.enqueued_at_ms
 
 
 class CancelMessageBy(CancelMessage, tag=50):

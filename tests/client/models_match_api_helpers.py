@@ -80,6 +80,7 @@ PAIRS: list[tuple[Any, Any, set[str]]] = [
     (models.MessageStory, message_history.MessageHistory, set()),
     (models.MessageHold, message_holds.MessageHold, set()),
     (models.NextStep, message_history.NextStep, set()),
+    (models.AttemptLog, message_history.AttemptLog, set()),
     (models.StoryEvent, message_history.MessageEvent, set()),
     (models.BatchState, shown.Batch, set()),
     (models.BatchCancellation, BatchCancellation, set()),

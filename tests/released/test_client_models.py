@@ -31,7 +31,7 @@ RESPONSES: dict[str, Any] = {model.__name__: response for model, response, _ in 
 #: Models of requests, one that the client fills itself, and those that are checked as parts of others.
 NOT_RESPONSES = {"BackedUp", "Backoff", "Condition", "NewMessage", "NextMessage", "QueueSettings", "Schedule"}
 NOT_RESPONSES |= {"ArchiveCompleteness", "Halt", "Producer", "Recovery", "Restart", "RunProgress"}
-NOT_RESPONSES |= {"MessageHold", "NextStep"}
+NOT_RESPONSES |= {"AttemptLog", "MessageHold", "NextStep"}
 #: The response repeats the filter of the request, and released clients fail on its `$body`. Its form is released, too.
 KNOWN = {"Redrive": {".filter{}": {"object"}}}
 

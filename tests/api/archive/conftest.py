@@ -18,7 +18,7 @@ from raftq.replication.state_machine import DetailedReply, Meta
 from raftq.storage.memory_transaction import MemoryTxn
 from tests.api.conftest import Client, Serve
 
-BUDGET = Budget(86_400, 1 << 30, 1 << 30, 1 << 20)
+BUDGET = Budget(86_400, 1 << 30, 1 << 30, 1 << 20, 1 << 30)
 
 
 class Member:

@@ -9,6 +9,7 @@ from raftq.queues import message_format
 from raftq.queues.features.ids_after_restore import SkipIds
 from raftq.queues.features.late_retention import RestartRetention
 from raftq.queues.features.queue_options import OPTIONS
+from raftq.queues.records import SentLog
 from raftq.replication.commands import Incarnate, SetVersion, TakeDigest
 from tests.queues.swarm.workload import Workload, generates
 
@@ -203,6 +204,12 @@ def repeat_version(load: Workload, kind: Any) -> Any:
 @generates(c.SetArchiveMode, c.ForgetArchive, weight=0.1)
 def change_archive(load: Workload, kind: Any) -> Any:
     return kind(load.queue(), load.pick("on", "no-bodies", "off")) if kind is c.SetArchiveMode else kind(load.queue())
+
+
+@generates(c.KeepLogs, weight=0.2)
+def keep_logs(load: Workload, kind: Any) -> Any:
+    position = load.pick(1, 2, 3), 0, load.pick(1, 2, 50)
+    return kind(load.queue(), [SentLog(position, load.pick(1, 2), load.pick(0, 500, 1 << 50), "a line")])
 
 
 @generates(c.CheckAttempts, weight=0.3)

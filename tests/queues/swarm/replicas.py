@@ -41,6 +41,7 @@ class _Archive:
     """Takes the records of the leader's `Recorder`. A node that sees every entry must have no gap."""
 
     enabled, options, purge_bytes_max = True, None, 1 << 30
+    keeps_logs = True
 
     def __init__(self) -> None:
         self.purges = OpenPurges(list)

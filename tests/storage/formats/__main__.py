@@ -127,6 +127,7 @@ from raftq.queues.features.replace_keys import FirstEnqueue
 from raftq.queues.features.signals import SignalCopy
 from raftq.queues.features.unique_jobs import PREFIXES, HoldsId
 from raftq.queues.machine import Machine
+from raftq.queues.records import SentLog
 from raftq.queues.repeated_requests import sdk_request_id
 from raftq.queues.replicated_machine import QueueMachine
 from raftq.queues.versions import RELEASES
@@ -821,6 +822,7 @@ class Story:
         await self._do(SetArchiveMode("default/cards", "off"))
         await self._do(SetArchiveMode("default/cards", "no-bodies"))
         await self._do(ForgetArchive("default/old-cards"))
+        await self._do(commands.KeepLogs("default/cards", [SentLog((1, 0, 1), 2, 1500, "a line\n")]))
         copied = [AppliedOption(_raw(commands.CopiedProgress(b"50")))]
         await self._do(EnqueueWithOptions("default/cards", [_part("a")], options=copied))
         await self._do(SaveReplayState.numbered("cards", 1, b"progress"))

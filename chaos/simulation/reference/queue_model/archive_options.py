@@ -1,11 +1,11 @@
-"""The model of the commands that choose what the archive keeps of a queue, and that erase it."""
+"""The model of the commands that choose what the archive keeps of a queue, send logs to it, and erase it."""
 
 from __future__ import annotations
 
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.partitions import is_partition
 from raftq.chaos.simulation.reference.queue_model.refusals import TOO_EARLY, UNKNOWN_QUEUE
-from raftq.queues.commands import ForgetArchive, SetArchiveMode
+from raftq.queues.commands import ForgetArchive, KeepLogs, SetArchiveMode
 from raftq.queues.replies import ArchiveChanged, Refused, Reply
 from raftq.replication.state_machine import Meta
 
@@ -23,3 +23,10 @@ def change_archive(model: ModelState, meta: Meta, command: SetArchiveMode | Forg
     else:
         return UNKNOWN_QUEUE
     return ArchiveChanged()
+
+
+def keep_logs(model: ModelState, command: KeepLogs) -> Reply:
+    key = command.queue
+    if model.version < command.since:
+        return TOO_EARLY if key in model.queues or key in model.partitioned else UNKNOWN_QUEUE
+    return ArchiveChanged() if key in model.queues or key in model.partitioned else UNKNOWN_QUEUE

@@ -13,7 +13,7 @@ import msgspec
 from raftq.chaos.simulation.reference import queue_state
 from raftq.chaos.simulation.reference.batch_model import Batches
 from raftq.chaos.simulation.reference.queue_model import coalesced
-from raftq.chaos.simulation.reference.queue_model.archive_options import change_archive
+from raftq.chaos.simulation.reference.queue_model.archive_options import change_archive, keep_logs
 from raftq.chaos.simulation.reference.queue_model.attempts import check_attempts
 from raftq.chaos.simulation.reference.queue_model.backups import update_backups
 from raftq.chaos.simulation.reference.queue_model.bulk_actions import manage_messages, remove_message
@@ -263,6 +263,8 @@ class Model(ModelState):
                 return define_with_metadata(self, meta, command)
             case commands.SetArchiveMode() | commands.ForgetArchive():
                 return change_archive(self, meta, command)
+            case commands.KeepLogs():
+                return keep_logs(self, command)
             case commands.SendSignal() | commands.DeleteSignal() | commands.CopySignals():
                 return self._apply_to_signal(meta, command)
             case commands.CheckAttempts():
