@@ -7,6 +7,7 @@ import logging
 import time
 from typing import Any
 
+from raftq.client.consuming.current_delivery import current_delivery
 from raftq.client.worker.log_fields import NAMES as FIELD_NAMES
 from raftq.client.worker.log_fields import LogFields
 from raftq.common.systemd_journal import with_priorities
@@ -21,7 +22,7 @@ def set_format(handler: logging.Handler, log_format: str) -> None:
 
 
 class _TextFormatter(logging.Formatter):
-    """Formats each log record as text, with the time in UTC."""
+    """Formats each log record as text, with the time in UTC. The lines of a job have its id."""
 
     default_msec_format = "%s.%03d UTC"
 
@@ -29,10 +30,20 @@ class _TextFormatter(logging.Formatter):
         super().__init__("%(asctime)s %(levelname)s %(name)s: %(message)s")
         self.converter = time.gmtime
 
+    def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802 - the name is that of `logging`
+        delivery = current_delivery.get()
+        if delivery is None or _is_raftqs(record):  # raftq's own records name their job
+            return super().formatMessage(record)
+        return f"{record.asctime} {record.levelname} {record.name} [{delivery.id}]: {record.message}"
+
     def format(self, record: logging.LogRecord) -> str:
         """Escape raftq's own records, which quote messages and errors. The application may use colors on purpose."""
         text = super().format(record)
-        return escape_lines(text) if record.name.partition(".")[0] == "raftq" else text
+        return escape_lines(text) if _is_raftqs(record) else text
+
+
+def _is_raftqs(record: logging.LogRecord) -> bool:
+    return record.name.partition(".")[0] == "raftq"
 
 
 class _JsonFormatter(logging.Formatter):

@@ -326,7 +326,7 @@ class SimulatedCluster:
         return batch is not None and batch.is_cancelled
 
     def ack(self, job: Job, result: Any, *, is_dropped: bool = False) -> list[RecordedMessage]:
-        self._final_states[job.message.id] = {"state": "acked", "result": result, "ended_at_ms": self.wall_ms()}
+        self._final_states[job.message.id] = {"state": "acked", "result": result, **self._last_run(job)}
         if is_dropped:
             self._final_states[job.message.id]["reason"] = DROPPED_RESULT_REASON
         if job.dead_letter is not None:
@@ -344,8 +344,13 @@ class SimulatedCluster:
             "state": "dead",
             "reason": reason,
             "nack_reason": job.nack_reason,
-            "ended_at_ms": self.wall_ms(),
+            **self._last_run(job),
         }
+
+    def _last_run(self, job: Job) -> dict[str, int]:
+        """Return the fields that each outcome has."""
+        enqueued_at_ms = self.wall_ms(job.stored_seconds)
+        return {"deliveries": job.deliveries, "enqueued_at_ms": enqueued_at_ms, "ended_at_ms": self.wall_ms()}
 
     def give_up(
         self, job: Job, reason: str, dead_letter_queue: str | None, traceback: str | None = None

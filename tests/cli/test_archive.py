@@ -12,6 +12,7 @@ import pytest
 from raftq import AsyncClient, NewMessage
 from raftq.api.archive import routes, schemas
 from raftq.api.http import request_schemas
+from raftq.client.connection.api_request import ApiRequest
 from raftq.queues.commands import Expire
 from tests.cli.archive_helpers import archived  # noqa: F401 - fixtures
 from tests.cli.conftest import Raftq
@@ -31,6 +32,33 @@ async def test_finished_messages_are_listed_shown_and_found(raftq: Raftq, archiv
     for text in ("bob@", archived[1]):
         [hit] = (await raftq("messages", "find", text, "--json")).json["messages"]
         assert (hit["queue"], hit["id"], hit["state"]) == ("mails", archived[1], "acked")
+
+
+@pytest.mark.usefixtures("archived")
+@pytest.mark.parametrize("settings", [(), ("--result-seconds", "1h"), ("--partitions", "2", "--result-seconds", "1h")])
+@pytest.mark.parametrize("end", ["ack", "reject"])
+async def test_an_id_alone_shows_the_call_logs_and_tracebacks_in_every_state(
+    raftq: Raftq, settings: tuple[str, ...], end: str
+) -> None:
+    await raftq("queues", "create", "exports", "--dead-letter-queue", "dead", *settings)
+    async with AsyncClient(raftq.node.url) as client:
+        job = await client.queue("exports").enqueue({"customer": "ada"}, attributes={"kind": "shop.export"})
+        for _ in range(2):
+            [leased] = await client.lease("exports")
+            await client.nack("exports", [leased.receipt], delay_seconds=0, traceback="in parse_address")
+        log = {"id": job.id, "delivery": 1, "log": "found \x1b[2J3\nstate  acked\n", "age_seconds": 0}
+        await client._exchange(ApiRequest("POST", "/v1/queues/exports/logs"), dict[str, Any], {"logs": [log]})
+        retrying = (await raftq("messages", "show", job.id)).out
+        [leased] = await client.lease("exports")
+        await getattr(client, end)("exports", [leased.receipt])
+
+    for shown in (retrying, (await raftq("messages", "show", job.id)).out):
+        assert ("shop.export" in shown, '{"customer":"ada"}' in shown) == (True, True)
+        assert "\nlog of delivery 1:\n  found \\x1b[2J3\n  state  acked\n" in shown
+        assert "traceback of delivery 1:\n  in parse_address\n\ntraceback of delivery 2: as above\n" in shown
+    as_json = (await raftq("messages", "show", job.id, "--json")).json
+    assert (as_json["body"], len(as_json["story"]["logs"])) == ({"customer": "ada"}, 2)
+    assert "give the id of a message" in (await raftq("messages", "show", "exports")).error
 
 
 async def test_a_queue_keeps_less_and_is_forgotten_after_a_confirmation(raftq: Raftq, archived: list[str]) -> None:

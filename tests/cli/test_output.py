@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import logging
 import sys
+from unittest.mock import Mock
 
 import pytest
 
@@ -13,6 +14,7 @@ from raftq.cli.common.table_output import format_rows
 from raftq.cli.main import exit_with_error
 from raftq.cli.monitoring.terminal_screen import Line
 from raftq.cli.workers.log_formats import _TextFormatter
+from raftq.client.worker.log_fields import delivery_context
 from raftq.node.exit_codes import Exit
 from tests.cli.conftest import Raftq
 
@@ -35,6 +37,14 @@ def test_a_row_stays_one_aligned_line() -> None:
 @pytest.mark.parametrize(("logger", "shown"), [("raftq.worker", ESCAPED), ("shop", TEXT)])
 def test_a_worker_escapes_only_its_own_log_records(logger: str, shown: str) -> None:
     assert _TextFormatter().format(logging.makeLogRecord({"name": logger, "msg": TEXT})).endswith(shown)
+
+
+@pytest.mark.parametrize(
+    ("logger", "shown"), [("shop", " shop [3-0-7]: a row"), ("raftq.worker", " raftq.worker: a row")]
+)
+def test_the_lines_of_a_job_name_it(logger: str, shown: str) -> None:
+    with delivery_context(Mock(id="3-0-7")):
+        assert _TextFormatter().format(logging.makeLogRecord({"name": logger, "msg": "a row"})).endswith(shown)
 
 
 def test_json_on_a_terminal_has_the_same_value_without_control_characters(

@@ -57,7 +57,36 @@ async def test_an_acked_message_has_its_result(client: Client, way: str) -> None
         ("acked", {"pages": 3}),
         ("acked", None),
     ]
-    assert found[0].keys() == {"id", "state", "result", "ended_at_ms"}
+    assert found[0].keys() == {"id", "state", "result", "ended_at_ms", "deliveries", "enqueued_at_ms"}
+
+
+@pytest.mark.parametrize("end", ["ack", "reject", "reject and ack the dead letter"])
+@pytest.mark.parametrize("runs", [[1], [3], [13], [2, 1], [12, 3], [3, 12], [12, 12, 12]])
+async def test_a_finished_job_has_the_deliveries_and_enqueue_time_of_its_last_lease(
+    client: Client, runs: list[int], end: str
+) -> None:
+    """runs: the number of deliveries before each redrive, and after the last."""
+    await client("PATCH", JOBS, {"dead_letter_queue": "dead"})
+    [first] = await client.enqueue("a")
+    for number, deliveries in enumerate(runs, 1):
+        for _ in range(deliveries - 1):
+            await client("POST", f"{JOBS}/release", {"receipts": [(await client.lease())[0]["receipt"]]})
+        [leased] = await client.lease()
+        running = await status(client, first)
+        client.replica.clock_ms += 5
+        is_last = number == len(runs)
+        await client(
+            "POST", f"{JOBS}/{'ack' if is_last and end == 'ack' else 'reject'}", {"receipts": [leased["receipt"]]}
+        )
+        if not is_last:
+            [letter] = (await client("GET", "/v1/queues/dead/messages")).json["messages"]
+            await client("POST", "/v1/queues/dead/messages/redrive", {"ids": [letter["id"]]})
+    if end.endswith("dead letter"):
+        await client("POST", "/v1/queues/dead/ack", {"receipts": [(await client.lease("dead"))[0]["receipt"]]})
+
+    ended = await status(client, first)
+    assert ended["state"] == ("acked" if end == "ack" else "dead")
+    assert (ended["deliveries"], ended["enqueued_at_ms"]) == (runs[-1], running["enqueued_at_ms"])
 
 
 async def test_without_wait_a_message_that_left_its_queue_is_unknown(client: Client) -> None:

@@ -316,3 +316,36 @@ async def test_a_task_changes_no_job_of_another_task(client):
 async def test_a_duplicate_equals_the_job_that_it_stands_for(client):
     once = failing(Worker(client), Counter(), "once").using(dedup_id=7)
     assert len({await once.aenqueue(), await once.aenqueue()}) == 1
+
+
+@with_memory_node
+async def test_status_follows_a_job_to_its_outcome(client):
+    worker, seen = Worker(client), []
+
+    @worker.task(result_seconds=60)
+    async def export() -> int:
+        await current_async_delivery().report(50)
+        seen.append(await export.job(job.id).astatus())
+        return 7
+
+    job = await export.aenqueue()
+    seen.append(await job.astatus())
+    await drain(worker)
+    seen.append(await job.astatus())
+
+    facts = [(each.state, each.deliveries, each.progress, each.result) for each in seen]
+    assert facts == [("ready", 0, None, None), ("leased", 1, 50, None), ("acked", 1, None, 7)]
+    assert len({each.enqueued_at_ms for each in seen}) == 1
+
+
+@with_memory_node
+async def test_a_job_says_what_to_write_instead(client):
+    worker = Worker(client)
+    job = await failing(worker, Counter(), "kept", result_seconds=60).aenqueue()
+    for name, advice in {"state": r"status\(\).state", "ready": "has_ended", "get": "wait_seconds"}.items():
+        with pytest.raises(AttributeError, match=f"no attribute '{name}': write job.*{advice}"):
+            getattr(job, name)
+    with pytest.raises(TypeError, match=r"has no timeout.*wait_seconds"):
+        await job.aresult(timeout=5)
+    with pytest.raises(ValueError, match="keeps no results"):
+        await (await failing(worker, Counter(), "plain").aenqueue()).astatus()
