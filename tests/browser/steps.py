@@ -30,7 +30,7 @@ def open_queue(page: Any, url: str, queue: str) -> None:
 def open_message(page: Any) -> None:
     """Open the only message of the list."""
     page.get_by_role("link", name=MESSAGE_ID).click()
-    page.locator(".panel pre").wait_for()
+    page.locator(".panel pre").first.wait_for()
 
 
 def open_jobs(page, url, **conditions):

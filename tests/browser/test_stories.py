@@ -62,6 +62,42 @@ def test_the_address_of_a_story_shows_it_after_the_work_is_done(page: Any, url: 
     assert (enqueued, acked.startswith("acked by ")) == ("enqueued", True)
 
 
+def test_the_page_and_both_panels_show_the_logs_of_a_job_as_text(page: Any, url: str, client: Client) -> None:
+    [job] = client.enqueue("exports", [NewMessage(body="ada")]).messages
+    [leased] = client.lease("exports", lease_seconds=3600)
+    log = {"id": job.id, "delivery": 1, "log": "found <b>3</b> orders\n", "age_seconds": 0}
+    assert page.request.post(f"{url}/v1/queues/exports/logs", data={"logs": [log]}).ok
+    client.nack("exports", [leased.receipt], delay_seconds=0, traceback="in <module>")
+
+    def shown() -> list[str]:
+        page.get_by_label("Traceback").wait_for()
+        assert page.locator(".attempt b").count() == 0
+        return list(page.locator(".attempt pre").all_inner_texts())
+
+    expected = ["found <b>3</b> orders", "in <module>"]
+    open_queue(page, url, "exports")
+    open_message(page)
+    assert shown() == expected
+
+    page.clock.install()
+    urls: list[str] = []
+    page.on("request", lambda request: urls.append(request.url))
+    page.goto(f"{url}/#/messages/{job.id}")
+    page.reload()
+    assert shown() == expected
+    page.clock.run_for(3000)  # includes the second load of a recent attempt
+    for _ in range(6):
+        with page.expect_response("**/story"):
+            page.clock.run_for(3000)
+    assert sum("logs=true" in each for each in urls) <= 3  # once before the reload
+
+    client.ack("exports", [client.lease("exports")[0].receipt])
+    page.goto(f"{url}/#/queues/exports/finished")
+    open_message(page)
+    page.get_by_role("heading", name="Timeline").wait_for()
+    assert shown() == expected
+
+
 def test_a_message_of_which_nothing_is_known_says_why(page: Any, url: str, client: Client) -> None:
     [first] = client.enqueue("brief", [NewMessage(body=1)]).messages
     [leased] = client.lease("brief")

@@ -1,5 +1,6 @@
 // The history of one message, oldest event first: as a section of the message panel, and as a page with a shareable URL.
 
+import { attemptLogs } from "./attempt_logs.js";
 import { h, render } from "./dom.js";
 import { count, inLocalTime, time } from "./format.js";
 import { get, path } from "./http.js";
@@ -51,6 +52,7 @@ export const messageHistoryPage = (id) => {
   const actions = h("div");
   const eventsSection = h("section", { class: "card told" });
   const content = h("section", { class: "card told" });
+  const logs = attemptLogs(id, { class: "card told" });
   eventsSection.hidden = content.hidden = true;
   /** The message, a summary of the history when it was last loaded, and a summary of the content that is shown. */
   let message = null;
@@ -69,6 +71,7 @@ export const messageHistoryPage = (id) => {
       render(eventsSection, events(history, message));
       eventsSection.hidden = false;
       const now = `${history.now_id} ${history.state} ${history.events.length} ${history.earlier_attempts}`;
+      if (now !== seen) logs.load();
       // A running job saves checkpoints, which add no event.
       if (now !== seen || history.state === "leased") message = await readMessage(history.queue, isLive ? history.now_id : id).catch(() => null);
       seen = now;
@@ -92,7 +95,7 @@ export const messageHistoryPage = (id) => {
   return {
     title: id,
     hasHeading: true,
-    element: h("div", {}, h("div", { class: "verdict" }, headline, about, actions), eventsSection, content),
+    element: h("div", {}, h("div", { class: "verdict" }, headline, about, actions), eventsSection, logs.element, content),
     close: () => clearInterval(timer),
   };
 };

@@ -1,5 +1,6 @@
-// The side panel for one message: its body, its last error, its history, and the actions on it.
+// The side panel for one message: its body, its last error, its logs, its history, and the actions on it.
 
+import { loadedAttemptLogs } from "./attempt_logs.js";
 import { notice, requestDialog } from "./dialog.js";
 import { h } from "./dom.js";
 import { endLease } from "./end_leases.js";
@@ -52,6 +53,7 @@ export const messagePanel = (queue, message, controls) => {
       isEditable && actionButton("delete", "Delete"),
     ),
     error && h("section", {}, h("h2", {}, "Last error"), h("p", { class: "problem error" }, error)),
+    loadedAttemptLogs(message.id),
     messageContent(message),
     h("h2", {}, h("a", { href: urlOf("messages", message.id) }, "What happened to it")),
     messageHistory(message.id, message),
