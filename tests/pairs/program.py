@@ -29,6 +29,7 @@ from raftq import (
     acheckpoint,
     checkpoint,
 )
+from raftq.client.worker.logs.log_capture import own_sink
 from raftq.client.worker.processes.worker_import import WorkerLocation
 from tests.pairs.task_adapter import TaskAdapter
 
@@ -154,6 +155,8 @@ async def _async_lifespan() -> AsyncIterator[int]:
 LIFESPAN: dict[str, Any] = {"none": None, "plain": _plain_lifespan, "async": _async_lifespan}
 #: Whether `job` begins with a checkpoint.
 CHECKPOINT = {"none": False, "one": True}
+#: The worker's `keep_log`.
+LOG = {"none": False, "kept": True}
 
 
 def fingerprint(body: Any) -> str:
@@ -177,7 +180,7 @@ class Program:
         self.sender_arguments = self._client_arguments(self.access.sender, codecs.sender)
         self.handler_arguments = self._client_arguments(self.access.handler, codecs.handler)
         self.clients = AsyncClient(**self.sender_arguments), AsyncClient(**self.handler_arguments)
-        self.sender, self.worker = (Worker(client) for client in self.clients)
+        self.sender, self.worker = (Worker(client, keep_log=LOG[rows["log"]]) for client in self.clients)
         self.worker.place = WorkerLocation("tests.pairs.handler_process", "worker")
         if rows["handler"] == "process":
             self.worker.max_jobs_per_process = 3  # so that most scenarios replace their process
@@ -248,6 +251,8 @@ class Program:
 
         def attempt(body: Any, delivery: Delivery | SyncDelivery, key: uuid.UUID | None) -> None:
             assert lifespan is None or lifespan.value == os.getpid()
+            if sink := own_sink():  # the scenarios run with logging disabled
+                sink.add(SECRET)
             self.attempt(
                 body,
                 key,
@@ -255,6 +260,7 @@ class Program:
                 group=delivery.group,
                 priority=delivery.priority,
                 signal=delivery.signal,
+                logged_as=sink and [delivery.id, delivery.deliveries],
                 set_fields=sorted(getattr(body, "model_fields_set", ())),
             )
 

@@ -42,6 +42,7 @@ def check_delivery(scenario: Scenario) -> None:
         _check_metadata(scenario, n, call)
         _check_checkpoint(scenario, call)
         _check_unset_fields(scenario, call)
+        _check_log(scenario, call)
     follow_ups = {"follow-up": len(handled), "batch part": 1}.get(scenario.rows["option"], 0)
     expect("follow-up messages", scenario.calls("after"), [SECRET] * follow_ups)
     if scenario.rows["option"] == "error callback":
@@ -89,6 +90,20 @@ def _check_checkpoint(scenario: Scenario, call: dict[str, Any]) -> None:
     is_copy = rows["failure"] == "event hits dead letters" and "replay" in rows["event"]
     if rows["checkpoint"] != "none" and "kept_key" in call:
         expect("the checkpoint was kept", call["kept_key"], not is_copy)
+
+
+def _check_log(scenario: Scenario, call: dict[str, Any]) -> None:
+    """The job's story has the line of its last attempt, which a codec has encoded."""
+    rows = scenario.rows
+    if "logged_as" not in call:
+        return
+    keeps_log = rows["log"] == "kept" and rows["handler"] not in ("bulk", "Recorder")
+    expect("the job keeps its log", bool(call["logged_as"]), keeps_log)
+    if keeps_log:
+        message_id, delivery = call["logged_as"]
+        last = scenario.root.story(message_id, logs=True).logs[-1]
+        expect("the last log", (last.id, last.delivery), (message_id, delivery))
+        expect("the log is plain text", last.log == f"{SECRET}\n", not CODEC[rows["codec"]].handler)
 
 
 def _check_unset_fields(scenario: Scenario, call: dict[str, Any]) -> None:

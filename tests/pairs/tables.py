@@ -10,7 +10,7 @@ from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
 from tests.pairs.events import EVENT, FAILURE, MEANWHILE
-from tests.pairs.program import ACCESS, BODY, CHECKPOINT, CODEC, HANDLER, KINDS, LIFESPAN, NEVER_SECONDS, SECRET
+from tests.pairs.program import ACCESS, BODY, CHECKPOINT, CODEC, HANDLER, KINDS, LIFESPAN, LOG, NEVER_SECONDS, SECRET
 from tests.pairs.sending import SEND
 
 if TYPE_CHECKING:
@@ -80,5 +80,6 @@ TABLES: dict[str, dict[str, Any]] = {
     "kinds": KINDS,
     "lifespan": LIFESPAN,
     "checkpoint": CHECKPOINT,
+    "log": LOG,
 }
 PLAIN = {table: next(iter(rows)) for table, rows in TABLES.items()}

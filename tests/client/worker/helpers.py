@@ -73,6 +73,7 @@ OPTION_VALUES = {
     "dead_letter_queue": "elsewhere",
     "timeout_seconds": 9.0,
     "result_seconds": 600.0,
+    "keep_log": True,
     "process": True,
     "kind": "other",
     "concurrency": 2,

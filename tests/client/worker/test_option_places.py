@@ -19,7 +19,10 @@ DECORATORS = {
         {"kind", "groups"},
     ),
     "handler": ({"queue": "jobs"}, set()),
-    "bulk_handler": ({"queue": "jobs", "size": 2, "wait_seconds": 0, "middleware": True}, {"kind", "prefetch"}),
+    "bulk_handler": (
+        {"queue": "jobs", "size": 2, "wait_seconds": 0, "middleware": True},
+        {"keep_log", "kind", "prefetch"},
+    ),
 }
 
 
@@ -67,7 +70,8 @@ def recorded_run(**options):
 @OPTIONS
 def test_the_recorder_follows_an_option_or_warns_of_it(name, caplog):
     # The recorder runs one job at a time, in the test's thread, without leases, and keeps all results.
-    is_meaningless = name in {"concurrency", "process", "prefetch", "lease_seconds", "result_seconds"}
+    # Its jobs log to the test's own log.
+    is_meaningless = name in {"concurrency", "process", "prefetch", "lease_seconds", "result_seconds", "keep_log"}
     usual = recorded_run()
     caplog.clear()
     has_effect = recorded_run(**{name: OPTION_VALUES[name]}) != usual or name in caplog.text

@@ -43,6 +43,7 @@ HANDLER_OPTIONS = {
     "dead_letter_queue": ("retry-on", ["dead"]),
     "prefetch": ("prefetch", [0, 10, 50]),
     "wait_seconds": ("wait", [0.5, 2.0]),
+    "keep_log": ("logs", [True]),
     "result_seconds": ("results", [86_400.0]),
 }
 #: Option -> why it has no row.

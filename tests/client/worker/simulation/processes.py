@@ -12,6 +12,8 @@ from collections import Counter
 from contextlib import ExitStack, suppress
 from unittest.mock import patch
 
+import msgspec
+
 from raftq import AsyncClient
 from raftq.chaos.simulation.event_loop import Clock, NodeLoop
 from raftq.client.connection.transport import Lost, NotSent, Response
@@ -127,6 +129,8 @@ class Network:
         else:
             response = await self._cluster.node.send(exchange, connection)
         world.safety.on_response(process, exchange, response)
+        for log in msgspec.msgpack.decode(exchange.body)["logs"] if exchange.url.endswith("/logs") else ():
+            world.check(log["log"] == f"{log['id']} {log['delivery']}\n", "foreign-log", log)
         if self._is_silent(exchange) or (process.worker and self._strikes(world.unanswered_until, 0.05)):
             world.trace(process.name, "never gets the response of", exchange.url)
         else:

@@ -23,6 +23,7 @@ from raftq import (
     acheckpoint,
     current_async_delivery,
 )
+from raftq.client.worker.logs.log_capture import own_sink
 from raftq.client.worker.processes.messages import NotStarted
 from tests.client.worker.simulation import plan
 from tests.client.worker.simulation.child_processes import current_child
@@ -155,6 +156,9 @@ class Handler:
         jobs = [(world.plan.messages[body["number"]], each) for body, each in zip(bodies, deliveries, strict=True)]
         for body in bodies:
             world.check(body.pop("intact", False), "changed-body", body)
+        if sink := own_sink():  # the simulation runs with logging disabled
+            sink.add(f"{deliveries[0].id} {deliveries[0].deliveries}")
+        world.check(bool(sink) == ("logs" in world.features and not self._queue.size), "log-option", bodies)
         try:
             with safety.call(self._process, self._queue, jobs):
                 await self._do_work(jobs)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
+from types import SimpleNamespace
 
 from raftq import Batching
 from raftq.chaos.simulation.event_loop import Scheduler
@@ -88,6 +89,7 @@ class World:
 
     async def _serve(self, cluster, _process):
         cluster.node = MemoryNode()
+        cluster.node.api.shared.archive = SimpleNamespace(enabled=False, keeps_logs=True)  # accepts and drops logs
         if all(each.node for each in self.clusters):
             self._spawn("director", self._direct)
 

@@ -1,0 +1,73 @@
+"""Says why `keep_log` would miss the lines of a function, or bypass the program's redaction."""
+
+from __future__ import annotations
+
+import inspect
+import logging
+import sys
+from collections.abc import Callable, Iterator
+from logging.handlers import QueueHandler
+from typing import Any
+
+
+def obstacles(function: Callable[..., Any], tapped: logging.Handler | None) -> Iterator[str]:
+    """Yield a sentence for each problem. The loggers of the function are guessed from the variables of its module."""
+    if tapped is None:
+        yield "its log stays empty, since the root logger has only a NullHandler"
+        return
+    if isinstance(tapped, QueueHandler) and not tapped.filters and tapped.formatter is None:
+        yield (
+            "its lines are copied at the root logger's QueueHandler, before the handlers of the listener. If their "
+            "filters or formatters hide secrets, give them to the QueueHandler too"
+        )
+
+    variables = getattr(inspect.unwrap(function), "__globals__", {})
+    values = list(variables.values())
+    for logger in _loggers(values) or [logging.getLogger(variables.get("__name__"))]:
+        if (obstacle := _obstacle_of(logger, tapped)) is not None:
+            yield obstacle
+
+    libraries = {_library_of(value) for value in values}
+    if "structlog" in libraries and not _structlog_uses_logging():
+        yield (
+            "the lines of structlog are left out, since it prints them itself: pass "
+            "logger_factory=structlog.stdlib.LoggerFactory() to structlog.configure"
+        )
+    if "loguru" in libraries:
+        yield "the lines of loguru are left out, unless one of its sinks passes them to the logging module"
+
+
+def _loggers(values: list[Any]) -> list[logging.Logger]:
+    """This tests types, since `isinstance` would evaluate a lazy proxy."""
+    adapted = [value.logger for value in values if issubclass(type(value), logging.LoggerAdapter)]
+    return list(dict.fromkeys(value for value in (*values, *adapted) if issubclass(type(value), logging.Logger)))
+
+
+def _obstacle_of(logger: logging.Logger, tapped: logging.Handler) -> str | None:
+    left_out = f"the lines of the logger {logger.name} are left out"
+    if logger.disabled:
+        return f"{left_out}, since it is disabled: set disable_existing_loggers to False"
+
+    ancestor = logger
+    while ancestor.parent is not None:
+        if not ancestor.propagate:
+            return f"{left_out}, since they do not reach the root logger: let {ancestor.name} propagate"
+        ancestor = ancestor.parent
+
+    if not logging.root.handlers and logger.hasHandlers():
+        return f"{left_out}, since the root logger has no handler: give it one"
+    level = max(logger.getEffectiveLevel(), tapped.level)
+    if level > logging.INFO:
+        advice = "lower its level, or that of the root logger and its handler"
+        return f"{left_out} below the level {logging.getLevelName(level)}: {advice}"
+    return None
+
+
+def _library_of(value: Any) -> str:
+    name = value.__name__ if type(value) is type(sys) else type(value).__module__
+    return str(name).partition(".")[0]
+
+
+def _structlog_uses_logging() -> bool:
+    structlog = sys.modules["structlog"]
+    return isinstance(structlog.get_config()["logger_factory"], structlog.stdlib.LoggerFactory)
