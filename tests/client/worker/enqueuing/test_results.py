@@ -179,7 +179,8 @@ async def test_a_result_that_cannot_be_kept_does_not_repeat_the_work(
     with caplog.at_level(logging.ERROR, "raftq.worker"):
         await worker.run(until_empty=True)
     assert calls == ["ada"]
-    assert await export.result(job.id) is None
+    with pytest.raises(JobFailed, match="the job has succeeded"):
+        await export.result(job.id)
     assert "is done, but its result cannot be kept" in caplog.text
 
 
@@ -196,7 +197,8 @@ async def test_a_result_that_only_the_node_refuses_does_not_repeat_the_work(
     job = await export.enqueue("ada")
     await worker.run(until_empty=True)
     assert worker.counts.ended == {("exports", "acked"): 1}
-    assert await export.result(job.id) is None
+    with pytest.raises(JobFailed, match="the job has succeeded"):
+        await export.result(job.id)
 
 
 def test_results_may_be_nested_as_deep_as_a_node_accepts() -> None:
