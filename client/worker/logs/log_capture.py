@@ -118,6 +118,11 @@ def tapped_handler() -> logging.Handler | None:
     return min(handlers, key=lambda each: each.level, default=None)
 
 
+def own_filters(handler: logging.Handler) -> list[Any]:
+    """Return a new list of the handler's filters, without the tap."""
+    return [each for each in handler.filters if each is not _tap]
+
+
 def install(handler: logging.Handler | None) -> None:
     """Make the tap the last filter of this handler only. Call it for each attempt, since logging can change."""
     if handler is _tap.handler and (handler is None or handler.filters[-1:] == [_tap]):
@@ -125,7 +130,7 @@ def install(handler: logging.Handler | None) -> None:
 
     # New lists, because other threads may be iterating over the old ones.
     if _tap.handler is not None:
-        _tap.handler.filters = [each for each in _tap.handler.filters if each is not _tap]
+        _tap.handler.filters = own_filters(_tap.handler)
     _tap.handler = handler
     if handler is not None:
         handler.filters = [*handler.filters, _tap]

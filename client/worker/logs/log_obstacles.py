@@ -9,16 +9,18 @@ from collections.abc import Callable, Iterator
 from logging.handlers import QueueHandler
 from typing import Any
 
+from raftq.client.worker.logs.log_capture import own_filters
+
 
 def obstacles(function: Callable[..., Any], tapped: logging.Handler | None) -> Iterator[str]:
     """Yield a sentence for each problem. The loggers of the function are guessed from the variables of its module."""
     if tapped is None:
         yield "its log stays empty, since the root logger has only a NullHandler"
         return
-    if isinstance(tapped, QueueHandler) and not tapped.filters and tapped.formatter is None:
+    if isinstance(tapped, QueueHandler) and not own_filters(tapped):
         yield (
             "its lines are copied at the root logger's QueueHandler, before the handlers of the listener. If their "
-            "filters or formatters hide secrets, give them to the QueueHandler too"
+            "filters or formatters hide secrets, add such a filter to the QueueHandler"
         )
 
     variables = getattr(inspect.unwrap(function), "__globals__", {})

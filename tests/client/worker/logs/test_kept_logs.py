@@ -13,7 +13,7 @@ import structlog
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftq import AsyncClient, Worker
+from raftq import AsyncClient, Worker, current_async_delivery
 from raftq.client.errors import Unavailable
 from raftq.client.worker.logs import log_capture, log_sender
 from raftq.client.worker.logs.log_obstacles import obstacles
@@ -162,6 +162,28 @@ async def test_a_job_keeps_the_lines_after_its_own_ack_and_a_dead_letter_keeps_n
     assert "buried" not in str(await logs_of(client, failed))
 
 
+@pytest.mark.parametrize("end", ["timeout", "cancellation", "shutdown"])
+async def test_an_interrupted_job_keeps_its_lines(client, end):
+    worker, has_begun = Worker(client, keep_log=True, retries=0, grace_seconds=0), asyncio.Event()
+
+    @worker.task(queue="jobs", result_seconds=60, timeout_seconds=0.01 if end == "timeout" else None)
+    async def hang() -> None:
+        log.info("began")
+        has_begun.set()
+        if end == "cancellation":
+            await job.acancel()
+            await current_async_delivery().extend()
+        await asyncio.Event().wait()
+
+    job = await hang.aenqueue()
+    with own_log():
+        async with at_work(worker):
+            await has_begun.wait()
+            while end != "shutdown" and not (await job.astatus()).has_ended:  # noqa: ASYNC110
+                await asyncio.sleep(0.002)
+    assert [text[:6] for text in await logs_of(client, job)] == ["began\n"]
+
+
 async def test_a_codec_encodes_logs_and_tracebacks(node, client):
     async with AsyncClient(URL, transport=node, codec=Cipher()) as encoding:
         worker, task = build("coroutine", encoding)
@@ -234,7 +256,9 @@ async def test_a_queue_handler_gives_its_lines_and_a_warning_about_redaction(cli
     records = queue.SimpleQueue()
     worker, task = build("coroutine", client)
     jobs = await task.aenqueue_many(map(task.message, ["a", "b"]))
-    with own_log(logging.handlers.QueueHandler(records)):
+    handler = logging.handlers.QueueHandler(records)
+    handler.setFormatter(logging.Formatter("%(message)s"))  # `basicConfig` gives each handler a formatter
+    with own_log(handler):
         await drain(worker)
     assert await logs_of(client, jobs[0]) == ["a, attempt 1\n"]
     assert sum("QueueHandler" in records.get().getMessage() for _ in range(records.qsize())) == 1
