@@ -179,7 +179,7 @@ async def test_an_interrupted_job_keeps_its_lines(client, end):
     with own_log():
         async with at_work(worker):
             await has_begun.wait()
-            while end != "shutdown" and not (await job.astatus()).has_ended:  # noqa: ASYNC110
+            while end != "shutdown" and not (await job.astatus()).has_ended:
                 await asyncio.sleep(0.002)
     assert [text[:6] for text in await logs_of(client, job)] == ["began\n"]
 
