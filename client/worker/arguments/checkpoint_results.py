@@ -62,8 +62,11 @@ class ResultType:
         )
 
     def _difference(self, result: Any, data: bytes) -> str | None:
+        if self._kind is Any:
+            return None
         try:
-            return None if self._kind is Any else first_difference(self._kind, result, self.decode(data))
+            decoded = self.decode(data)
+            return None if result == decoded else first_difference(self._kind, result, decoded)
         except Exception:  # the result is saved, so that a corrected annotation or validator can still read it
             return None
 

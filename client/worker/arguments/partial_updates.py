@@ -5,11 +5,13 @@ A result has all fields of a model, for readers without its class. So in the nex
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any
 
+from raftq.client.encoding.body_encoding import to_json_value
 from raftq.client.log import Log
-from raftq.client.worker.arguments.pydantic_types import is_tag
 from raftq.client.worker.arguments.records import records_in
+from raftq.client.worker.arguments.unset_fields import without_unset
 
 _log = Log("raftq.worker")
 
@@ -19,14 +21,20 @@ def warn_of_unset_fields(name: str, result: Any) -> None:
         if _has_unset_fields(record):
             _log.warning_once(
                 f"{name} passes a {type(record).__name__} with unset fields to with_result(). In the next step they "
-                "count as set, so a partial update would erase them: return `model.model_dump(exclude_unset=True)`",
+                "count as set. Only if the model is a partial update, which would then erase them, return "
+                "`model.model_dump(exclude_unset=True)` instead",
                 key=("unset fields", name),
             )
             return
 
 
 def _has_unset_fields(record: Any) -> bool:
-    """A tag counts as set, as in an argument."""
+    """As in an argument, a tag and the value of a factory such as `uuid4` count as set."""
     fields = getattr(type(record), "model_fields", {})
-    unset = fields.keys() - getattr(record, "model_fields_set", fields)
-    return not all(is_tag(fields[name]) for name in unset)
+    if fields.keys() <= getattr(record, "model_fields_set", fields.keys()):
+        return False
+
+    with suppress(Exception):  # the settlement reports a value that is no JSON
+        plain = to_json_value(record)
+        return bool(without_unset(record, plain) != plain)
+    return False

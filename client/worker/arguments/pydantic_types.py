@@ -71,11 +71,6 @@ def fields_of(kind: type) -> dict[str, Any]:
     return getattr(kind, "__pydantic_fields__", None) or getattr(kind, "model_fields", {})  # the latter before 2.10
 
 
-def is_tag(field: Any) -> bool:
-    """Return whether a model's field has only one possible value, which chooses the member of a union."""
-    return typing.get_origin(field.annotation) is typing.Literal and len(field.annotation.__args__) == 1
-
-
 def decoded(kind: Any, value: Any) -> Any:
     """Return the JSON value with the texts decoded that pydantic would read differently than msgspec wrote them.
 

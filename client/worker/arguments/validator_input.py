@@ -1,8 +1,8 @@
 """Finds out what the `before` and `wrap` validators of a pydantic model do with the keys of a body.
 
-Such a validator may rename, read or discard a key that is no field. Only a key that it passes on without an effect is
-dropped unnoticed. These functions run the validators again, so call them only for a body with an unknown key. This
-module does not import pydantic.
+Such a validator may rename, read or discard a key that is no field. Only a key that it passes on unread is dropped
+unnoticed. These functions run the validators again, so call them only for a body with an unknown key. This module does
+not import pydantic.
 """
 
 from __future__ import annotations
@@ -24,6 +24,23 @@ class _Arrived(BaseException):
     """Carries the input of the fields past the `except Exception` of a `wrap` validator."""
 
 
+class _WatchedKey(str):
+    """A key that notes a lookup by its name, also in a copy of its dict. A loop over the keys compares none."""
+
+    __slots__ = ("was_looked_up",)
+    was_looked_up: bool
+
+    def __eq__(self, other: object) -> bool:
+        is_equal = str.__eq__(self, other) is True
+        self.was_looked_up |= is_equal and other is not self
+        return is_equal
+
+    __hash__ = str.__hash__
+
+    def __deepcopy__(self, _memo: object) -> _WatchedKey:
+        return self
+
+
 def validators_of(kind: type) -> list[Any]:
     """Return the validators of a class that receive its whole body, the innermost first."""
     decorators = getattr(kind, "__pydantic_decorators__", None)
@@ -42,7 +59,7 @@ def unused_input(body: dict[str, Any], value: Any, fields: frozenset[str]) -> di
 
     def is_unused(key: str) -> bool:
         is_foreign = key in sent_keys and key not in written_keys
-        return is_foreign and not _has_effect(type(value), body, key)
+        return is_foreign and not (_is_looked_up(type(value), body, key) or _has_effect(type(value), body, key))
 
     # If a validator has built a nested object itself, only the body still has that object's keys.
     return {
@@ -73,6 +90,21 @@ def _validators_alone(kind: type) -> Any:
 
 def _stop(data: Any) -> NoReturn:
     raise _Arrived(data)
+
+
+def _is_looked_up(kind: type, body: dict[str, Any], key: str) -> bool:
+    """Return whether a validator asks for this key, although its value may equal the fallback.
+
+    A second, invented key exposes a validator that looks up any key, as in `data[key.lower()]`.
+    """
+    watched = _WatchedKey(key)
+    invented = _WatchedKey(f"{key}_")
+    watched.was_looked_up = invented.was_looked_up = False
+
+    probe = {watched if name == key else name: item for name, item in deepcopy(body).items()}
+    with suppress(Exception):
+        task_reader(kind)({**probe, invented: deepcopy(body.get(key))})
+    return watched.was_looked_up and not invented.was_looked_up
 
 
 def _has_effect(kind: type, body: dict[str, Any], key: str) -> bool:

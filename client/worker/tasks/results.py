@@ -1,7 +1,8 @@
 """Checks the results of a task: before a worker stores one, and after a reader or the next step has converted it.
 
-A result is refused only if it would arrive as another declared class, or with a changed field. Each other difference is
-logged once, except for the conversion to and from JSON that an annotation, or its absence, asks for.
+A result is refused only if it would arrive as another declared class, or if reading it would change a field. Any other
+difference is logged once, such as that of a serializer which rounds, since the program may rely on it. A conversion to
+or from JSON that an annotation, or its absence, asks for is not logged.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ import msgspec
 from raftq.client.log import Log
 from raftq.client.worker.arguments.json_round_trip import first_difference
 from raftq.client.worker.arguments.records import records_in
-from raftq.client.worker.tasks.values import Change, ValueType, first_change, to_json
+from raftq.client.worker.tasks.values import Change, ValueType, first_change, to_json, to_plain
 from raftq.requests import RESULT_BYTES_MAX
 
 _ADVICE = (
@@ -49,9 +50,11 @@ def checked_result(name: str, value_type: ValueType, result: Any, *, may_refuse:
         return plain if value_type.has_paths else result  # the client cannot encode paths
 
     path = None
+    is_misread = False
     with suppress(Exception):
         path = first_difference(value_type.kind, result, received)
-    if path is not None and may_refuse:
+        is_misread = path is not None and _is_misread(result, plain, received)
+    if is_misread and may_refuse:
         raise ValueError(f"`{path}` would arrive as another class, or with another value. {_ADVICE}")
 
     with suppress(Exception):
@@ -59,6 +62,12 @@ def checked_result(name: str, value_type: ValueType, result: Any, *, may_refuse:
         if change is not None:
             _log.warning_once(f"the result of {name} does not arrive as it was returned: {change}")
     return result
+
+
+def _is_misread(result: Any, plain: Any, received: Any) -> bool:
+    """Return whether a record has got another class, or the value would no longer write the JSON that it came from."""
+    has_other_class = first_change(result, received, "", lambda change: change.is_of_class) is not None
+    return has_other_class or to_plain(received) != plain
 
 
 def check_untyped_result(name: str, result: Any, *, may_refuse: bool) -> None:

@@ -24,7 +24,7 @@ from raftq.client.worker.arguments.json_round_trip import union_members
 from raftq.client.worker.arguments.records import field_names, has_complete_eq
 from raftq.client.worker.arguments.similar_classes import SimilarClasses
 from raftq.client.worker.arguments.type_conversion import is_path_type, task_reader
-from raftq.client.worker.tasks.unset_fields import without_unset
+from raftq.client.worker.arguments.unset_fields import without_unset
 
 _SCALARS = frozenset({str, int, float, bool, NoneType})
 _JSON_CLASSES = _SCALARS | {dict, list}
@@ -100,6 +100,10 @@ class ValueType:
         return plain if self.kind is Any else self._read(plain)
 
 
+def is_json_scalar(value: Any) -> bool:
+    return type(value) in _SCALARS
+
+
 def to_plain(value: Any) -> Any:
     """Return the JSON form of a value. Raises TypeError, ValueError or RecursionError."""
     return msgspec.json.decode(to_json(value))
@@ -141,6 +145,11 @@ class Change(NamedTuple):
     def is_conversion(self) -> bool:
         """Whether the value would arrive in its JSON form, or was sent in that form and would get a class."""
         return (type(self.sent) in _JSON_CLASSES) != (type(self.received) in _JSON_CLASSES)
+
+    @property
+    def is_of_class(self) -> bool:
+        """Whether a record would arrive as another record. Otherwise `first_change` compares their fields."""
+        return field_names(type(self.sent)) is not None and field_names(type(self.received)) is not None
 
     def __str__(self) -> str:
         """The text has no values, since they may be secrets."""

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Self
 
 import pytest
-from pydantic import BaseModel
+from pydantic import BaseModel, Field
 
 from raftq import (
     AsyncClient,
@@ -38,6 +38,7 @@ from raftq.client.consuming import consumer, progress_record
 from raftq.client.consuming.current_delivery import in_bulk_call
 from raftq.client.models import Job
 from raftq.client.worker import checkpoints
+from raftq.client.worker.arguments.checkpoint_results import ResultType
 from tests.client.fake_nodes import Node
 
 QUEUE, DEAD = "orders", "dead"
@@ -667,3 +668,20 @@ async def test_a_generator_function_is_not_recorded_as_done(client, form):
 async def test_a_call_that_returns_a_lazy_iterator_is_logged(client, caplog):
     await work(client, lambda: checkpoint_call("send", lambda: map(print, "ab")))
     assert "returned a map" in caplog.text
+
+
+def test_a_result_that_its_own_eq_finds_unchanged_is_saved() -> None:
+    class Charge(BaseModel):
+        id: int
+        response: str = Field("", exclude=True)
+
+        def __eq__(self, other):
+            return self.id == other.id
+
+        __hash__ = None
+
+    def charge(): ...
+
+    charge.__annotations__["return"] = Charge
+    results = ResultType(charge)
+    assert results.decode(results.encode(Charge(id=7, response="raw"))).id == 7

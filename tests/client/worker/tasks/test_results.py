@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from decimal import Decimal
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
+from uuid import UUID, uuid4
 
 import pydantic
 import pytest
@@ -48,6 +49,19 @@ class Cents(pydantic.BaseModel):
 
 class Cached(pydantic.BaseModel):
     _connection: Any = pydantic.PrivateAttr(default_factory=object)
+
+
+class Score(pydantic.BaseModel):
+    value: float
+    source: str = pydantic.Field("", exclude=True)
+
+    @pydantic.field_serializer("value")
+    def rounded(self, value):
+        return round(value, 2)
+
+
+class Invoice(pydantic.BaseModel):
+    id: UUID = pydantic.Field(default_factory=uuid4)
 
 
 class Patch(pydantic.BaseModel):
@@ -155,6 +169,8 @@ async def test_a_job_with_a_dropped_result_is_acked_before_all_nodes_are_upgrade
         (Approved, {"order": 1}, Approved(order=1), None),
         (Report, Report(Path("a")), Report(Path("a")), None),
         (Approved | Refunded, Refunded(order=1, cents=2), Refunded(order=1, cents=2), None),
+        (Score, Score(value=1 / 3), Score(value=0.33), "`result.value` would arrive with another value"),
+        (Score, Score(value=1, source="a"), Score(value=1), "`result.source` would arrive with another value"),
         (Approved, Refunded(order=1, cents=2), Approved(order=1), "would arrive as Approved"),
         (Approved | Declined, Approved(order=1), Approved(order=1), "Declined has the same JSON"),
         ("OnlyForTypeCheckers", Decimal(1), "1", "stays plain JSON"),
@@ -207,12 +223,18 @@ async def test_a_batch_gets_the_json_of_a_result_that_its_annotation_cannot_read
 
 @pytest.mark.parametrize(
     ("value", "is_warned"),
-    [(Patch(), True), ([Patch()], True), (Patch(name=None), False), (Patch().model_dump(exclude_unset=True), False)],
+    [
+        (Patch(), True),
+        ([Patch()], True),
+        (Invoice(), False),
+        (Patch(name=None), False),
+        (Patch().model_dump(exclude_unset=True), False),
+    ],
 )
 @with_memory_node
 async def test_a_partial_update_through_a_chain_names_its_remedy_once(client, caplog, value, is_warned):
     worker, got = Worker(client), []
-    give = returning(worker, ..., value).using(then=taking(worker, Patch | list[Patch], got).with_result())
+    give = returning(worker, ..., value).using(then=taking(worker, Any, got).with_result())
     await give.aenqueue()
     await give.aenqueue()
     await drain(worker)

@@ -74,6 +74,8 @@ def run(kind, value):
 MIGRATIONS = {
     "renames": (before(lambda data: {"user": data["uid"], **without(data, "uid")}), {"uid": 7}),
     "copies": (before(lambda data: {**data, "user": data.get("uid", 0)}), {"uid": 7}),
+    "reads": (before(lambda data: {**data, "user": 8 if {**data}.get("urgent") else 7}), {"urgent": False}),
+    "reads all": (before(lambda data: {key: data[key.lower()] for key in data}), {"user": 7}),
     "discards": (before(lambda data: without(data, "legacy")), {"user": 7, "legacy": 1}),
     "adds": (before(lambda data: {**without(data, "legacy"), "scratch": 1}), {"user": 7, "legacy": 1}),
     "stamps": (before(lambda data: {**data, "seen_ns": time.monotonic_ns()}), {"user": 7}),

@@ -7,9 +7,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Mapping
-from typing import Any, get_origin
-
-from raftq.client.worker.arguments.pydantic_types import is_tag
+from typing import Any, Literal, get_origin
 
 
 def without_unset(value: Any, plain: Any) -> Any:
@@ -37,7 +35,7 @@ def without_unset(value: Any, plain: Any) -> Any:
 
 def _is_restored(value: Any, plain: Any, field: Any) -> bool:
     """A tag chooses the member of a union, and a factory such as `date.today` would give the worker another value."""
-    if is_tag(field):
+    if get_origin(field.annotation) is Literal and len(field.annotation.__args__) == 1:
         return False
 
     sparse = without_unset(value, plain)
