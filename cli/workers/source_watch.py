@@ -57,7 +57,7 @@ class SourceWatch:
                 force_polling = True
 
     def _watch(self, folders: set[str], stop: threading.Event, force_polling: bool | None) -> Iterator[set[str]]:
-        """Yield changes until other folders need a watch."""
+        """Yield changes until the folders need new watches."""
 
         def is_relevant(change: Change, path: str) -> bool:
             return self._is_source(change, Path(path).name) or path in folders or os.path.isdir(path)  # noqa: PTH112
@@ -76,7 +76,10 @@ class SourceWatch:
         ):
             if (events or is_first) and (changed := self._rescan()):
                 yield changed
-            if self._last.folders != folders:
+
+            # A watch ends with its folder, even if a new folder gets the same path, as in a checkout.
+            is_replaced = any(path in folders and change != Change.modified for change, path in events)
+            if is_replaced or self._last.folders != folders:
                 return
             is_first = False
 

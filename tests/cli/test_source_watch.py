@@ -75,6 +75,16 @@ def test_new_and_removed_folders_are_noticed(start, tmp_path):
     reported_until(write(tmp_path / "tasks.py", "a"))
 
 
+def test_edits_in_a_replaced_folder_are_noticed(start, tmp_path):
+    source = write(tmp_path / "shop/tasks.py")
+    reported_until = start()
+    reported_until(write(source, "a"))
+
+    shutil.rmtree(source.parent)
+    for text in "bb", "ccc", "dddd":
+        reported_until(write(source, text))
+
+
 def test_other_files_and_virtual_environments_are_ignored_and_a_cycle_of_links_ends(start, tmp_path):
     write(tmp_path / "env/pyvenv.cfg")
     (tmp_path / "cycle").symlink_to(tmp_path)
