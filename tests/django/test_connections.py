@@ -22,8 +22,8 @@ def query():
     return connections["default"]
 
 
-@pytest.mark.parametrize("in_thread", THREADS.values(), ids=THREADS)
-def test_a_job_gets_a_new_connection_after_a_middleware_has_caught_an_error(shop, monkeypatch, in_thread):
+@pytest.fixture
+def fail(monkeypatch):
     def fail():
         broken = query()
         broken.connection.close()
@@ -31,6 +31,32 @@ def test_a_job_gets_a_new_connection_after_a_middleware_has_caught_an_error(shop
         with suppress(DatabaseError):
             query()
 
+    return fail
+
+
+@pytest.mark.parametrize("raises", [False, True])
+def test_a_middleware_gets_a_new_connection_if_it_broke_during_the_function(shop, fail, raises):
+    @shop.worker.middleware
+    async def record(delivery, proceed):
+        await sync_to_async(query)()
+        try:
+            await asyncio.create_task(proceed())
+        finally:
+            await sync_to_async(query)()
+            shop.seen.append("recorded")
+
+    @shop.worker.task(retries=0)
+    async def break_connection():
+        await sync_to_async(fail)()
+        if raises:
+            raise KeyError
+
+    break_connection.enqueue()
+    assert shop.run() == ["recorded"]
+
+
+@pytest.mark.parametrize("in_thread", THREADS.values(), ids=THREADS)
+def test_a_job_gets_a_new_connection_after_a_middleware_has_caught_an_error(shop, fail, in_thread):
     @shop.worker.middleware
     async def use_database(delivery, proceed):
         await proceed()

@@ -24,6 +24,8 @@ from raftq.client.worker.threads.executor_threads import running_calls
 
 #: The size of psycopg's pool, unless its options name another.
 _POOL_SIZE = 4
+#: libpq's PQTRANS_INERROR, which both psycopg 2 and 3 report.
+_TRANSACTION_ABORTED = 3
 
 _log = Log("raftq.worker")
 #: The connections that the current job has checked. None outside a job.
@@ -108,8 +110,13 @@ def _on_connection_created(connection: Any, **_: Any) -> None:
     guard.driver = connection.connection
     guard.was_opened_by_worker = _is_in_worker.get()
 
+    checked = _checked.get()
+    if checked is None:
+        return
+    checked.add(connection)  # the query that has opened it may have come before the guard
+
     # Without CONN_HEALTH_CHECKS, Django's pool also hands out connections that the server has dropped.
-    is_from_pool = _checked.get() is not None and connection.settings_dict["OPTIONS"].get("pool")
+    is_from_pool = connection.settings_dict["OPTIONS"].get("pool")
     if is_from_pool and _may_be_dropped(connection) and not connection.is_usable():
         connection.close()
         connection.connect()
@@ -122,6 +129,12 @@ def begin_job() -> None:
         _checked.set(set())
 
 
+def end_function() -> None:
+    """Called when a job's function has ended. A connection that broke meanwhile must not fail the job's middlewares."""
+    if checked := _checked.get():
+        checked.clear()  # in place, since a middleware may have called the function in another context
+
+
 def _close_if_broken(connection: Any) -> None:
     """This makes no query while nothing suggests a failure, unless CONN_HEALTH_CHECKS asks for one."""
     # Another job must learn from an error that its open transaction is lost.
@@ -129,7 +142,9 @@ def _close_if_broken(connection: Any) -> None:
     if is_replaceable:
         connection.health_check_done = False
 
-    if connection.errors_occurred or (is_replaceable and _may_be_dropped(connection)):
+    # Django does not count a violated constraint or bad data as an error of the connection.
+    has_failed = connection.errors_occurred or has_aborted_transaction(connection)
+    if has_failed or (is_replaceable and _may_be_dropped(connection)):
         connection.health_check_done = True
         connection.errors_occurred = False
         if not connection.is_usable():
@@ -159,6 +174,13 @@ def has_begun_transaction(connection: Any) -> bool:
     if connection.vendor == "postgresql":
         return bool(driver.info.transaction_status)
     return bool(getattr(driver, "in_transaction", True))
+
+
+def has_aborted_transaction(connection: Any) -> bool:
+    """After a failed query, PostgreSQL refuses all others until a rollback."""
+    driver = connection.connection
+    is_postgres = driver is not None and connection.vendor == "postgresql"
+    return is_postgres and driver.info.transaction_status == _TRANSACTION_ABORTED
 
 
 def call_like_request(call: Callable[[], Any]) -> Any:

@@ -11,8 +11,7 @@ from collections.abc import Callable
 from contextlib import nullcontext, suppress
 from typing import Any, NamedTuple
 
-#: libpq's PQTRANS_INERROR, which both psycopg 2 and 3 report.
-_TRANSACTION_ABORTED = 3
+from raftq.client.worker.threads.django_connections import has_aborted_transaction
 
 
 class _Callback(NamedTuple):
@@ -71,7 +70,6 @@ class _CheckedCommit(NamedTuple):
 
     def __call__(self) -> None:
         connection = self.connection
-        driver = self.connection.connection
-        if driver is not None and driver.info.transaction_status == _TRANSACTION_ABORTED:
+        if has_aborted_transaction(connection):
             connection.run_on_commit = [each for each in connection.run_on_commit if not isinstance(each[1], _Callback)]
         self.commit()

@@ -6,11 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from typing import Any
 
-from raftq.client.worker.threads.django_connections import has_begun_transaction
+from raftq.client.worker.threads.django_connections import has_aborted_transaction, has_begun_transaction
 from raftq.outbox.schema import TABLE
-
-#: libpq's PQTRANS_INERROR, which both psycopg 2 and 3 report.
-_TRANSACTION_ABORTED = 3
 
 
 class RecordedRow:
@@ -27,8 +24,7 @@ class RecordedRow:
     def is_rolled_back(self) -> bool:
         connection = self._connection
         driver = connection.connection
-        is_postgres = driver is not None and connection.vendor == "postgresql"
-        if connection.needs_rollback or (is_postgres and driver.info.transaction_status == _TRANSACTION_ABORTED):
+        if connection.needs_rollback or has_aborted_transaction(connection):
             return True
         if driver is not None and (connection.autocommit or has_begun_transaction(connection)):
             return self._is_missing(driver)

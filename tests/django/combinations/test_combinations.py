@@ -4,6 +4,8 @@ import json
 import os
 import subprocess
 import sys
+from contextlib import closing
+from contextvars import Context
 from pathlib import Path
 from urllib.parse import parse_qs, urlsplit
 from uuid import uuid4
@@ -11,8 +13,11 @@ from uuid import uuid4
 import django
 import psycopg
 import pytest
+from django.db import DataError, OperationalError
+from django.db.utils import ConnectionHandler
 
 from raftq.bench import temporary_postgres
+from raftq.client.worker.threads import django_connections
 from tests.django.combinations.conditions import CONDITIONS, REQUIRED, covering_combinations
 
 pytestmark = [pytest.mark.long, pytest.mark.xdist_group("django-combinations")]
@@ -38,6 +43,35 @@ def new_postgres_database(url):
         connection.execute(f"CREATE DATABASE {name}")
     [host] = parse_qs(urlsplit(url).query)["host"]
     return {"ENGINE": "django.db.backends.postgresql", "NAME": name, "USER": "test", "HOST": host}
+
+
+def test_without_autocommit_a_job_does_not_inherit_an_aborted_transaction(postgres_url):
+    connection = ConnectionHandler({"default": new_postgres_database(postgres_url) | {"AUTOCOMMIT": False}})["default"]
+
+    def job(sql):
+        django_connections.begin_job()
+        with connection.cursor() as cursor:
+            cursor.execute(sql)
+            return cursor.fetchone()
+
+    with closing(connection):
+        with pytest.raises(DataError):
+            Context().run(job, "SELECT 1 / 0")
+        assert Context().run(job, "SELECT 2") == (2,)
+
+
+def test_a_job_learns_that_the_lock_of_its_first_query_is_lost(postgres_url):
+    connection = ConnectionHandler({"default": new_postgres_database(postgres_url)})["default"]
+
+    def job():
+        django_connections.begin_job()
+        connection.cursor().execute("SELECT pg_advisory_lock(7)")
+        with psycopg.connect(postgres_url) as other:
+            other.execute("SELECT pg_terminate_backend(%s, 60000)", [connection.connection.info.backend_pid])
+        connection.cursor().execute("SELECT 1")
+
+    with closing(connection), pytest.raises(OperationalError):
+        Context().run(job)
 
 
 @pytest.mark.parametrize("combination", COMBINATIONS)
