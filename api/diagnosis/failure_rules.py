@@ -14,6 +14,7 @@ from raftq.api.diagnosis.applications import Application
 from raftq.api.diagnosis.cause_types import (
     EXPIRED_TASK_HELP,
     INVALID_BODY_HELP,
+    RELEASED_HELP,
     SHORT_LEASE_HELP,
     CauseType,
     Finding,
@@ -156,6 +157,8 @@ def _make_finding(
     failed = "failed or been released" if streak.released else "failed"
     if streak.released == streak.jobs and not reason:
         failed = "been released"
+        if kind == "failing-queue":
+            advice = RELEASED_HELP
     if EXPIRED_TASK in reason:
         advice = EXPIRED_TASK_HELP
     return make_finding(
