@@ -93,7 +93,7 @@ def test_the_page_and_both_panels_show_the_logs_of_a_job_as_text(page: Any, url:
 
     client.ack("exports", [client.lease("exports")[0].receipt])
     page.goto(f"{url}/#/queues/exports/finished")
-    open_message(page)
+    page.get_by_role("row").filter(has_text="ada").get_by_role("link").first.click()
     page.get_by_role("heading", name="Timeline").wait_for()
     assert shown() == expected
 
