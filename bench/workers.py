@@ -154,7 +154,7 @@ def _celery(folder: Path, port: int, jobs: int, processes: int) -> WorkerResult:
 def _celery_on_raftq(nodes: Cluster, jobs: int, processes: int) -> WorkerResult:
     leader = nodes.leader()
     broker = leader.api_url.replace("http:", "raftq:")
-    return _measure_celery(nodes.folder, broker, lambda: _unfinished(nodes, leader, "celery"), jobs, processes)
+    return _measure_celery(nodes.folder, broker, lambda: unfinished(nodes, leader, "celery"), jobs, processes)
 
 
 def _measure_celery(folder: Path, broker: str, left: Callable[[], int], jobs: int, processes: int) -> WorkerResult:
@@ -162,7 +162,7 @@ def _measure_celery(folder: Path, broker: str, left: Callable[[], int], jobs: in
     subprocess.run([sys.executable, "celery_jobs.py", str(jobs)], cwd=folder, check=True)
     options = ["--concurrency", str(processes), "--loglevel", "ERROR", "--without-gossip", "--without-mingle"]
     command = [cluster.find_command("celery"), "-A", "celery_jobs", "worker", *options]
-    return _measure_worker(command, folder, left, jobs)
+    return measure_worker(command, folder, left, jobs)
 
 
 def _dramatiq(folder: Path, port: int, jobs: int) -> WorkerResult:
@@ -170,7 +170,7 @@ def _dramatiq(folder: Path, port: int, jobs: int) -> WorkerResult:
     subprocess.run([sys.executable, "dramatiq_jobs.py", str(jobs)], cwd=folder, check=True)
     command = [cluster.find_command("dramatiq"), "dramatiq_jobs", "--processes", "1", "--threads", "8"]
     # Dramatiq stores a message in this hash until the message is acked.
-    return _measure_worker(command, folder, lambda: _redis_sum(port, "HLEN dramatiq:default.msgs"), jobs)
+    return measure_worker(command, folder, lambda: _redis_sum(port, "HLEN dramatiq:default.msgs"), jobs)
 
 
 def _redis_sum(port: int, *commands: str) -> int:
@@ -198,7 +198,7 @@ def _raftq(nodes: Cluster, name: str, round_index: int, jobs: int) -> WorkerResu
         messages = [_message(name, queue, number) for number in range(first, min(first + 1000, jobs))]
         nodes.request("POST", f"/v1/queues/{queue}/messages", {"messages": messages})
     command = [cluster.find_command("raftq"), "worker", "raftq_jobs:worker"]
-    return _measure_worker(command, nodes.folder, lambda: _unfinished(nodes, leader, queue), jobs)
+    return measure_worker(command, nodes.folder, lambda: unfinished(nodes, leader, queue), jobs)
 
 
 def _message(name: str, queue: str, number: int) -> dict[str, object]:
@@ -208,12 +208,12 @@ def _message(name: str, queue: str, number: int) -> dict[str, object]:
     return {"body": arguments, "attributes": {KIND: "job", MARK: queue}}
 
 
-def _unfinished(nodes: Cluster, leader: cluster.Node, queue: str) -> int:
+def unfinished(nodes: Cluster, leader: cluster.Node, queue: str) -> int:
     stats = nodes.request("GET", f"/v1/queues/{queue}/stats", node=leader)
     return int(stats["ready"] + stats["leased"])
 
 
-def _measure_worker(command: Sequence[str], folder: Path, left: Callable[[], int], jobs: int) -> WorkerResult:
+def measure_worker(command: Sequence[str], folder: Path, left: Callable[[], int], jobs: int) -> WorkerResult:
     """Run a worker until no job is left, and return its rate and CPU use."""
     with cluster.running_process(command, folder) as worker:
         remaining = cluster.wait_until(

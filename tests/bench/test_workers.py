@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from raftq.bench import cluster, workers
+from raftq.bench import cluster, kept_logs, workers
 
 pytestmark = pytest.mark.extended
 
@@ -18,6 +18,12 @@ def test_every_kind_of_worker_does_all_jobs(tmp_path: Path) -> None:
         for name in workers.RAFTQ:
             worked = workers._raftq(nodes, name, 0, 2000)
             assert min(worked) > 0
+
+
+@pytest.mark.cluster
+@pytest.mark.bench
+def test_each_kind_of_job_is_measured_with_and_without_its_log(tmp_path: Path) -> None:
+    assert [threshold.value > 0 for threshold in kept_logs.run(tmp_path, jobs=2000, rounds=1).thresholds] == [True] * 3
 
 
 def test_the_lowest_round_decides_against_dramatiq_and_the_median_against_celery() -> None:

@@ -9,8 +9,9 @@ from __future__ import annotations
 import logging
 import threading
 from collections import deque
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import AbstractContextManager
 from contextvars import ContextVar
+from functools import partial
 from typing import Any, Final, Protocol
 
 from raftq.client.consuming.current_delivery import current_delivery
@@ -19,6 +20,8 @@ from raftq.client.consuming.current_delivery import current_delivery
 ATTEMPT_BYTES_MAX: Final = 16 << 10
 RECORD_BYTES_MAX: Final = 8 << 10
 _CHARACTER_BYTES_MAX: Final = 4
+#: These do not change a record between their filters and their formatter. A subclass may, to hide a secret.
+_PLAIN_HANDLERS: Final = (logging.StreamHandler, logging.FileHandler)
 
 
 class Sink(Protocol):
@@ -27,7 +30,7 @@ class Sink(Protocol):
     message_id: str
 
     @property
-    def guard(self) -> AbstractContextManager[Any]:
+    def guard(self) -> AbstractContextManager[Any] | None:
         """Entered while a record is formatted and added."""
 
     def add(self, line: str) -> None: ...
@@ -48,7 +51,7 @@ def own_sink() -> Sink | None:
 class AttemptLines:
     """The last lines of one attempt. Any thread may add to them."""
 
-    guard: AbstractContextManager[Any] = nullcontext()
+    guard = None
 
     def __init__(self, message_id: str) -> None:
         self.message_id = message_id
@@ -60,7 +63,7 @@ class AttemptLines:
         self._dropped = 0
 
     def add(self, line: str) -> None:
-        data = shortened(line).encode(errors="replace") + b"\n"
+        data = f"{shortened(line)}\n".encode(errors="replace")
         with self._lock:
             if (lines := self._lines) is None:
                 return
@@ -95,16 +98,38 @@ def shortened(line: str) -> str:
 class _Tap:
     def __init__(self) -> None:
         self.handler: logging.Handler | None = None
+        #: The record that was copied last, with its text, until the handler has asked for that.
+        self._formatted: tuple[logging.LogRecord, str] | None = None
 
     def filter(self, record: logging.LogRecord) -> bool:
-        if (sink := own_sink()) is not None and (handler := self.handler) is not None:
-            token = current_sink.set(None)  # a `__str__` may log
-            try:
-                with sink.guard, suppress(Exception):  # the handler meets the same error, and reports it
-                    sink.add(handler.format(record))
-            finally:
-                current_sink.reset(token)
+        if (sink := own_sink()) is None or (handler := self.handler) is None:
+            return True
+        if (guard := sink.guard) is None:
+            self._copy(record, handler, sink)
+        else:
+            with guard:
+                self._copy(record, handler, sink)
         return True
+
+    def _copy(self, record: logging.LogRecord, handler: logging.Handler, sink: Sink) -> None:
+        token = current_sink.set(None)  # a `__str__` may log
+        try:
+            line = handler.format(record)
+            sink.add(line)
+            self._formatted = (record, line) if type(handler) in _PLAIN_HANDLERS else None
+        except Exception:  # noqa: S110 - the handler meets the same error, and reports it
+            pass
+        finally:
+            current_sink.reset(token)
+
+    def format_once(self, handler: logging.Handler, record: logging.LogRecord) -> str:
+        """Stands in for the `format` of a plain handler. Formatting twice would be most of the cost of a kept log."""
+        # A filter that the program has added after the tap may have changed the record.
+        formatted = self._formatted
+        if formatted is None or formatted[0] is not record or handler.filters[-1:] != [self]:
+            return logging.Handler.format(handler, record)
+        self._formatted = None
+        return formatted[1]
 
 
 _tap = _Tap()
@@ -134,3 +159,5 @@ def install(handler: logging.Handler | None) -> None:
     _tap.handler = handler
     if handler is not None:
         handler.filters = [*handler.filters, _tap]
+    if handler is not None and type(handler) in _PLAIN_HANDLERS:
+        vars(handler).setdefault("format", partial(_tap.format_once, handler))

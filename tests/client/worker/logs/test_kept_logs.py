@@ -264,6 +264,27 @@ async def test_a_queue_handler_gives_its_lines_and_a_warning_about_redaction(cli
     assert sum("QueueHandler" in records.get().getMessage() for _ in range(records.qsize())) == 1
 
 
+class RedactingHandler(logging.StreamHandler):
+    def emit(self, record):
+        logging_program.Redact().filter(record)
+        super().emit(record)
+
+
+@pytest.mark.parametrize(("kind", "shown"), [(logging.StreamHandler, "hunter2"), (RedactingHandler, "[hidden]")])
+async def test_the_workers_own_log_stays_as_it_is(client, kind, shown):
+    worker, stream = Worker(client, keep_log=True), io.StringIO()
+
+    @worker.task
+    async def job() -> None:
+        log.info("first")
+        log.info("hunter2")
+
+    await job.aenqueue()
+    with own_log(kind(stream)):
+        await drain(worker)
+    assert f"\nfirst\n{shown}\n" in stream.getvalue()
+
+
 def function_with(**variables):
     return types.FunctionType((lambda: None).__code__, {"__name__": "shop.tasks", **variables})
 
