@@ -252,3 +252,10 @@ async def test_a_release_without_result_seconds_sends_the_result_that_a_newer_ca
     job = await give.aenqueue()
     await drain(old)
     assert await job.aresult() == 7
+
+
+def test_result_seconds_add_no_option_to_a_recorded_call():
+    give = returning(Worker(), int, 7)
+    with Recorder() as recorder:
+        give.enqueue()
+    assert recorder.calls(give)[0].options == {}
