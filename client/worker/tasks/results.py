@@ -14,6 +14,8 @@ from typing import Any
 import msgspec
 
 from raftq.client.log import Log
+from raftq.client.worker.arguments.error_texts import describe
+from raftq.client.worker.arguments.ignored_fields import declared_names
 from raftq.client.worker.arguments.json_round_trip import first_difference
 from raftq.client.worker.arguments.records import records_in
 from raftq.client.worker.tasks.values import Change, ValueType, first_change, to_json, to_plain
@@ -30,20 +32,25 @@ _log = Log("raftq.worker")
 def checked_result(name: str, value_type: ValueType, result: Any, *, may_refuse: bool) -> Any:
     """Return the result in the form in which the client sends it. Raises ValueError if it would arrive wrong.
 
-    The settlement reports a result that is too large or no JSON, and its readers one that does not fit its type.
+    The settlement reports a result that is too large or no JSON.
     """
-    may_change = value_type.has_classes_of_program or value_type.has_paths
-    if result is None or not may_change:
+    if result is None or value_type.kind is Any or not value_type.may_change(result):
         return result
 
     try:
         text = to_json(result)
-        if len(text) > RESULT_BYTES_MAX:
-            return result
+    except Exception:  # the program's serializers may raise anything
+        return result
+    if len(text) > RESULT_BYTES_MAX:
+        return result
+
+    try:
         plain = msgspec.json.decode(text)
         received = value_type.read(plain)
         is_equal = value_type.is_unchanged(result, received)
-    except Exception:  # the program's serializers, validators and comparisons may raise anything
+    except Exception as error:  # so may its validators and comparisons
+        why = describe(error, declared_names(value_type.kind))
+        _log.warning_once(f"the result of {name} does not fit its annotation, so result() may raise: {why}", key=name)
         return result
 
     if is_equal:
@@ -94,7 +101,8 @@ def _own_type(kind: type) -> ValueType:
 
 def _is_unexpected(change: Change) -> bool:
     is_private = change.path.rpartition(".")[2].startswith("_")
-    return is_private or not change.is_conversion
+    has_wrong_type = change.path == "result" and not isinstance(change.sent, dict | list)  # as bytes for `-> str`
+    return is_private or has_wrong_type or not change.is_conversion
 
 
 def warn_of_doubts(what: str, value_type: ValueType, plain: Any, value: Any) -> None:

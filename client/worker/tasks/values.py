@@ -65,6 +65,10 @@ class ValueType:
         classes = (part for part in pydantic_types.all_parts(self.kind) if isinstance(part, type))
         return all(has_complete_eq(each) for each in classes if field_names(each) is not None)
 
+    def may_change(self, value: Any) -> bool:
+        """Return False for a value of an annotated class that consists only of JSON's and msgspec's own types."""
+        return self.has_classes_of_program or self.has_paths or type(value) not in self._classes
+
     def is_unchanged(self, sent: Any, received: Any) -> bool:
         """For a large value, `==` is many times as fast as `first_change`."""
         with suppress(Exception):

@@ -171,6 +171,7 @@ async def test_a_job_with_a_dropped_result_is_acked_before_all_nodes_are_upgrade
         (Approved | Refunded, Refunded(order=1, cents=2), Refunded(order=1, cents=2), None),
         (Score, Score(value=1 / 3), Score(value=0.33), "`result.value` would arrive with another value"),
         (Score, Score(value=1, source="a"), Score(value=1), "`result.source` would arrive with another value"),
+        (str, b"abcd", "YWJjZA==", "has the type bytes, but would arrive as str"),
         (Approved, Refunded(order=1, cents=2), Approved(order=1), "would arrive as Approved"),
         (Approved | Declined, Approved(order=1), Approved(order=1), "Declined has the same JSON"),
         ("OnlyForTypeCheckers", Decimal(1), "1", "stays plain JSON"),
@@ -183,6 +184,12 @@ async def test_any_other_result_is_delivered_with_at_most_a_warning(
     assert await (await finished(client, annotation, value)).aresult() == received
     warnings = [each.message for each in caplog.records if each.levelname == "WARNING"]
     assert any(warning in text for text in warnings) if warning else not warnings
+
+
+@with_memory_node
+async def test_the_worker_warns_of_a_result_that_does_not_fit_its_annotation(client, caplog):
+    await finished(client, int, "secret")
+    assert "does not fit its annotation, so result() may raise: expected `int`, got `str`" in caplog.text
 
 
 @with_memory_node
