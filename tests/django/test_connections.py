@@ -171,3 +171,52 @@ def test_the_queries_of_a_job_are_instrumented_and_those_of_the_relay_are_not(sh
         connection_created.disconnect(on_connection)
     assert seen == {"patch": ["SELECT 1"], "wrapper": ["SELECT 1"]}
     assert sentry_sdk.get_isolation_scope() not in scopes
+
+
+def test_the_rollback_of_one_async_job_keeps_the_call_of_another(shop, caplog):
+    is_open, has_enqueued = asyncio.Event(), asyncio.Event()
+
+    @shop.worker.task(retries=0)
+    async def roll_back():
+        block = transaction.atomic()
+        await sync_to_async(block.__enter__)()
+        await shop.note.aenqueue("rolled back")
+        is_open.set()
+        await has_enqueued.wait()
+        await sync_to_async(block.__exit__)(KeyError, KeyError(), None)
+
+    @shop.worker.task(retries=0)
+    async def bystander():
+        await is_open.wait()
+        try:
+            await shop.note.aenqueue("kept")
+            await sync_to_async(query)()
+        finally:
+            has_enqueued.set()
+
+    roll_back.enqueue()
+    bystander.enqueue()
+    assert shop.run() == ["kept"]
+    assert "in the open transaction of another job" in caplog.text
+
+
+LEAKS = {"atomic": lambda: transaction.atomic().__enter__(), "manual": lambda: transaction.set_autocommit(False)}
+
+
+@pytest.mark.parametrize("leak", LEAKS.values(), ids=LEAKS)
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_transaction_that_a_job_leaves_open_ends_with_it(shop, leak, is_async):
+    def work(leaks: bool):
+        if leaks:
+            leak()
+        else:
+            query()
+            shop.note.enqueue("kept")
+
+    async def async_work(leaks: bool):
+        await sync_to_async(work)(leaks)
+
+    task = shop.worker.task(retries=0)(async_work if is_async else work)
+    shop.worker.concurrency = 1
+    task.enqueue_many([task.message(True), task.message(False)])
+    assert shop.run() == ["kept"]

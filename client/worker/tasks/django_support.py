@@ -22,7 +22,7 @@ from raftq.client.integrations import imported
 from raftq.client.log import Log
 from raftq.client.models import NextMessage
 from raftq.client.worker.enqueuing.worker_client import WorkerClient
-from raftq.client.worker.threads import django_connections
+from raftq.client.worker.threads import django_connections, django_transactions
 
 #: How long a blocking call in async code waits for the thread that has its transaction.
 _THREAD_WAIT_SECONDS = 30.0
@@ -207,6 +207,8 @@ def _open_transactions() -> list[Any]:
 
 
 def _has_transaction(connection: Any) -> bool:
+    if django_transactions.is_of_other_job(connection):
+        return False
     if not connection.in_atomic_block:
         return connection.connection is not None and not connection.autocommit
 

@@ -20,6 +20,7 @@ from weakref import ref
 
 from raftq.client.integrations import imported, report_failure
 from raftq.client.log import Log
+from raftq.client.worker.threads import django_transactions
 from raftq.client.worker.threads.executor_threads import running_calls
 
 #: The size of psycopg's pool, unless its options name another.
@@ -64,6 +65,7 @@ class _Guard:
             checked.add(connection)
             if connection.connection is not None and connection.connection is self.driver:
                 _close_if_broken(connection)
+        django_transactions.note_use(connection)
         return method()
 
 
@@ -110,6 +112,7 @@ def _on_connection_created(connection: Any, **_: Any) -> None:
     guard.driver = connection.connection
     guard.was_opened_by_worker = _is_in_worker.get()
 
+    django_transactions.note_use(connection)
     checked = _checked.get()
     if checked is None:
         return
@@ -127,6 +130,7 @@ def begin_job() -> None:
     track()
     if _is_tracking:
         _checked.set(set())
+        django_transactions.begin_job()
 
 
 def end_function() -> None:
@@ -202,6 +206,7 @@ def _close_old_connections() -> None:
     try:
         if database is not None and _is_configured():
             track()
+            django_transactions.roll_back_left()
             database.close_old_connections()
     except Exception as error:
         report_failure("Django", error)

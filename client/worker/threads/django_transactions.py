@@ -1,0 +1,102 @@
+"""Keeps one job's Django transaction from taking the work of other jobs with it.
+
+Async jobs share the connection of `sync_to_async`, and each thread serves one job after another. A transaction that
+stays open across an `await`, or after its job, therefore catches the queries and enqueues of others.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextvars import ContextVar
+from typing import Any
+
+from raftq.client.integrations import imported, report_failure
+from raftq.client.log import Log
+
+_log = Log("raftq.worker")
+
+
+class _Job:
+    def __init__(self) -> None:
+        self.connections: set[Any] = set()
+
+
+_job: ContextVar[_Job | None] = ContextVar("raftq_database_job", default=None)
+#: The running clean-ups. The event loop keeps only weak references to tasks.
+_clean_ups: set[asyncio.Task[None]] = set()
+
+
+def begin_job() -> None:
+    _job.set(_Job())
+
+
+def note_use(connection: Any) -> None:
+    """Called in the connection's thread, before each query and before a transaction begins."""
+    job = _job.get()
+    if job is not None:
+        job.connections.add(connection)
+
+    if not _is_open(connection):
+        connection._raftq_jobs = [] if job is None else [job]
+    elif is_of_other_job(connection):
+        connection._raftq_jobs.append(job)
+        _log.warning_once(
+            "a job has made a query in the open transaction of another job, whose rollback would undo it. Async jobs "
+            "share one database connection: keep each transaction within one function, and pass that to sync_to_async"
+        )
+
+
+def is_of_other_job(connection: Any) -> bool:
+    """Return whether another job has begun the open transaction, and the current job has made no query in it."""
+    job = _job.get()
+    jobs = _jobs_in_transaction(connection)
+    return job is not None and bool(jobs) and job not in jobs
+
+
+def _jobs_in_transaction(connection: Any) -> list[_Job]:
+    """The first has begun the transaction. The list is empty if that was no job."""
+    return getattr(connection, "_raftq_jobs", []) if _is_open(connection) else []
+
+
+def _is_open(connection: Any) -> bool:
+    """With the setting AUTOCOMMIT off, every query begins a transaction, which is then no job's own."""
+    is_manual = connection.connection is not None and not connection.autocommit
+    return bool(connection.in_atomic_block or (is_manual and connection.settings_dict["AUTOCOMMIT"]))
+
+
+def end_job() -> None:
+    """Called in the event loop. The clean-up precedes the queries of later jobs, but delays no settlement."""
+    job = _job.get()
+    if job is not None and any(_jobs_in_transaction(each)[:1] == [job] for each in job.connections.copy()):
+        task = asyncio.create_task(imported("asgiref.sync").sync_to_async(_roll_back_own)(job))
+        _clean_ups.add(task)
+        task.add_done_callback(_clean_ups.discard)
+
+
+def _roll_back_own(job: _Job) -> None:
+    for connection in imported("django.db").connections.all(initialized_only=True):
+        if _jobs_in_transaction(connection)[:1] == [job]:
+            _roll_back(connection)
+
+
+def roll_back_left() -> None:
+    """Called in a thread whose call has ended. A connection that a test shares among threads may be in use."""
+    for connection in imported("django.db").connections.all(initialized_only=True):
+        if _jobs_in_transaction(connection) and not connection.allow_thread_sharing:
+            _roll_back(connection)
+
+
+def _roll_back(connection: Any) -> None:
+    """Within an `atomic` block, Django's `close` would leave the connection unusable until that block ends."""
+    if connection.in_atomic_block:
+        _log.error("a job has ended within transaction.atomic(), so its transaction is rolled back")
+    else:
+        _log.warning_once("a job has ended with autocommit off, so whatever it has not committed is rolled back")
+
+    connection.in_atomic_block = connection.needs_rollback = False
+    connection.atomic_blocks = []
+    connection.savepoint_ids = []
+    try:
+        connection.close()
+    except Exception as error:
+        report_failure("Django", error)
