@@ -158,6 +158,15 @@ async def test_a_limit_that_equals_the_files_value_is_adopted_from_the_workers(
     assert "queue mails: workers" not in (await apply(raftq, file)).out
 
 
+async def test_default_resets_an_operators_limit_but_not_a_workers(raftq: Raftq, client: AsyncClient) -> None:
+    await client.queue("mails").define(dead_letter_queue="dead", max_failures=5)
+    await client._raise_limits("mails", {"result_seconds": 600})
+    await apply(raftq, '[queues.mails]\nmax_failures = "default"\nresult_seconds = "default"\n')
+
+    settings = await client.queue_settings("mails")
+    assert (settings["max_failures"], settings["result_seconds"]) == (20, 600)
+
+
 async def test_a_removed_schedule_sends_nothing_more(raftq: Raftq, client: AsyncClient) -> None:
     """cheddar-me/gouda#17: only the cluster has the schedule, so a worker of an old release cannot enqueue it."""
     await apply(raftq, "[queues.mails]\n" + schedule("weekly"))
