@@ -136,16 +136,19 @@ _tap = _Tap()
 
 
 def tapped_handler() -> logging.Handler | None:
-    """Return the handler whose lines are copied: that of the root logger with the lowest level."""
+    """Return the handler whose lines are copied: the root logger's standard handler with the lowest level."""
     if not logging.root.handlers:
         return logging.lastResort
-    handlers = [each for each in logging.root.handlers if not isinstance(each, logging.NullHandler)]
-    return min(handlers, key=lambda each: each.level, default=None)
+    return min(filter(_is_standard, logging.root.handlers), key=lambda each: each.level, default=None)
 
 
-def own_filters(handler: logging.Handler) -> list[Any]:
-    """Return a new list of the handler's filters, without the tap."""
-    return [each for each in handler.filters if each is not _tap]
+def _is_standard(handler: logging.Handler) -> bool:
+    """Any other handler may hide a secret after its filters, so that a copy would still have it."""
+    if type(handler) in _PLAIN_HANDLERS:
+        return True
+    methods = [getattr(handler, name) for name in ("handle", "emit", "prepare") if hasattr(handler, name)]
+    has_own_code = any(getattr(method, "__module__", None) not in ("logging", "logging.handlers") for method in methods)
+    return not has_own_code and not isinstance(handler, logging.NullHandler)
 
 
 def install(handler: logging.Handler | None) -> None:
@@ -155,7 +158,7 @@ def install(handler: logging.Handler | None) -> None:
 
     # New lists, because other threads may be iterating over the old ones.
     if _tap.handler is not None:
-        _tap.handler.filters = own_filters(_tap.handler)
+        _tap.handler.filters = [each for each in _tap.handler.filters if each is not _tap]
     _tap.handler = handler
     if handler is not None:
         handler.filters = [*handler.filters, _tap]

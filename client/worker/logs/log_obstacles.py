@@ -6,21 +6,24 @@ import inspect
 import logging
 import sys
 from collections.abc import Callable, Iterator
-from logging.handlers import QueueHandler
+from logging.handlers import MemoryHandler, QueueHandler
 from typing import Any
-
-from raftq.client.worker.logs.log_capture import own_filters
 
 
 def obstacles(function: Callable[..., Any], tapped: logging.Handler | None) -> Iterator[str]:
     """Yield a sentence for each problem. The loggers of the function are guessed from the variables of its module."""
     if tapped is None:
-        yield "its log stays empty, since the root logger has only a NullHandler"
-        return
-    if isinstance(tapped, QueueHandler) and not own_filters(tapped):
+        names = ", ".join(type(each).__name__ for each in logging.root.handlers)
         yield (
-            "its lines are copied at the root logger's QueueHandler, before the handlers of the listener. If their "
-            "filters or formatters hide secrets, add such a filter to the QueueHandler"
+            f"its log stays empty, since a copy could have secrets that the root logger's handlers ({names}) hide. "
+            "Add a standard handler, such as logging.FileHandler(os.devnull), with a filter for any secrets"
+        )
+        return
+    if isinstance(tapped, QueueHandler | MemoryHandler):
+        name = type(tapped).__name__
+        yield (
+            f"its lines are copied at the root logger's {name}, before the handlers behind it. If their filters or "
+            f"formatters hide secrets, the {name} needs such a filter too"
         )
 
     variables = getattr(inspect.unwrap(function), "__globals__", {})

@@ -28,8 +28,7 @@ LOG_BYTES_MAX = 4 << 20
 WAITING_BYTES_MAX = 16 << 20
 #: A node searches for a log within a minute of its attempt, so the age in a request must not be much older.
 REQUEST_SECONDS_MAX: Final = 30.0
-#: After a refusal, the logs of that queue are dropped for this long.
-PAUSE_SECONDS = 60.0
+RETRY_SECONDS = 1.0
 CLOSE_SECONDS = 2.0
 #: What a log takes besides its text. It also keeps a request below the 1,000 logs that a node accepts.
 _OVERHEAD_BYTES: Final = 300
@@ -66,7 +65,6 @@ class LogSender:
         self._waiting: dict[_Target, deque[_WaitingLog]] = {}
         #: The size of the logs that wait or are being sent.
         self._bytes = 0
-        self._paused_until: dict[_Target, float] = {}
         self._task: asyncio.Task[None] | None = None
         self._is_closed = False
         self._checked_handlers: set[Handler] = set()
@@ -97,8 +95,7 @@ class LogSender:
         log_capture.install(tapped)
 
     def _add(self, target: _Target, log: _WaitingLog) -> None:
-        is_paused = target in self._paused_until and self._time() < self._paused_until[target]
-        if not log.text or is_paused or self._is_closed:
+        if not log.text or self._is_closed:
             return
         if self._bytes >= LOG_BYTES_MAX:
             self._warnings.warning("some jobs' logs are not kept: they arrive faster than they can be sent")
@@ -124,35 +121,29 @@ class LogSender:
 
     async def _run(self) -> None:
         try:
-            is_reachable = True
             while self._waiting:
-                if self._bytes < REQUEST_BYTES_MAX or not is_reachable:
+                if self._bytes < REQUEST_BYTES_MAX:
                     await asyncio.sleep(LINGER_SECONDS)
-                is_reachable = all([await self._send_next(target) for target in list(self._waiting)])
+                if not all([await self._send_next(target) for target in list(self._waiting)]):
+                    await asyncio.sleep(RETRY_SECONDS)
         finally:
             self._task = None
 
     async def _send_next(self, target: _Target) -> bool:
-        """Send one request. Return False if the cluster did not respond, so that its logs wait again."""
+        """Send one request. Return False if the cluster cannot take it now, so that its logs wait again."""
         client, queue = target
         logs = self._take(target)
         try:
             await self._send(client, queue, logs)
-        except (Unavailable, OutcomeUnknown, TimeoutError) as error:
-            if not isinstance(error, Refused) or error.status != 507:
+        except Exception as error:
+            is_disk_full = isinstance(error, Refused) and error.status == 507
+            if is_disk_full or isinstance(error, Unavailable | OutcomeUnknown | TimeoutError):
                 self._waiting.setdefault(target, deque()).extendleft(reversed(logs))
                 return False
-            self._give_up(target, error)
-        except Exception as error:
-            self._give_up(target, error)
+            # Later logs are still sent, since a story names the reason of a refusal only while that lasts.
+            self._warnings.warning(f"the logs of jobs in {queue} are not kept", f": {one_line(error)}")
         self._bytes -= sum(log.size for log in logs)
         return True
-
-    def _give_up(self, target: _Target, error: Exception) -> None:
-        self._warnings.warning(f"the logs of jobs in {target[1]} are not kept", f": {one_line(error)}")
-        if isinstance(error, Refused):
-            self._paused_until[target] = self._time() + PAUSE_SECONDS
-            self._bytes -= sum(log.size for log in self._waiting.pop(target, ()))
 
     def _take(self, target: _Target) -> list[_WaitingLog]:
         waiting = self._waiting[target]

@@ -4,6 +4,7 @@ import asyncio
 import io
 import logging
 import logging.handlers
+import os
 import queue
 import types
 from contextlib import contextmanager
@@ -13,8 +14,8 @@ import structlog
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftq import AsyncClient, Worker, current_async_delivery
-from raftq.client.errors import Unavailable
+from raftq import AsyncClient, LogFields, Worker, current_async_delivery
+from raftq.client.errors import Refused, Unavailable
 from raftq.client.worker.logs import log_capture, log_sender
 from raftq.client.worker.logs.log_obstacles import obstacles
 from raftq.queues import commands
@@ -53,6 +54,7 @@ class ArchivingNode(MemoryNode):
 @pytest.fixture
 async def node(tmp_path, monkeypatch):
     monkeypatch.setattr(log_sender, "LINGER_SECONDS", 0.001)
+    monkeypatch.setattr(log_sender, "RETRY_SECONDS", 0.001)
     monkeypatch.setattr(log_sender, "CLOSE_SECONDS", 120.0)
     monkeypatch.setattr("raftq.node.archive.archive._QUERY_WAIT_SECONDS", 120.0)
     monkeypatch.setattr(logging, "raiseExceptions", False)
@@ -207,6 +209,19 @@ async def test_a_refused_log_is_reported_once_and_changes_no_outcome(node, clien
     assert stream.getvalue().count("the logs of jobs in jobs are not kept") == 1
 
 
+async def test_logs_are_kept_again_as_soon_as_a_refusal_has_ended(node, client):
+    worker, task = build("coroutine", client)
+    await task.aenqueue("a")
+    node.replica.apply(commands.SetArchiveMode("default/jobs", "no-bodies"))
+    with own_log() as stream:
+        async with at_work(worker):
+            await until(lambda: "are not kept" in stream.getvalue())
+            node.replica.apply(commands.SetArchiveMode("default/jobs", "on"))
+            job = await task.aenqueue("b")
+            await job.aresult(wait_seconds=60)
+    assert await logs_of(client, job) == ["b, attempt 1\n"]
+
+
 async def test_logs_that_cannot_be_sent_hold_up_no_ack_and_say_that_they_were_dropped(node, client, monkeypatch):
     monkeypatch.setattr(log_sender, "LOG_BYTES_MAX", 500)
     monkeypatch.setattr(log_sender, "WAITING_BYTES_MAX", 1200)
@@ -226,8 +241,8 @@ async def test_logs_that_cannot_be_sent_hold_up_no_ack_and_say_that_they_were_dr
     assert "arrive faster than they can be sent" in stream.getvalue()
 
 
-async def test_logs_wait_for_a_cluster_that_does_not_respond(node, client, monkeypatch):
-    send, errors = log_sender.LogSender._send, [Unavailable("no leader"), TimeoutError()]
+async def test_logs_wait_for_a_cluster_that_does_not_respond_or_has_a_full_disk(node, client, monkeypatch):
+    send, errors = log_sender.LogSender._send, [Unavailable("no leader"), TimeoutError(), Refused(507, {})]
 
     async def flaky(*arguments):
         if errors:
@@ -258,6 +273,7 @@ async def test_a_queue_handler_gives_its_lines_and_a_warning_about_redaction(cli
     jobs = await task.aenqueue_many(map(task.message, ["a", "b"]))
     handler = logging.handlers.QueueHandler(records)
     handler.setFormatter(logging.Formatter("%(message)s"))  # `basicConfig` gives each handler a formatter
+    handler.addFilter(LogFields())  # a filter need not hide anything
     with own_log(handler):
         await drain(worker)
     assert await logs_of(client, jobs[0]) == ["a, attempt 1\n"]
@@ -283,6 +299,20 @@ async def test_the_workers_own_log_stays_as_it_is(client, kind, shown):
     with own_log(kind(stream)):
         await drain(worker)
     assert f"\nfirst\n{shown}\n" in stream.getvalue()
+
+
+async def test_a_handler_that_hides_secrets_after_its_filters_is_not_copied(client):
+    worker, task = build("coroutine", client)
+    stream = io.StringIO()
+    job = await task.aenqueue("floods")
+    with own_log(RedactingHandler(stream)):
+        await drain(worker)
+    assert await logs_of(client, job) == []
+    assert "its log stays empty" in stream.getvalue()
+
+    standard = logging.handlers.WatchedFileHandler(os.devnull, delay=True)
+    with own_log(RedactingHandler(stream), logging.NullHandler(), standard):
+        assert log_capture.tapped_handler() is standard
 
 
 def function_with(**variables):
