@@ -350,7 +350,8 @@ class SimulatedCluster:
     def _last_run(self, job: Job) -> dict[str, int]:
         """Return the fields that each outcome has."""
         enqueued_at_ms = self.wall_ms(job.stored_seconds)
-        return {"deliveries": job.deliveries, "enqueued_at_ms": enqueued_at_ms, "ended_at_ms": self.wall_ms()}
+        counts = {"deliveries": job.deliveries, "failures": job.failures}
+        return counts | {"enqueued_at_ms": enqueued_at_ms, "ended_at_ms": self.wall_ms()}
 
     def give_up(
         self, job: Job, reason: str, dead_letter_queue: str | None, traceback: str | None = None

@@ -115,6 +115,19 @@ class FinishedHistoryRecord(msgspec.Struct, array_like=True, gc=False):
         earlier = sum(move.deliveries for _, move in moves)
         return len(listed) + max(self.history.dropped_attempts - earlier, 0), self.enqueued_at_ms
 
+    def last_failures(self) -> int:
+        """Return the failures of the run that `last_run` describes. Those of dropped attempts are unknown."""
+        failures = 0
+        for entry in self.history.entries:
+            if isinstance(entry, Move):
+                failures = 0
+            elif isinstance(entry, DeliveryAttempt) and entry.outcome in ("failed", "expired"):
+                failures += 1
+
+        origins = [entry.origin for entry in self.history.entries if isinstance(entry, Move)]
+        is_dead_letter = bool(origins) and origins[-1].reason not in (REDRIVEN, EDITED)
+        return origins[-1].failures if is_dead_letter else failures
+
 
 class CancelMessageBy(CancelMessage, tag=50):
     """A cancellation that records in the message's history who cancelled it."""

@@ -57,20 +57,21 @@ async def test_an_acked_message_has_its_result(client: Client, way: str) -> None
         ("acked", {"pages": 3}),
         ("acked", None),
     ]
-    assert found[0].keys() == {"id", "state", "result", "ended_at_ms", "deliveries", "enqueued_at_ms"}
+    assert found[0].keys() == {"id", "state", "result", "ended_at_ms", "deliveries", "failures", "enqueued_at_ms"}
 
 
 @pytest.mark.parametrize("end", ["ack", "reject", "reject and ack the dead letter"])
 @pytest.mark.parametrize("runs", [[1], [3], [13], [2, 1], [12, 3], [3, 12], [12, 12, 12]])
-async def test_a_finished_job_has_the_deliveries_and_enqueue_time_of_its_last_lease(
+async def test_a_finished_job_has_the_counts_and_enqueue_time_of_its_last_lease(
     client: Client, runs: list[int], end: str
 ) -> None:
     """runs: the number of deliveries before each redrive, and after the last."""
     await client("PATCH", JOBS, {"dead_letter_queue": "dead"})
     [first] = await client.enqueue("a")
     for number, deliveries in enumerate(runs, 1):
-        for _ in range(deliveries - 1):
-            await client("POST", f"{JOBS}/release", {"receipts": [(await client.lease())[0]["receipt"]]})
+        for left in reversed(range(deliveries - 1)):
+            settlement = {"receipts": [(await client.lease())[0]["receipt"]], "delay_seconds": 0}
+            await client("POST", f"{JOBS}/{'nack' if left in (0, 2) else 'release'}", settlement)
         [leased] = await client.lease()
         running = await status(client, first)
         client.replica.clock_ms += 5
@@ -87,6 +88,7 @@ async def test_a_finished_job_has_the_deliveries_and_enqueue_time_of_its_last_le
     ended = await status(client, first)
     assert ended["state"] == ("acked" if end == "ack" else "dead")
     assert (ended["deliveries"], ended["enqueued_at_ms"]) == (runs[-1], running["enqueued_at_ms"])
+    assert ended["failures"] == running["failures"] == min(runs[-1] // 2, 2)
 
 
 async def test_without_wait_a_message_that_left_its_queue_is_unknown(client: Client) -> None:
