@@ -98,6 +98,7 @@ def _apply_flags(flags: LogFlags) -> None:
 
 def _stderr_handler(log_format: str) -> logging.Handler:
     handler = logging.StreamHandler()
+    handler.is_of_raftq = True  # type: ignore[attr-defined]  # `keep_log` prefers the application's handlers
     set_format(handler, log_format)
     return handler
 

@@ -136,10 +136,16 @@ _tap = _Tap()
 
 
 def tapped_handler() -> logging.Handler | None:
-    """Return the handler whose lines are copied: the root logger's standard handler with the lowest level."""
+    """Return the handler whose lines are copied: the root logger's standard handler with the lowest level.
+
+    raftq's own handler counts only if the program has none, since it lacks the program's redaction.
+    """
     if not logging.root.handlers:
         return logging.lastResort
-    return min(filter(_is_standard, logging.root.handlers), key=lambda each: each.level, default=None)
+
+    handlers = [each for each in logging.root.handlers if not isinstance(each, logging.NullHandler)]
+    of_program = [each for each in handlers if not hasattr(each, "is_of_raftq")]
+    return min(filter(_is_standard, of_program or handlers), key=lambda each: each.level, default=None)
 
 
 def _is_standard(handler: logging.Handler) -> bool:
@@ -148,7 +154,7 @@ def _is_standard(handler: logging.Handler) -> bool:
         return True
     methods = [getattr(handler, name) for name in ("handle", "emit", "prepare") if hasattr(handler, name)]
     has_own_code = any(getattr(method, "__module__", None) not in ("logging", "logging.handlers") for method in methods)
-    return not has_own_code and not isinstance(handler, logging.NullHandler)
+    return not has_own_code
 
 
 def install(handler: logging.Handler | None) -> None:

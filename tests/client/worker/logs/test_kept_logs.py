@@ -15,6 +15,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftq import AsyncClient, LogFields, Worker, current_async_delivery
+from raftq.cli.workers.log_setup import _stderr_handler
 from raftq.client.errors import Refused, Unavailable
 from raftq.client.worker.logs import log_capture, log_sender
 from raftq.client.worker.logs.log_obstacles import obstacles
@@ -313,6 +314,14 @@ async def test_a_handler_that_hides_secrets_after_its_filters_is_not_copied(clie
     standard = logging.handlers.WatchedFileHandler(os.devnull, delay=True)
     with own_log(RedactingHandler(stream), logging.NullHandler(), standard):
         assert log_capture.tapped_handler() is standard
+
+
+def test_the_default_handler_of_the_command_is_not_copied_beside_one_of_the_program():
+    default, own = _stderr_handler("text"), logging.StreamHandler()
+    own.setLevel(logging.INFO)
+    for handlers, copied in ([default], default), ([default, own], own), ([default, RedactingHandler()], None):
+        with own_log(*handlers):
+            assert log_capture.tapped_handler() is copied
 
 
 def function_with(**variables):
