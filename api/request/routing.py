@@ -262,6 +262,7 @@ def _not_allowed(method: str, path: str, node: _TrieNode) -> Problem:
     allow = ", ".join(sorted(node.methods))
     detail = f"{path[:200]} takes {allow}, not {method[:20]}."
     subpaths = [f"/{name}" for name, child in node.segments.items() if method in child.methods]
+    subpaths.sort(key=lambda subpath: subpath != "/messages")  # the likeliest intention comes first
     if subpaths:
         detail += f" {method} goes to a path below it: {', '.join(subpaths)}."
     if path.endswith("/"):

@@ -16,7 +16,6 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec import structs
 
-from raftq.client.encoding import time_subclasses
 from raftq.client.encoding.recipients import addressed, recipient_of
 from raftq.client.encoding.tracing import outgoing_attributes
 from raftq.client.errors import one_line
@@ -80,6 +79,9 @@ def encode_hook(value: Any) -> Any:
     for convert in (str.__str__, int.__int__, float.__float__):
         with suppress(TypeError):
             return convert(value)
+
+    from raftq.client.encoding import time_subclasses  # few programs need it
+
     if (base := time_subclasses.base_class(type(value))) is not None:
         return time_subclasses.as_base(value, base)
     raise TypeError(f"a body cannot contain {type(value).__name__}: use bytes or a JSON value")

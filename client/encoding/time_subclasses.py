@@ -18,12 +18,6 @@ def base_class(kind: type) -> Any:
     return next((base for base in kind.__mro__ if base.__module__ == "datetime" and base.__name__ in _FIELDS), None)
 
 
-def stands_for_base(kind: Any) -> bool:
-    """Return whether an annotation takes the instances of its base class, as freezegun's replacements do."""
-    base = base_class(kind) if isinstance(kind, type) else None
-    return base is not None and issubclass(base, kind)
-
-
 def as_base(value: Any, base: Any) -> Any:
     """Return the value as an instance of its `base_class`. Raises TypeError if that would lose something."""
     if names := _FIELDS[base.__name__]:

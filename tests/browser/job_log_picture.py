@@ -58,7 +58,7 @@ def main() -> None:
             url = cluster.url(cluster.leader())
             Path("shop.py").write_text(PROGRAM)
             program: dict[str, Any] = {"__name__": "shop", "url": url}
-            exec(compile(PROGRAM, "shop.py", "exec"), program)  # noqa: S102
+            exec(compile(PROGRAM, "shop.py", "exec"), program)  # noqa: S102 - the constant above
             with patch("socket.gethostname", return_value="worker"):
                 asyncio.run(_fail_once(program))
 

@@ -121,7 +121,16 @@ def test_a_task_may_have_its_own_retries(run: Run, finished: list[TaskResult]) -
     assert [(found.status, found.attempts) for found in finished] == [(SUCCESSFUL, 4)]
 
 
-def test_the_log_says_if_a_queue_allows_too_few_failures_for_a_task(run: Run, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_queue_gets_enough_failures_for_a_task(client: Client, run: Run) -> None:
+    persist.enqueue()
+    run()
+    assert client.queue_settings("default")["max_failures"] > 25
+
+
+def test_the_log_says_if_a_queue_allows_too_few_failures_for_a_task(
+    client: Client, run: Run, caplog: pytest.LogCaptureFixture
+) -> None:
+    client.queue("default").define(dead_letter_queue="default.dead", max_failures=20)
     persist.enqueue()
     persist.enqueue()
     run()

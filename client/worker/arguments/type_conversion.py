@@ -15,7 +15,6 @@ from typing import Any
 
 import msgspec
 
-from raftq.client.encoding import time_subclasses
 from raftq.client.integrations import imported
 from raftq.client.log import Log, RateLimitedLog
 from raftq.client.worker.arguments import pydantic_types
@@ -82,16 +81,24 @@ def task_reader(kind: Any) -> Callable[[Any], Any]:
         return reader(kind)
 
     for custom in _custom_types(msgspec.inspect.type_info(kind), set()):
-        if not (is_path_type(custom) or time_subclasses.stands_for_base(custom) or _accepts_body(custom)):
+        if not (is_path_type(custom) or _replaced_time_class(custom) or _accepts_body(custom)):
             raise TypeError(f"JSON cannot be converted into {getattr(custom, '__name__', custom)}")
     return functools.partial(msgspec.convert, type=kind, str_keys=True, dec_hook=_decode_custom)
 
 
 def _decode_custom(kind: type, value: Any) -> Any:
     """msgspec refuses a returned value that is no instance of `kind`."""
-    if time_subclasses.stands_for_base(kind):
-        return msgspec.convert(value, time_subclasses.base_class(kind))
-    return kind(value) if is_path_type(kind) and isinstance(value, str) else value
+    if is_path_type(kind):
+        return kind(value) if isinstance(value, str) else value
+    return value if (base := _replaced_time_class(kind)) is None else msgspec.convert(value, base)
+
+
+def _replaced_time_class(kind: Any) -> Any:
+    """Return the class of dates or times whose instances an annotation takes, as freezegun's classes do, or None."""
+    from raftq.client.encoding import time_subclasses  # few programs need it
+
+    base = time_subclasses.base_class(kind) if isinstance(kind, type) else None
+    return base if base is not None and issubclass(base, kind) else None
 
 
 def is_path_type(kind: Any) -> bool:

@@ -26,7 +26,6 @@ from typing import Any, NamedTuple
 from raftq.client.errors import Rejected
 from raftq.client.log import Log
 from raftq.client.pauses import PauseQueue
-from raftq.client.worker.threads import django_connections
 from raftq.client.worker.threads.executor_threads import Leftovers, running_calls
 from raftq.client.worker.threads.forks import call_and_end_forks
 
@@ -166,6 +165,8 @@ async def call_in_own_thread(function: Callable[[], object]) -> None:
 
 def _new_thread() -> SimpleQueue[_Job | None]:
     """Start a thread and return its job queue. Putting None into that queue stops the thread."""
+    from raftq.client.worker.threads import django_connections  # a program that only enqueues does not need it
+
     jobs: SimpleQueue[_Job | None] = SimpleQueue()
 
     def work() -> None:
@@ -178,6 +179,8 @@ def _new_thread() -> SimpleQueue[_Job | None]:
 
 
 def outcome_of(call: Callable[[], Any]) -> Outcome:
+    from raftq.client.worker.threads import django_connections  # a program that only enqueues does not need it
+
     try:
         return Outcome(django_connections.call_like_request(partial(call_and_end_forks, call)))
     except BaseException as error:

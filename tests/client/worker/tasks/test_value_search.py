@@ -72,7 +72,8 @@ class Trial:
     def _load(self, monkeypatch, module_name, source, suffix):
         module = ModuleType(module_name)
         monkeypatch.setitem(sys.modules, module_name, module)
-        exec(compile(source, module_name, "exec", dont_inherit=True), vars(module))  # noqa: S102
+        code = compile(source, module_name, "exec", dont_inherit=True)
+        exec(code, vars(module))  # noqa: S102 - the test has generated it
         worker, got = Worker(self.client, retries=0), []
         return Release(module, worker, *module.declare(worker, suffix, got), got)
 
