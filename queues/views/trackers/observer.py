@@ -13,14 +13,10 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar
 
-import structlog
-
 from raftq.queues.hooks import Feature
 from raftq.queues.invariants import OBSERVER_BUGS, InvariantBroken
 from raftq.queues.state import State
 from raftq.queues.typing_compat import override
-
-_log = structlog.get_logger("raftq.causes")
 
 #: Maximum number of records in one tracker. The least recently used record is evicted.
 QUEUES_MAX: Final = 1_000
@@ -60,7 +56,10 @@ class QueueObserver(Feature, Generic[R]):
         """Discard all records, which may be inconsistent now."""
         if not self._has_logged_bug:
             self._has_logged_bug = True
-            _log.error("counts of `raftq why` were reset after an internal error: please report it", exc_info=error)
+            import structlog  # the client's commands import this module, without the packages of a node
+
+            log = structlog.get_logger("raftq.causes")
+            log.error("counts of `raftq why` were reset after an internal error: please report it", exc_info=error)
         for key in list(self.by_key):
             self._forget(key)
 
