@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 import functools
+import marshal
 import typing
 from collections import deque
 from collections.abc import Iterator, Mapping
@@ -22,7 +23,6 @@ from raftq.client.encoding.body_encoding import to_json_value
 
 #: The types that survive JSON unchanged, even without a type annotation.
 _JSON_TYPES = (dict[str, Any], list[Any], str, int, float, NoneType)
-_SCALARS = frozenset({str, int, float, bool, NoneType})
 _SEQUENCES = (list, tuple, deque)
 
 
@@ -41,7 +41,7 @@ def _differences(declared: Any, sent: Any, received: Any, path: str, *, in_recor
     the sending side, so any difference is a loss. Elsewhere, the receiver's validators may legitimately change the
     value.
     """
-    if _is_same_scalar(sent, received) or _is_plain_form(declared, sent, received):
+    if _is_plain_and_equal(sent, received) or _is_plain_form(declared, sent, received):
         return
     options = _matching(declared, sent)
     if not options:
@@ -69,7 +69,7 @@ def _differences(declared: Any, sent: Any, received: Any, path: str, *, in_recor
     elif isinstance(sent, _SEQUENCES) and isinstance(received, _SEQUENCES):
         if len(sent) == len(received):
             for index, (before, after) in enumerate(zip(sent, received, strict=True)):
-                if not _is_same_scalar(before, after):
+                if not _is_plain_and_equal(before, after):
                     kind = tuple(_item_type(candidate, index) for candidate in options)
                     yield from _differences(kind, before, after, f"{path}[{index}]", in_record=in_record)
         elif in_record:
@@ -82,9 +82,13 @@ def _differences(declared: Any, sent: Any, received: Any, path: str, *, in_recor
         yield path
 
 
-def _is_same_scalar(sent: Any, received: Any) -> bool:
+def _is_plain_and_equal(sent: Any, received: Any) -> bool:
     """The `==` of a record may skip fields, or raise for another class. So may that of a container of records."""
-    return type(sent) in _SCALARS and type(received) in _SCALARS and sent == received
+    try:
+        marshal.dumps((sent, received))  # the fastest test for values that consist only of built-in types
+    except ValueError:
+        return False
+    return bool(sent == received)
 
 
 def _is_plain_form(declared: Any, sent: Any, received: Any) -> bool:
@@ -130,7 +134,7 @@ def _in_mapping(
     options: list[Any], sent: Mapping[Any, Any], received: Mapping[Any, Any], path: str, *, in_record: bool
 ) -> Iterator[str]:
     for key, value in sent.items():
-        if key in received and _is_same_scalar(value, received[key]):
+        if key in received and _is_plain_and_equal(value, received[key]):
             continue
         kinds = tuple(kind for option in options for kind in _value_types(option, key))
         if key in received:
