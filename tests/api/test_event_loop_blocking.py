@@ -319,6 +319,9 @@ def body_of(route: Route, held: Held) -> dict[str, Any]:
             return {"id": "r"}
         case "POST", "/limits":
             return {"result_seconds": 60}
+        case _, "/logs":
+            log = {"delivery": 1, "log": "a line\n" * 140, "age_seconds": 0}
+            return {"logs": [{"id": f"1-0-{number}", **log} for number in range(1, 1001)]}
         case _, "/notes":
             return {"notes": {"tag.team": "red"}}
         case _, "/muted":
@@ -386,13 +389,13 @@ async def _prepare(node: LocalNode, route: Route, folder: Path) -> Archive | Non
     replica = node.replica
     if route.pattern.endswith("/move") or "/quarantines" in route.pattern:
         replica.apply(Void(1, "queue default/jobs", "KeyError", "leases.py:1"))
-    if "/archive/" not in route.pattern:
+    if "/archive/" not in route.pattern and not route.pattern.endswith("/logs"):
         return None
 
     # Otherwise the speed of the archive's thread decides whether a step of this scan shares an iteration with a page.
     await node.api.shared.history._sample_task
 
-    budget = Budget(86_400, 1 << 30, 1 << 30, 1 << 20)
+    budget = Budget(86_400, 1 << 30, 1 << 30, 1 << 20, 1 << 30)
     archive = node.api.shared.archive = Archive(folder, budget, lambda: 1 << 40, lambda: replica.clock_ms / 1000)
     replica.machine = QueueMachine(replica.machine._state.txn, archive=archive)
     replica.apply(commands.PurgeQueue("default/jobs"))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
 from raftq.replication.commands import Void
@@ -61,6 +62,7 @@ BODIES: dict[str, Any] = {
     f"POST {QUEUE}/signals/copies": {"signals": [{"name": "paid", "value_json": "1", "expires_at_ms": 10**13}]},
     f"POST {QUEUE}/signals/delete": {"name": "paid"},
     f"POST {QUEUE}/limits": {"result_seconds": 60},
+    f"POST {QUEUE}/logs": {"logs": [{"id": "{id}", "delivery": 1, "log": "a line", "age_seconds": 0}]},
     f"PUT {QUEUE}/notes": {"notes": {"tag.team": "red"}},
     f"PUT {QUEUE}/muted": {"types": ["paused"]},
     "POST /v1/cluster/backups": {},
@@ -109,6 +111,8 @@ async def prepare(client: Client, route: str) -> tuple[str, str, Any]:
     if route.endswith("/reschedule"):
         await client("POST", "/v1/queues/jobs/nack", {"receipts": [leased["receipt"]], "delay_seconds": 60})
         values["{id}"] = leased["id"]
+    if route.endswith("/logs"):  # the route asks the archive only this
+        client.node.api.shared.archive = SimpleNamespace(keeps_logs=True)
     if route == f"DELETE {QUEUE}/redrive":
         await client("POST", "/v1/queues/jobs/redrive", {"to": "other"})
     if route.endswith("/move") or "/quarantines/" in route:
