@@ -613,6 +613,7 @@ async def test_djangos_old_connections_are_closed_around_a_plain_handler(
 ) -> None:
     class Django:
         settings = type("Settings", (), {"configured": True})
+        connections = type("Connections", (), {"all": lambda **_: []})
 
         @staticmethod
         def close_old_connections() -> None:
