@@ -8,7 +8,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 #: These only declare fields for Django, or are exceptions without attributes.
-WITHOUT_LOGIC = {"Migration", "NoRoute", "OutboxTask", "RaftqConfig", "RaftqTask", "Unsent"}
+WITHOUT_LOGIC = {"Migration", "NoRoute", "OutboxMessage", "OutboxTask", "RaftqConfig", "RaftqTask", "Unsent"}
 #: Its bases have types, which contradict each other on purpose.
 FOR_TYPE_CHECKS_ONLY = {"_AnyDelivery"}
 

@@ -3,11 +3,21 @@
 from __future__ import annotations
 
 import uuid
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from django.db import models
 
 from raftq.outbox.schema import TABLE
+
+if TYPE_CHECKING:
+
+    class Manager:
+        """What raftq uses of Django's class, which has no types."""
+
+        def get_queryset(self) -> Any: ...
+
+else:
+    from django.db.models import Manager
 
 
 class OutboxTask(models.Model):  # type: ignore[misc]
@@ -39,7 +49,7 @@ class OutboxTask(models.Model):  # type: ignore[misc]
         return f"{self.job['task']} {self.result_id}"
 
 
-class _NoRows(models.Manager):  # type: ignore[misc]
+class _NoRows(Manager):
     def get_queryset(self) -> Any:
         return super().get_queryset().none()
 

@@ -14,10 +14,9 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from itertools import count
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from django.db import connections, transaction
-from django.db.backends.utils import CursorWrapper
 
 from raftq.client.log import Log
 from raftq.outbox.connections import (
@@ -45,7 +44,22 @@ _numbers = count()
 _log = Log("raftq.worker")
 
 
-class _UntracedCursor(CursorWrapper):  # type: ignore[misc]
+if TYPE_CHECKING:
+
+    class CursorWrapper:
+        """What raftq uses of Django's class, which has no types."""
+
+        _execute: Callable[..., Any]
+        _executemany: Callable[..., Any]
+        _execute_with_wrappers: Callable[..., Any]
+
+        def __init__(self, cursor: Any, db: Any) -> None: ...
+
+else:
+    from django.db.backends.utils import CursorWrapper
+
+
+class _UntracedCursor(CursorWrapper):
     """Sentry and other tools replace these methods of the base class, and would report each poll."""
 
     def execute(self, sql: str, params: Any = None) -> Any:
