@@ -40,7 +40,7 @@ _decode = msgspec.msgpack.Decoder(Logged).decode
 
 
 class AttemptLog(ResponseStruct):
-    """What one attempt has logged, and where it has failed."""
+    """The log and the traceback of one attempt."""
 
     #: The queue that the message was in, and its id there.
     queue: str

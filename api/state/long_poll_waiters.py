@@ -57,7 +57,7 @@ class Waiter:
     __slots__ = ("abandoned", "awake", "future", "groups", "has_id", "is_early", "queue_name", "release", "ticket")
 
     def __init__(self, lease: Lease, version: int, release: str = "") -> None:
-        """`version` is the version of the cluster's state machine, and `release` that of the worker's program.
+        """`version` is the cluster's machine version. `release` identifies the release of the worker's program.
 
         Before `versions.AWS`, a `LeaseGroups` waits together with the other leases, because older nodes have no
         separate wait queue for it.

@@ -30,7 +30,7 @@ class _TextFormatter(logging.Formatter):
         super().__init__("%(asctime)s %(levelname)s %(name)s: %(message)s")
         self.converter = time.gmtime
 
-    def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802 - the name is that of `logging`
+    def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802 - overrides `logging.Formatter`
         delivery = current_delivery.get()
         if delivery is None or _is_raftqs(record):  # raftq's own records name their job
             return super().formatMessage(record)

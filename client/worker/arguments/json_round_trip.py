@@ -83,7 +83,7 @@ def _differences(declared: Any, sent: Any, received: Any, path: str, *, in_recor
 
 
 def _is_plain_and_equal(sent: Any, received: Any) -> bool:
-    """The `==` of a record may skip fields, or raise for another class. So may that of a container of records."""
+    """Use `==` only on built-in types, since a record's `__eq__` may skip fields, or raise for another class."""
     try:
         marshal.dumps((sent, received))  # the fastest test for values that consist only of built-in types
     except ValueError:

@@ -70,7 +70,7 @@ def unused_input(body: dict[str, Any], value: Any, fields: frozenset[str]) -> di
 
 
 def _input_of_fields(kind: type, body: dict[str, Any]) -> dict[str, Any]:
-    """Return the body itself if the validators pass on no dict, like those of django-ninja, or if they fail."""
+    """Return the validators' output, or the body if they fail or produce no dict, as in django-ninja."""
     try:
         with suppress(Exception):
             _validators_alone(kind).validate_python(deepcopy(body))

@@ -63,7 +63,7 @@ def _obstacle_of(logger: logging.Logger, tapped: logging.Handler) -> str | None:
         return f"{left_out}, since the root logger has no handler: give it one"
     level = max(logger.getEffectiveLevel(), tapped.level)
     if level > logging.INFO:
-        advice = "lower its level, or that of the root logger and its handler"
+        advice = "lower the logger's level, or the levels of the root logger and its handler"
         return f"{left_out} below the level {logging.getLevelName(level)}: {advice}"
     return None
 

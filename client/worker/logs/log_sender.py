@@ -30,7 +30,7 @@ WAITING_BYTES_MAX = 16 << 20
 REQUEST_SECONDS_MAX: Final = 30.0
 RETRY_SECONDS = 1.0
 CLOSE_SECONDS = 2.0
-#: What a log takes besides its text. It also keeps a request below the 1,000 logs that a node accepts.
+#: Bytes counted for each log besides its text. This also keeps a request below a node's limit of 1,000 logs.
 _OVERHEAD_BYTES: Final = 300
 _OVERLOAD: Final = b"[this log is not kept: the worker's logs arrived faster than it could send them]\n"
 

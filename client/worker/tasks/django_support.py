@@ -135,7 +135,7 @@ def _threads_of_sync_to_async() -> set[int] | None:
             return {thread.ident for thread in tuple(executor._threads) if thread.ident}
 
         threads = set()
-        while executor is not None:  # an executor that has quit passes its calls to the one around it
+        while executor is not None:  # an executor that has quit forwards calls to its enclosing executor
             threads.add(executor._work_thread.ident)
             executor = getattr(executor, "_old_executor", None)
     except AttributeError:
