@@ -29,11 +29,11 @@ TOOLS = (
 SWEEPS = {
     "api/test_event_loop_blocking.py": "api/routes/messages/test_large_requests.py",
     "api/archive/test_gaps.py": "api/archive/test_listing.py",
-    "api/archive/test_purges.py": "api/archive/test_copies.py",
-    "api/archive/test_replays.py": "api/archive/test_copies.py",
+    "api/archive/test_purges.py": "api/repairs/test_copies.py",
     "api/coalescing/test_job_rounds.py": "api/coalescing/test_coalesced_jobs.py",
     "api/diagnosis/test_failure_rules.py": "api/diagnosis/test_incidents.py",
     "api/diagnosis/test_standstill_rules.py": "api/diagnosis/test_incidents.py",
+    "api/repairs/test_replays.py": "api/repairs/test_copies.py",
     "api/request/test_auth.py": "api/request/test_namespaces.py",
     "api/request/test_current_rights.py": "client/operations/test_tokens.py",
     "api/request/test_errors_after_commit.py": "api/request/test_leader_retries.py",

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from raftq.api.archive.restores import LOOKUP_COPIES_MAX
-from raftq.api.page_sender import Outgoing
-from raftq.api.queue_copy import CopyReport
+from raftq.api.repairs.page_sender import Outgoing
+from raftq.api.repairs.queue_copy import CopyReport
+from raftq.api.repairs.restores import LOOKUP_COPIES_MAX
 from raftq.api.routes.messages.copies import CopyResult
 
 if TYPE_CHECKING:

@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 import msgspec
 
-from raftq.api import copy_identities
-from raftq.api.archive.restores import RestoreTarget
 from raftq.api.http import identifiers
-from raftq.api.page_sender import Outgoing, PageSender
-from raftq.api.queue_copy import CopyReport, identified_fields
+from raftq.api.repairs import copy_identities
+from raftq.api.repairs.page_sender import Outgoing, PageSender
+from raftq.api.repairs.queue_copy import CopyReport, identified_fields
+from raftq.api.repairs.restores import RestoreTarget
 from raftq.api.routes.messages.copies import WITH_IDENTITIES, CopyResult
 from raftq.cli.backups.copy_tracker import CopyTracker
 from raftq.client.errors import Forbidden, Refused

@@ -13,9 +13,8 @@ from random import Random
 import msgspec
 
 from raftq import AsyncClient, NewMessage
-from raftq.api import queue_copy
-from raftq.api.archive import purge_cache
-from raftq.api.archive.targets import Target
+from raftq.api.repairs import purge_cache, queue_copy
+from raftq.api.repairs.targets import Target
 from raftq.api.trackers.member_reports import MemberReport
 from raftq.client.connection.transport import AiohttpTransport
 from raftq.client.errors import NotFound

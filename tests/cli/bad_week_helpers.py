@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from raftq.api import queue_copy
+from raftq.api.repairs import queue_copy
 from raftq.api.trackers.member_reports import MemberReport
 from raftq.cli.backups import restore_queue, stranded_messages
 from raftq.node.exit_codes import Exit

@@ -14,7 +14,7 @@ from random import Random
 from msgspec.structs import replace
 
 from raftq import NewMessage
-from raftq.api import queue_copy
+from raftq.api.repairs import queue_copy
 from raftq.cli.backups import restore_queue
 from raftq.node.exit_codes import Exit
 from raftq.node.offline import restore

@@ -11,8 +11,8 @@ import msgspec
 import pytest
 
 from raftq import AsyncClient, NewMessage, NextMessage
-from raftq.api import copy_identities, queue_copy
-from raftq.api.archive.runs import RunStore
+from raftq.api.repairs import copy_identities, queue_copy
+from raftq.api.repairs.runs import RunStore
 from raftq.cli.backups.identified_pages import IdentifiedPages
 from raftq.cli.backups.restore_queue import open_backup
 from raftq.client.errors import NotFound, Refused
@@ -146,7 +146,7 @@ def undoing_as_an_older_release(monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(RunStore, "save", lambda store, run: save(store, msgspec.structs.replace(run, salt=None)))
         patch.setattr(queue_copy, "identified_fields", as_new)
-        patch.setattr("raftq.api.archive.purge_cache.PurgedQueue.has_successor", lambda *_, **__: False)
+        patch.setattr("raftq.api.repairs.purge_cache.PurgedQueue.has_successor", lambda *_, **__: False)
         yield
 
 

@@ -12,9 +12,8 @@ import msgspec
 import pytest
 
 from raftq import NewMessage
-from raftq.api import queue_copy
-from raftq.api.archive import restores
 from raftq.api.http.request_schemas import Schema
+from raftq.api.repairs import queue_copy, restores
 from raftq.cli.backups import identified_pages
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.queues import message_format, versions

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from raftq.api import queue_copy
+from raftq.api.repairs import queue_copy
 from raftq.api.routes.messages import copies
 from raftq.cli.backups.queue_copy import QueueCopier
 from raftq.client.client import AsyncClient
@@ -56,7 +56,7 @@ from tests.cli.queue_copy_helpers import (  # noqa: F401 - fixtures
 
 # How a copy treats each field: RESTORED, a kind of `queue_copy.LEFT_OUT`, or INTERNAL for what follows from the
 # others or belongs to no queue. Before you add a name here, add it to `queues/features/queue_export.py` and
-# `api/queue_copy.py`, and to a test below.
+# `api/repairs/queue_copy.py`, and to a test below.
 RESTORED, INTERNAL = "restored", "internal"
 FIELDS: dict[Any, dict[str, str]] = {
     QueueSettings: {

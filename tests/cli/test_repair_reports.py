@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from raftq import NewMessage
-from raftq.api.archive import undo
+from raftq.api.repairs import undo
 from tests.api.archive.conftest import cluster  # noqa: F401 - a fixture
 from tests.api.conftest import serve  # noqa: F401 - a fixture
 from tests.cli.repairs_helpers import site  # noqa: F401 - a fixture

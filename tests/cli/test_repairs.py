@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from raftq import AsyncClient, NextMessage
-from raftq.api.queue_copy import settings_of
+from raftq.api.repairs.queue_copy import settings_of
 from raftq.queues import commands, keys
 from raftq.queues.features.queue_export import MessageCopy, QueueCopy
 from raftq.queues.message_format import extension_of

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from raftq.api import queue_copy
+from raftq.api.repairs import queue_copy
 from raftq.api.routes.queues import queue_response
 from raftq.cli.backups import restore_queue
 from raftq.cli.common.table_output import format_utc

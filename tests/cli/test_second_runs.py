@@ -9,8 +9,8 @@ import asyncio
 import pytest
 
 from raftq import AsyncClient, NewMessage
-from raftq.api import queue_copy
-from raftq.api.archive.runs import RunStore
+from raftq.api.repairs import queue_copy
+from raftq.api.repairs.runs import RunStore
 from raftq.client.errors import Forbidden, NotFound
 from raftq.node.exit_codes import Exit
 from tests.api.archive.conftest import cluster  # noqa: F401 - a fixture
@@ -80,7 +80,7 @@ async def test_a_page_that_was_sent_in_single_messages_is_not_doubled_after_a_li
 async def test_a_token_without_admin_stops_if_a_message_has_expired_since_the_first_run(scene, monkeypatch):
     await scene.enqueue(NewMessage(body=1), NewMessage(body=2, expires_seconds=5))
     await scene.lose()
-    monkeypatch.setattr("raftq.api.archive.restores._may_send_copies", lambda _ctx: False)
+    monkeypatch.setattr("raftq.api.repairs.restores._may_send_copies", lambda _ctx: False)
     monkeypatch.setattr(AsyncClient, "enqueue_copies", refusing(Forbidden(403, {})))
     await scene.restore()
     monkeypatch.setattr("time.time_ns", lambda: 1_800_000_010 * 10**9)

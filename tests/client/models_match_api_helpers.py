@@ -2,7 +2,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftq.api.archive import run_schemas
 from raftq.api.archive import schemas as archived
 from raftq.api.diagnosis import cause_types
 from raftq.api.http import request_schemas
@@ -10,6 +9,7 @@ from raftq.api.http import response_schemas as shown
 from raftq.api.inspection import dead_letter_origins, group_stats, message_history, message_holds, pending_batch_parts
 from raftq.api.inspection.jobs import job_list, job_rows, schedule_runs
 from raftq.api.monitoring import diagnosis_routes, history_routes, workers
+from raftq.api.repairs import run_schemas
 from raftq.api.routes import quarantines, signals
 from raftq.api.routes.batch_cancellation import BatchCancellation
 from raftq.api.routes.messages import failure_reasons

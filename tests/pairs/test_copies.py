@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from raftq import NewMessage
-from raftq.api.queue_copy import content_fields
+from raftq.api.repairs.queue_copy import content_fields
 from raftq.cli.backups.restore_queue import open_backup
 from raftq.queues.message_format import extension_of
 from tests.docs.blocks import ROOT

@@ -10,7 +10,7 @@ from raftq.queues import commands, versions
 from raftq.replication.commands import SetVersion
 from tests.api.archive.helpers import finish
 from tests.api.archive.purges_helpers import PATH
-from tests.api.archive.replays_helpers import REPLAY, UNDO
+from tests.api.repairs.replays_helpers import REPLAY, UNDO
 
 FILLER = "all work and no play "
 #: LZ4 stores this address as references to its parts, which come earlier in the body.

@@ -8,7 +8,7 @@ from raftq.node.archive import compression
 from raftq.queues.commands import Expire
 from tests.api.archive.helpers import finish
 from tests.api.archive.purges_helpers import PATH
-from tests.api.archive.replays_helpers import REPLAY, UNDO
+from tests.api.repairs.replays_helpers import REPLAY, UNDO
 
 CARDS = "/v1/queues/cards"
 

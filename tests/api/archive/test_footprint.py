@@ -18,7 +18,7 @@ from raftq.queues.replicated_machine import QueueMachine
 from tests.api.archive.conftest import BUDGET
 from tests.api.archive.helpers import finish, flip
 from tests.api.archive.purges_helpers import PATH, fill, rebuilt, states
-from tests.api.archive.replays_helpers import UNDO
+from tests.api.repairs.replays_helpers import UNDO
 
 BODIES = [{"order": number, "address": "12 Example Street, Springfield"} for number in range(100)]
 

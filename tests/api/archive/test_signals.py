@@ -11,7 +11,7 @@ from raftq import AsyncClient, NewMessage
 from raftq.queues.features import signals
 from tests.api.archive.conftest import Cluster
 from tests.api.archive.purges_helpers import PATH
-from tests.api.archive.replays_helpers import REPLAY, UNDO, purge
+from tests.api.repairs.replays_helpers import REPLAY, UNDO, purge
 
 WAITING = NewMessage(body=1, wait_for="paid-ada", delay_seconds=60)
 

@@ -16,13 +16,13 @@ from typing import Annotated, Final, Literal
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
-from raftq.api.archive.runs import ARCHIVE_RUN, Run, RunStore, TargetMark
-from raftq.api.archive.targets import EMPTIED, Target
 from raftq.api.http import identifiers
 from raftq.api.http.problems import Problem
 from raftq.api.http.request_schemas import Schema
 from raftq.api.http.response_schemas import Count, ResponseStruct
 from raftq.api.http.responses import Response
+from raftq.api.repairs.runs import ARCHIVE_RUN, Run, RunStore, TargetMark
+from raftq.api.repairs.targets import EMPTIED, Target
 from raftq.api.request import auth
 from raftq.api.request.context import RequestContext
 from raftq.api.request.reads import linearizable_view

@@ -6,8 +6,7 @@ from typing import Any
 import pytest
 
 from raftq import AsyncClient
-from raftq.api import queue_copy
-from raftq.api.archive import replay
+from raftq.api.repairs import queue_copy, replay
 from raftq.queues import message_format
 from tests.api.archive.conftest import Cluster
 from tests.api.archive.purges_helpers import JOBS, PATH

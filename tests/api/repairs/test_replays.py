@@ -21,7 +21,7 @@ from raftq.replication.network.wire import Recovery
 from raftq.replication.replica import OutcomeUnknown
 from tests.api.archive.conftest import Cluster
 from tests.api.archive.purges_helpers import PATH, fill
-from tests.api.archive.replays_helpers import (  # noqa: F401 - fixtures
+from tests.api.repairs.replays_helpers import (  # noqa: F401 - fixtures
     REPLAY,
     UNDO,
     bodies,

@@ -10,11 +10,11 @@ from __future__ import annotations
 from typing import Final, Literal
 
 from raftq.api.archive.reader import ArchiveReader, Purge
-from raftq.api.archive.run_schemas import RunRequest
-from raftq.api.archive.runs import Run, TargetMark
-from raftq.api.archive.undo_runs import store_of_purge
 from raftq.api.http import identifiers
 from raftq.api.http.problems import Problem
+from raftq.api.repairs.run_schemas import RunRequest
+from raftq.api.repairs.runs import Run, TargetMark
+from raftq.api.repairs.undo_runs import store_of_purge
 from raftq.api.request.context import RequestContext
 from raftq.api.request.reads import PAGE_MAX
 from raftq.queues.records import QueueRecord

@@ -9,10 +9,10 @@ import msgspec
 import pytest
 
 from raftq import AsyncClient, NewMessage
-from raftq.api.archive import purge_cache
-from raftq.api.archive.internal_requests import InternalRequests
 from raftq.api.http.problems import Problem
-from raftq.api.queue_copy import DefinitionCopier
+from raftq.api.repairs import purge_cache
+from raftq.api.repairs.internal_requests import InternalRequests
+from raftq.api.repairs.queue_copy import DefinitionCopier
 from raftq.client.errors import Refused
 from raftq.queues import commands, message_format
 from raftq.queues.archive.records import PURGED
@@ -20,7 +20,7 @@ from raftq.queues.features.replay_states import KEEP_MS
 from tests.api.archive.conftest import BUDGET, Cluster
 from tests.api.archive.helpers import finish
 from tests.api.archive.purges_helpers import JOBS, PATH
-from tests.api.archive.replays_helpers import REPLAY, UNDO, bodies, bodies_of, library, live, purge  # noqa: F401
+from tests.api.repairs.replays_helpers import REPLAY, UNDO, bodies, bodies_of, library, live, purge  # noqa: F401
 from tests.api.token_helpers import bearer
 
 # ruff: noqa: F811 - `library` is a fixture

@@ -7,9 +7,9 @@ from __future__ import annotations
 import pytest
 
 from raftq import NewMessage
-from raftq.api import queue_copy
+from raftq.api.repairs import queue_copy
 from raftq.client.models import NextMessage
-from tests.api.archive.replays_helpers import REPLAY, UNDO, bodies, library, live, purge  # noqa: F401
+from tests.api.repairs.replays_helpers import REPLAY, UNDO, bodies, library, live, purge  # noqa: F401
 from tests.api.token_helpers import bearer
 
 

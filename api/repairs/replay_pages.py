@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from raftq.api.page_sender import Outgoing
+from raftq.api.repairs.page_sender import Outgoing
 from raftq.api.routes.messages.message_content import ATTRIBUTES_BYTES_MAX, ATTRIBUTES_MAX
 from raftq.api.sqs import message_codec
 from raftq.queues import message_format

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Literal
 
 from raftq.api.archive.reader import Purge
-from raftq.api.archive.runs import Run, RunStore
+from raftq.api.repairs.runs import Run, RunStore
 from raftq.api.request.context import RequestContext
 
 

@@ -1,4 +1,4 @@
-"""The route that undoes a purge or a deletion, with the code of `raftq restore --queue` (`api.queue_copy`).
+"""The route that undoes a purge or a deletion, with the code of `raftq restore --queue` (`api.repairs.queue_copy`).
 
 An undo first defines a deleted queue again, and copies its stored signals. Then it enqueues the messages as `runs`
 explains, and subscribes the queue last.
@@ -15,21 +15,20 @@ from typing import Final
 
 import msgspec
 
-from raftq.api import copy_identities, queue_copy, signal_copy
-from raftq.api.archive import purge_cache, restores, run_schemas, runs
-from raftq.api.archive.internal_requests import InternalRequests
-from raftq.api.archive.purge_cache import PurgedQueue, SignalProgress, position_of
 from raftq.api.archive.reader import ArchiveReader, Purge
 from raftq.api.archive.routes import archived_name, describe_purge
-from raftq.api.archive.run_schemas import UndoProgress, UndoRequest
-from raftq.api.archive.runs import RunStore
-from raftq.api.archive.targets import Target
-from raftq.api.archive.undo_runs import UndoRun, store_of_purge
 from raftq.api.http import identifiers, problems
 from raftq.api.http.problems import Problem
 from raftq.api.http.responses import Response
-from raftq.api.page_sender import Outgoing
-from raftq.api.queue_copy import DefinitionCopier
+from raftq.api.repairs import copy_identities, purge_cache, queue_copy, restores, run_schemas, runs, signal_copy
+from raftq.api.repairs.internal_requests import InternalRequests
+from raftq.api.repairs.page_sender import Outgoing
+from raftq.api.repairs.purge_cache import PurgedQueue, SignalProgress, position_of
+from raftq.api.repairs.queue_copy import DefinitionCopier
+from raftq.api.repairs.run_schemas import UndoProgress, UndoRequest
+from raftq.api.repairs.runs import RunStore
+from raftq.api.repairs.targets import Target
+from raftq.api.repairs.undo_runs import UndoRun, store_of_purge
 from raftq.api.request import auth
 from raftq.api.request.audit import RequestActivity
 from raftq.api.request.context import RequestContext

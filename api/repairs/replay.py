@@ -9,17 +9,16 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from raftq.api import copy_identities, queue_copy
-from raftq.api.archive import replay_pages, run_schemas, runs
 from raftq.api.archive.reader import ArchiveReader, Purge, decode_messages
 from raftq.api.archive.recovery_gaps import recovery_gaps
 from raftq.api.archive.routes import archived_name
-from raftq.api.archive.run_schemas import ReplayProgress, ReplayRequest
-from raftq.api.archive.runs import Run, RunStore
-from raftq.api.archive.targets import Target
 from raftq.api.http import identifiers, problems
 from raftq.api.http.responses import Response
-from raftq.api.page_sender import Outgoing
+from raftq.api.repairs import copy_identities, queue_copy, replay_pages, run_schemas, runs
+from raftq.api.repairs.page_sender import Outgoing
+from raftq.api.repairs.run_schemas import ReplayProgress, ReplayRequest
+from raftq.api.repairs.runs import Run, RunStore
+from raftq.api.repairs.targets import Target
 from raftq.api.request.audit import RequestActivity
 from raftq.api.request.context import RequestContext
 from raftq.api.request.reads import PAGE_MAX, linearizable_view

@@ -19,14 +19,14 @@ from typing import Any, Final, Generic, TypeVar
 
 import msgspec
 
-from raftq.api import queue_copy
-from raftq.api.archive.internal_requests import InternalRequests
-from raftq.api.archive.run_schemas import LeftOut, RunRequest
 from raftq.api.http import identifiers, problems
 from raftq.api.http.problems import Problem
 from raftq.api.interfaces import Archive
-from raftq.api.page_sender import Outgoing, PageSender
-from raftq.api.queue_copy import CopyReport
+from raftq.api.repairs import queue_copy
+from raftq.api.repairs.internal_requests import InternalRequests
+from raftq.api.repairs.page_sender import Outgoing, PageSender
+from raftq.api.repairs.queue_copy import CopyReport
+from raftq.api.repairs.run_schemas import LeftOut, RunRequest
 from raftq.api.request import auth
 from raftq.api.request.context import RequestContext
 from raftq.api.request.proposals import check_version, propose

@@ -15,8 +15,8 @@ from operator import attrgetter
 from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary
 
-from raftq.api import queue_copy
 from raftq.api.archive.reader import ArchiveReader, Purge
+from raftq.api.repairs import queue_copy
 from raftq.api.request.shared_state import SharedState
 from raftq.queues import message_format, records
 from raftq.queues.archive.queries import Position

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Final
 
-from raftq.api.queue_copy import CopyReport
+from raftq.api.repairs.queue_copy import CopyReport
 from raftq.queues.features import signal_copies
 from raftq.queues.features.signals import SignalCopy
 

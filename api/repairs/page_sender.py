@@ -11,7 +11,7 @@ from http import HTTPStatus
 from typing import Any, Final, NamedTuple
 
 from raftq.api.http import identifiers
-from raftq.api.queue_copy import CopyReport
+from raftq.api.repairs.queue_copy import CopyReport
 from raftq.api.routes.messages.copies import CopyResult
 from raftq.queues import message_format
 from raftq.queues.features.queue_export import MessageCopy

@@ -6,7 +6,7 @@ import pytest
 
 from raftq import NewMessage
 from tests.api.archive.helpers import finish
-from tests.api.archive.replays_helpers import REPLAY, UNDO, bodies, library, purge  # noqa: F401 - fixtures
+from tests.api.repairs.replays_helpers import REPLAY, UNDO, bodies, library, purge  # noqa: F401 - fixtures
 
 pytestmark = pytest.mark.usefixtures("library")
 
