@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import os
+import signal
 import subprocess
 import sys
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import pairwise
 from pathlib import Path
 
 from raftq.node.local.polling import wait_until
 
 HERE = Path(__file__).parent
+#: The limit for one block. It only ends a hang.
+BLOCK_SECONDS_MAX = 1200
 #: Keeps the manual's functions and variables for the next block, and ends its background jobs.
 _PROLOGUE = """
 source ~/state
@@ -29,6 +33,9 @@ with Client() as client:
 
 
 class Shell:
+    #: Prints the state of the cluster after a hang.
+    status_command = ":"
+
     def __init__(self, home: Path, environment: dict[str, str], enter: Sequence[str] = ()) -> None:
         self.home, self.clone = home, home / "raftq"
         self.environment, self._enter = environment | {"HOME": str(home)}, enter
@@ -46,12 +53,32 @@ class Shell:
         """Run commands, which must succeed, and return their standard output."""
         sys.stdout.write(f"{time.strftime('%T')} $ {script.strip()}\n")
         sys.stdout.flush()
-        done = subprocess.run(
-            self.command(_PROLOGUE + script), env=self.environment, input=typed, stdout=subprocess.PIPE, text=True
-        )
-        sys.stdout.write(done.stdout[-2000:])
-        assert done.returncode == 0, script
-        return done.stdout
+
+        command = self.command(_PROLOGUE + script)
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        with subprocess.Popen(command, env=self.environment, text=True, start_new_session=True, **pipes) as shell:
+            try:
+                printed, _ = shell.communicate(typed, timeout=BLOCK_SECONDS_MAX)
+            except BaseException:  # also Ctrl-C, and the timeout of the whole test
+                self._end_and_report(shell)
+                raise
+
+        sys.stdout.write(printed[-2000:])
+        assert shell.returncode == 0, script
+        return printed
+
+    def _end_and_report(self, shell: subprocess.Popen[str]) -> None:
+        running = subprocess.run(["ps", "-o", "etime,args", "-s", str(shell.pid)], capture_output=True, text=True)
+        with suppress(ProcessLookupError):
+            os.killpg(shell.pid, signal.SIGKILL)
+        sys.stdout.write(f"== the block still runs:\n{running.stdout}")
+
+        with suppress(subprocess.TimeoutExpired):
+            printed, _ = shell.communicate(timeout=60)
+            sys.stdout.write(f"== its output so far:\n{printed[-2000:]}")
+
+        sys.stdout.flush()
+        subprocess.run(self.command(self.status_command), env=self.environment, timeout=60, check=False)
 
     def _python(self, arguments: str) -> list[str]:
         return self.command(f"source ~/state; exec {self.as_client} {sys.executable} {arguments}")

@@ -46,7 +46,7 @@ class KubernetesStep(ManualBlock):
     CREATE_CERTIFICATES = "operating/kubernetes.md", "raftq tls dev"
     UPGRADE_ONE = "operating/kubernetes.md", "partition 2"
     UPGRADE_ALL = "operating/kubernetes.md", "partition 0 &&"
-    ROLL_BACK = "operating/kubernetes.md", "delete pod raftq-2"
+    ROLL_BACK = "operating/kubernetes.md", "restart-pods.sh raftq-2"
     DRAIN = "operating/kubernetes.md", "kubectl drain"
     ADD_NODES = "operating/kubernetes.md", "raftq cluster add"
     REMOVE_NODES = "operating/kubernetes.md", "raftq cluster remove"

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 from pathlib import Path
 
 import pytest
 
+from raftq.node.local.polling import wait_until
 from tests.docs.blocks import ROOT
+from tests.drill import shell
 from tests.drill.steps import ComposeStep, KubernetesStep, ManualBlock, NodeStep, Step
 
 
@@ -50,9 +53,32 @@ def test_a_pasted_block_stops_before_its_dangerous_command_if_a_step_fails(
 
     def commands(failing: str) -> str:
         body = f'{{ echo "$*"; [[ $* != *"{failing}"* ]]; }}'
-        script = "".join(f"{name}() {body}\n" for name in ("raftq", "kubectl", "compose", "offline"))
+        script = "".join(f"{name}() {body}\n" for name in ("raftq", "kubectl", "compose", "offline", "sh"))
         command = ["bash", "-c", f"{script}backup=/dev/null\n{step.script}"]
         return subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False).stdout
 
     assert dangerous in commands("nothing")
     assert dangerous not in commands(check)
+
+
+def test_a_block_that_hangs_prints_its_command_its_output_and_the_state(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
+    (tmp_path / "raftq").mkdir()
+    operator = shell.Shell(tmp_path, {"PATH": os.environ["PATH"]})
+    operator.status_command = "echo three pods"
+    communicate = subprocess.Popen.communicate
+
+    def time_out_once_it_hangs(process: subprocess.Popen[str], *_: object, **__: object) -> None:
+        monkeypatch.setattr(subprocess.Popen, "communicate", communicate)
+        wait_until((tmp_path / "raftq/hangs").exists, 60, "the hang")
+        raise subprocess.TimeoutExpired(process.args, 1)
+
+    monkeypatch.setattr(subprocess.Popen, "communicate", time_out_once_it_hangs)
+    with pytest.raises(subprocess.TimeoutExpired):
+        operator.run("echo $((6 * 7)) deleted; sh -c 'touch hangs; sleep 1000' waits-$((6 * 7))")
+
+    printed = capfd.readouterr().out
+    assert "waits-42" in printed
+    assert "42 deleted" in printed
+    assert "three pods" in printed

@@ -66,8 +66,11 @@ class Dns:
         with socket.socket(type=socket.SOCK_DGRAM) as server:
             server.bind(("10.27.0.53", 53))
             while True:
-                query, client = server.recvfrom(1500)
-                server.sendto(self.respond(query), client)
+                try:
+                    query, client = server.recvfrom(1500)
+                    server.sendto(self.respond(query), client)
+                except Exception:
+                    traceback.print_exc()
 
     def respond(self, query):
         end, labels = 12, []
@@ -88,6 +91,6 @@ if __name__ == "__main__":
         try:
             dns.names = addresses_by_name()
             provide_volumes()
-        except OSError:
+        except Exception:  # the pods would wait forever without their DNS
             traceback.print_exc()
         time.sleep(1)

@@ -34,6 +34,8 @@ kubectl delete configmap raftq --ignore-not-found
 
 
 class Operator(Shell):
+    status_command = "kubectl get pod,pvc -o wide; kubectl get events | tail -n 20"
+
     def __init__(self, home, lab):
         super().__init__(home, lab.environment, lab.enter)
         self.lab, self.scheme = lab, "http"

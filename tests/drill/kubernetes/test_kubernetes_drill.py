@@ -149,7 +149,8 @@ def test_a_nightly_backup_restores_a_deleted_cluster_which_then_recovers_from_on
     with operator.load("after the restore"):
         operator.check_health()
 
-    operator.run("kubectl delete pvc data-raftq-0 data-raftq-1 --wait=false && kubectl delete pod raftq-0 raftq-1")
+    operator.run("kubectl delete pvc data-raftq-0 data-raftq-1 --wait=false")
+    operator.run("sh deploy/restart-pods.sh raftq-0 raftq-1")
     operator.run(Step.STOP.script)
     assert re.search(r"raftq-2 .* yes", operator.run(f"set +e\n{Step.COMPARE.script}"))
     assert re.search(r"raftq-2 .* yes", operator.run(Step.COPY_VOLUME.script))
