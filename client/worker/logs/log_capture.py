@@ -1,7 +1,7 @@
 """Copies the lines that the worker's own log gets during an attempt, for `keep_log`.
 
-The tap is a filter and no handler. Another root handler would turn off `basicConfig` and `logging.lastResort`, and
-would bypass the filters and the formatter with which a program hides its secrets.
+The tap is part of the program's handler. Another root handler would turn off `basicConfig` and `logging.lastResort`,
+and would bypass the filters and the formatter with which a program hides its secrets.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import threading
 from collections import deque
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from contextvars import ContextVar
 from functools import partial
 from typing import Any, Final, Protocol
@@ -19,8 +19,7 @@ from raftq.client.consuming.current_delivery import current_delivery
 #: An attempt keeps the end of its log, and a record keeps both of its ends.
 ATTEMPT_BYTES_MAX: Final = 16 << 10
 RECORD_BYTES_MAX: Final = 8 << 10
-_CHARACTER_BYTES_MAX: Final = 4
-#: These do not change a record between their filters and their formatter. A subclass may, to hide a secret.
+#: These format each record once, and write that text. A subclass may change it, to hide a secret.
 _PLAIN_HANDLERS: Final = (logging.StreamHandler, logging.FileHandler)
 
 
@@ -30,7 +29,7 @@ class Sink(Protocol):
     message_id: str
 
     @property
-    def guard(self) -> AbstractContextManager[Any] | None:
+    def guard(self) -> AbstractContextManager[Any]:
         """Entered while a record is formatted and added."""
 
     def add(self, line: str) -> None: ...
@@ -51,7 +50,7 @@ def own_sink() -> Sink | None:
 class AttemptLines:
     """The last lines of one attempt. Any thread may add to them."""
 
-    guard = None
+    guard = nullcontext()
 
     def __init__(self, message_id: str) -> None:
         self.message_id = message_id
@@ -63,14 +62,17 @@ class AttemptLines:
         self._dropped = 0
 
     def add(self, line: str) -> None:
-        data = f"{shortened(line)}\n".encode(errors="replace")
+        data = line.encode(errors="replace")
+        if len(data) > RECORD_BYTES_MAX:
+            data = shortened(line).encode(errors="replace")
+
         with self._lock:
             if (lines := self._lines) is None:
                 return
             lines.append(data)
-            self._bytes += len(data)
+            self._bytes += len(data) + 1
             while self._bytes > ATTEMPT_BYTES_MAX:
-                self._bytes -= len(lines.popleft())
+                self._bytes -= len(lines.popleft()) + 1
                 self._dropped += 1
 
     def close(self) -> bytes:
@@ -79,13 +81,11 @@ class AttemptLines:
             lines = self._lines or ()
             self._lines = None
         note = f"[{self._dropped:,} earlier records are not kept]\n" if self._dropped else ""
-        return note.encode() + b"".join(lines)
+        return note.encode() + b"\n".join([*lines, b""])
 
 
 def shortened(line: str) -> str:
     """Keep both ends of a long record, since a traceback ends with its error."""
-    if len(line) <= RECORD_BYTES_MAX // _CHARACTER_BYTES_MAX:
-        return line
     if len(line) <= RECORD_BYTES_MAX and len(line.encode(errors="replace")) <= RECORD_BYTES_MAX:
         return line
 
@@ -98,38 +98,39 @@ def shortened(line: str) -> str:
 class _Tap:
     def __init__(self) -> None:
         self.handler: logging.Handler | None = None
-        #: The record that was copied last, with its text, until the handler has asked for that.
-        self._formatted: tuple[logging.LogRecord, str] | None = None
+        self.is_filter = False
 
     def filter(self, record: logging.LogRecord) -> bool:
         if (sink := own_sink()) is None or (handler := self.handler) is None:
             return True
-        if (guard := sink.guard) is None:
-            self._copy(record, handler, sink)
-        else:
-            with guard:
-                self._copy(record, handler, sink)
+
+        with sink.guard:
+            token = current_sink.set(None)  # a `__str__` may log
+            try:
+                sink.add(handler.format(record))
+            except Exception:  # noqa: S110 - the handler meets the same error, and reports it
+                pass
+            finally:
+                current_sink.reset(token)
         return True
 
-    def _copy(self, record: logging.LogRecord, handler: logging.Handler, sink: Sink) -> None:
-        token = current_sink.set(None)  # a `__str__` may log
-        try:
-            line = handler.format(record)
-            sink.add(line)
-            self._formatted = (record, line) if type(handler) in _PLAIN_HANDLERS else None
-        except Exception:  # noqa: S110 - the handler meets the same error, and reports it
-            pass
-        finally:
-            current_sink.reset(token)
-
-    def format_once(self, handler: logging.Handler, record: logging.LogRecord) -> str:
+    def format(self, handler: logging.Handler, record: logging.LogRecord) -> str:
         """Stands in for the `format` of a plain handler. Formatting twice would be most of the cost of a kept log."""
-        # A filter that the program has added after the tap may have changed the record.
-        formatted = self._formatted
-        if formatted is None or formatted[0] is not record or handler.filters[-1:] != [self]:
-            return logging.Handler.format(handler, record)
-        self._formatted = None
-        return formatted[1]
+        line = logging.Handler.format(handler, record)
+        if handler is self.handler and (sink := own_sink()) is not None:
+            sink.add(line)
+        return line
+
+    def remove(self) -> None:
+        if self.handler is None:
+            return
+
+        if self.is_filter:
+            # A new list, because other threads may be iterating over the old one.
+            self.handler.filters = [each for each in self.handler.filters if each is not self]
+        elif getattr(vars(self.handler).get("format"), "func", None) == self.format:
+            del self.handler.format
+        self.handler = None
 
 
 _tap = _Tap()
@@ -140,10 +141,13 @@ def tapped_handler() -> logging.Handler | None:
 
     raftq's own handler counts only if the program has none, since it lacks the program's redaction.
     """
-    if not logging.root.handlers:
+    of_root = logging.root.handlers[:]
+    if not of_root:
         return logging.lastResort
+    if len(of_root) == 1 and type(of_root[0]) in _PLAIN_HANDLERS:
+        return of_root[0]
 
-    handlers = [each for each in logging.root.handlers if not isinstance(each, logging.NullHandler)]
+    handlers = [each for each in of_root if not isinstance(each, logging.NullHandler)]
     of_program = [each for each in handlers if not hasattr(each, "is_of_raftq")]
     return min(filter(_is_standard, of_program or handlers), key=lambda each: each.level, default=None)
 
@@ -157,16 +161,23 @@ def _is_standard(handler: logging.Handler) -> bool:
     return not has_own_code
 
 
-def install(handler: logging.Handler | None) -> None:
-    """Make the tap the last filter of this handler only. Call it for each attempt, since logging can change."""
-    if handler is _tap.handler and (handler is None or handler.filters[-1:] == [_tap]):
+def install(handler: logging.Handler | None, *, as_filter: bool = False) -> None:
+    """Copy the lines of this handler only. Call it for each attempt, since logging can change.
+
+    as_filter: needed if the sink has a guard, since a handler would catch the error that the guard has delayed.
+    """
+    is_displaced = handler is not None and _tap.is_filter and handler.filters[-1:] != [_tap]
+    if handler is _tap.handler and not is_displaced:
         return
 
-    # New lists, because other threads may be iterating over the old ones.
-    if _tap.handler is not None:
-        _tap.handler.filters = [each for each in _tap.handler.filters if each is not _tap]
+    _tap.remove()
+    if handler is None:
+        return
+
+    is_plain = type(handler) in _PLAIN_HANDLERS and "format" not in vars(handler)
+    _tap.is_filter = as_filter or not is_plain
     _tap.handler = handler
-    if handler is not None:
+    if _tap.is_filter:
         handler.filters = [*handler.filters, _tap]
-    if handler is not None and type(handler) in _PLAIN_HANDLERS:
-        vars(handler).setdefault("format", partial(_tap.format_once, handler))
+    else:
+        vars(handler)["format"] = partial(_tap.format, handler)

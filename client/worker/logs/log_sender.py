@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import Context
@@ -51,10 +51,7 @@ class _WaitingLog(NamedTuple):
     #: The loop's time at the start of the attempt.
     began_at: float
     text: bytes
-
-    @property
-    def size(self) -> int:
-        return len(self.text) + _OVERHEAD_BYTES
+    size: int
 
 
 class LogSender:
@@ -62,7 +59,7 @@ class LogSender:
 
     def __init__(self) -> None:
         self._time = asyncio.get_running_loop().time
-        self._waiting: dict[_Target, deque[_WaitingLog]] = {}
+        self._waiting = defaultdict[_Target, deque[_WaitingLog]](deque)
         #: The size of the logs that wait or are being sent.
         self._bytes = 0
         self._task: asyncio.Task[None] | None = None
@@ -83,7 +80,7 @@ class LogSender:
         finally:
             with suppress(ValueError):  # the garbage collector closes an abandoned task in another context
                 log_capture.current_sink.reset(token)
-            self._add((client, delivery.queue), _WaitingLog(delivery.id, delivery.deliveries, began_at, lines.close()))
+            self._add(client, delivery, began_at, lines.close())
 
     def _prepare(self, handler: Handler) -> None:
         tapped = log_capture.tapped_handler()
@@ -94,16 +91,17 @@ class LogSender:
                     _log.warning("%s has keep_log, but %s", handler.name, obstacle)
         log_capture.install(tapped)
 
-    def _add(self, target: _Target, log: _WaitingLog) -> None:
-        if not log.text or self._is_closed:
+    def _add(self, client: AsyncClient, delivery: Delivery, began_at: float, text: bytes) -> None:
+        if not text or self._is_closed:
             return
         if self._bytes >= LOG_BYTES_MAX:
             self._warnings.warning("some jobs' logs are not kept: they arrive faster than they can be sent")
-            log = log._replace(text=_OVERLOAD)
+            text = _OVERLOAD
         if self._bytes >= WAITING_BYTES_MAX:
             return
 
-        self._waiting.setdefault(target, deque()).append(log)
+        log = _WaitingLog(delivery.id, delivery.deliveries, began_at, text, len(text) + _OVERHEAD_BYTES)
+        self._waiting[client, delivery.queue].append(log)
         self._bytes += log.size
         if self._task is None:
             self._task = asyncio.create_task(self._run(), context=Context())
@@ -138,7 +136,7 @@ class LogSender:
         except Exception as error:
             is_disk_full = isinstance(error, Refused) and error.status == 507
             if is_disk_full or isinstance(error, Unavailable | OutcomeUnknown | TimeoutError):
-                self._waiting.setdefault(target, deque()).extendleft(reversed(logs))
+                self._waiting[target].extendleft(reversed(logs))
                 return False
             # Later logs are still sent, since a story names the reason of a refusal only while that lasts.
             self._warnings.warning(f"the logs of jobs in {queue} are not kept", f": {one_line(error)}")

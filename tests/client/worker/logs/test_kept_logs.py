@@ -372,3 +372,17 @@ def test_a_log_is_bounded_and_accounts_for_every_record(parts):
     for record, line in zip(records[dropped:], kept, strict=True):
         is_short = len(record.encode()) <= log_capture.RECORD_BYTES_MAX
         assert line == record if is_short else (line[:500], line[-500:]) == (record[:500], record[-500:])
+
+
+@pytest.mark.parametrize("kind", [logging.FileHandler, logging.handlers.WatchedFileHandler])
+async def test_each_line_is_kept_once_while_the_copied_handler_changes(client, kind):
+    worker, task = build("coroutine", client)
+    first = kind(os.devnull, delay=True)
+    second = logging.StreamHandler(io.StringIO())
+
+    for name, handlers in {"a": [first], "b": [second, first], "c": [first, second]}.items():
+        job = await task.aenqueue(name)
+        with own_log(*handlers):
+            await drain(worker)
+        assert await logs_of(client, job) == [f"{name}, attempt 1\n"]
+    first.close()
