@@ -74,6 +74,10 @@ class Run(msgspec.Struct, kw_only=True):
     #: Part of the identities of the run's copies, see `copy_identities`. None if a release up to 0.10.0 began the run.
     salt: str | None = None
 
+    @property
+    def may_have_enqueued(self) -> bool:
+        return self.report.messages > 0 or self.page_end is not None
+
     def progress(self, wait_seconds: float) -> dict[str, Any]:
         """Return the fields that the responses of replay and undo share."""
         return {

@@ -1,17 +1,19 @@
-"""The rule for a second run of an undo, a replay or a restore whose target queue was purged or deleted meanwhile.
+"""Finds out what has happened to the target queue of a repair since an earlier run. `decisions` has the rule.
 
-The target has then forgotten its copies, also those that have run. So a run marks its target before the first message.
+A purged or deleted target forgets its copies, also those that have run. So a run marks its target before it begins.
 Later, the target's counters and the archived purges say how many messages have left it in any other way since: acked,
 cancelled, deleted, moved or dead. If there is none, the run may fill the target again. Otherwise it stops.
 """
 
 from __future__ import annotations
 
-from typing import Final, Literal
+from typing import Final
 
 from raftq.api.archive.reader import ArchiveReader, Purge
 from raftq.api.http import identifiers
 from raftq.api.http.problems import Problem
+from raftq.api.repairs import decisions
+from raftq.api.repairs.decisions import Change
 from raftq.api.repairs.run_schemas import RunRequest
 from raftq.api.repairs.runs import Run, TargetMark
 from raftq.api.repairs.undo_runs import store_of_purge
@@ -22,15 +24,6 @@ from raftq.queues.views.view import QueueInfo
 
 #: The reason of the refusal of a second run.
 EMPTIED: Final = "target-emptied"
-
-#: The history of a target queue since its mark was taken:
-#: - kept: it was neither purged nor deleted.
-#: - undone: it was, and an undo has brought its messages back.
-#: - emptied: it was, and no message has left it in another way.
-#: - purged: the same for a purge, except that cancelled and deleted messages cannot be counted without the archive.
-#: - used: it was, and messages have left it in another way, or some have come back.
-#: - unknown: it was or may have been, and there is no record of its messages.
-Change = Literal["kept", "undone", "emptied", "purged", "used", "unknown"]
 
 
 def _live(queue: QueueInfo | QueueRecord) -> int:
@@ -51,6 +44,7 @@ class Target:
         self._key = view.names(key)[-1]
         self.name = identifiers.queue_name(key)
         self.info = info = view.queue(self._key)
+        self.created_index = None if info is None else info.created_index
         self._reader = ArchiveReader(ctx.node, archive, view, self._key) if archive and archive.enabled else None
         self._is_archived = view.archive_mode(self._key).mode != "off"
         self.mark = TargetMark(view.index, [], 0, 0)
@@ -80,7 +74,7 @@ class Target:
                 return "unknown"
             return "purged" if mark.gone is not None and _finished(info) == mark.finished else "used"
         undos = [store_of_purge(self._ctx, self._key, purge).latest for purge in purges if purge.messages]
-        if any(undo is not None and (undo.report.messages or undo.page_end is not None) for undo in undos):
+        if any(undo is not None and undo.may_have_enqueued for undo in undos):
             is_undone = all(undo is not None and undo.is_done and undo.to is None for undo in undos)
             return "undone" if is_undone and info is not None else "used"
         # A purge keeps the counters, and a deletion ends them.
@@ -90,25 +84,29 @@ class Target:
 
     async def must_start_again(self, run: Run, request: RunRequest) -> bool:
         """Apply the rule to an unfinished undo or replay, and keep its mark up to date. Raises Problem 409."""
-        if not run.report.messages and run.page_end is None:
+        if not run.may_have_enqueued:
             before = run.target
             run.target = self.mark
             return before is not None and not set(before.numbers) <= set(self.mark.numbers)
-        mark = run.target or TargetMark(run.start_index, [], 0, 0)
-        change = await self.change_since(mark)
-        if change in ("kept", "undone"):
-            if change == "undone" or run.target is None:
-                run.target = TargetMark(self.mark.index, self.mark.numbers, 0 if change == "kept" else None, 0)
-            return False
-        # A message in the target may be a copy that has arrived after the purge, or that is in another partition.
-        is_safe = change == "emptied" and (self.info is None or not _live(self.info))
-        if not is_safe and request.run <= run.number:
+
+        change = await self.change_since(run.target or TargetMark(run.start_index, [], 0, 0))
+        has_messages = self.info is not None and _live(self.info) > 0
+        action = decisions.decide_archive_run(change, has_messages=has_messages, again=request.run > run.number)
+
+        if action == "stop":
             again = f'add --again (in the API, `"run": {run.number + 1}`)'
             advice = (
                 f"Or bring back what {self.name} had with raftq queues undelete {self.name}, and repeat this command."
             )
             raise Problem("conflict", f"{self.refusal(again)} {advice}", reason=EMPTIED, run=run.number)
-        return True
+
+        if action == "continue" and (change == "undone" or run.target is None):
+            run.target = TargetMark(self.mark.index, self.mark.numbers, 0 if change == "kept" else None, 0)
+        return action == "refill"
+
+    def is_created_by(self, created_index: int | None) -> bool:
+        """Return whether this is the queue that a run has created, and whose `created_index` it has saved."""
+        return decisions.owns_target(created_index, self.created_index)
 
     def refusal(self, again: str) -> str:
         return (

@@ -20,7 +20,7 @@ from raftq.api.archive.routes import archived_name, describe_purge
 from raftq.api.http import identifiers, problems
 from raftq.api.http.problems import Problem
 from raftq.api.http.responses import Response
-from raftq.api.repairs import copy_identities, purge_cache, queue_copy, restores, run_schemas, runs, signal_copy
+from raftq.api.repairs import copy_identities, purge_cache, queue_copy, restore_runs, run_schemas, runs, signal_copy
 from raftq.api.repairs.internal_requests import InternalRequests
 from raftq.api.repairs.page_sender import Outgoing
 from raftq.api.repairs.purge_cache import PurgedQueue, SignalProgress, position_of
@@ -187,7 +187,7 @@ class _Step:
             if earlier.report.messages:
                 self._target_warnings = [target.refill_warning(keeps_identities=run.salt == earlier.salt)]
         if run.to != request.to:
-            if run.passed or run.report.messages or run.page_end is not None or run.takes == "parts":
+            if run.passed or run.may_have_enqueued or run.takes == "parts":
                 advice = f"with --to {run.to}" if run.to else "without --to"
                 detail = f"This undo has begun to fill {run.to or self._name}: continue it {advice}."
                 raise Problem("conflict", detail, reason="other-target")
@@ -283,7 +283,7 @@ class _Step:
             yield f"The restored messages go behind the {count:,} that {self._to} has now, also within a group."
         if run.has_other_producers:
             yield queue_copy.replace_key_warning(self._to)
-        yield from restores.warnings_for_undo(self._ctx, identifiers.queue_key(self._to))
+        yield from restore_runs.warnings_for_undo(self._ctx, identifiers.queue_key(self._to))
         if self._follows_older_release:
             yield (
                 "The copies of an earlier repair can look newer than they are, so a message with a replace key returns "
@@ -462,7 +462,7 @@ class _Step:
         index = self._event.index
         # The purge has removed earlier copies only from its own queue.
         first_indexes = {identifiers.queue_key(self._to): 0} | {self._ctx.queue: index}
-        if any(restores.has_run_without_identities(self._ctx, key, first) for key, first in first_indexes.items()):
+        if any(restore_runs.has_run_without_identities(self._ctx, key, first) for key, first in first_indexes.items()):
             return True
         undos = [_store_of(self._ctx, other).latest for other in self._purges if other.events[0].index < index]
         return any(

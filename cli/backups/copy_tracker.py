@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from raftq.api.repairs.page_sender import Outgoing
 from raftq.api.repairs.queue_copy import CopyReport
-from raftq.api.repairs.restores import LOOKUP_COPIES_MAX
+from raftq.api.repairs.restore_schemas import LOOKUP_COPIES_MAX
 from raftq.api.routes.messages.copies import CopyResult
 
 if TYPE_CHECKING:

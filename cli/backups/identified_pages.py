@@ -15,7 +15,7 @@ from raftq.api.http import identifiers
 from raftq.api.repairs import copy_identities
 from raftq.api.repairs.page_sender import Outgoing, PageSender
 from raftq.api.repairs.queue_copy import CopyReport, identified_fields
-from raftq.api.repairs.restores import RestoreTarget
+from raftq.api.repairs.restore_schemas import RestoreTarget
 from raftq.api.routes.messages.copies import WITH_IDENTITIES, CopyResult
 from raftq.cli.backups.copy_tracker import CopyTracker
 from raftq.client.errors import Forbidden, Refused

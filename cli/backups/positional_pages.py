@@ -1,4 +1,4 @@
-"""Sends the pages of a restore whose copies cannot carry identities. `api.repairs.restores` says when that is so.
+"""Sends the pages of a restore whose copies cannot carry identities. `api.repairs.decisions` says when that is so.
 
 Each request id is derived from the source and the position within it, as in releases up to 0.10.0. So any release can
 continue the restore, but only with the same backup.
@@ -19,7 +19,7 @@ import msgspec
 from raftq.api.http import identifiers
 from raftq.api.repairs.page_sender import Outgoing, PageSender
 from raftq.api.repairs.queue_copy import CopyReport, as_new_message, message_fields
-from raftq.api.repairs.restores import RestoreTarget
+from raftq.api.repairs.restore_schemas import RestoreTarget
 from raftq.api.routes.messages.copies import CopyResult
 from raftq.cli.backups import restore_target
 from raftq.cli.backups.shared_jobs import SharedJobs

@@ -13,7 +13,7 @@ import pytest
 
 from raftq import NewMessage
 from raftq.api.http.request_schemas import Schema
-from raftq.api.repairs import queue_copy, restores
+from raftq.api.repairs import queue_copy, restore_pages, restores
 from raftq.cli.backups import identified_pages
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.queues import message_format, versions
@@ -381,7 +381,7 @@ async def test_a_restore_of_a_partition_into_its_whole_queue_skips_the_originals
 @pytest.mark.parametrize("acks", [0, 1])
 async def test_a_restore_that_has_skipped_everything_is_no_earlier_run(site, monkeypatch, removal, acks):
     monkeypatch.setattr(queue_copy, "PAGE_MESSAGES", 1)
-    monkeypatch.setattr(restores, "_REQUESTS_MAX", 1)
+    monkeypatch.setattr(restore_pages, "_REQUESTS_MAX", 1)
     for body in range(3):
         await send(site, body)
     site.back_up()
@@ -397,8 +397,8 @@ async def test_a_restore_that_has_skipped_everything_is_no_earlier_run(site, mon
 @pytest.mark.parametrize("pages_max", [2, 1000])
 async def test_a_restore_that_has_added_only_to_its_last_page_is_an_earlier_run(site, monkeypatch, pages_max):
     monkeypatch.setattr(queue_copy, "PAGE_MESSAGES", 1)
-    monkeypatch.setattr(restores, "_REQUESTS_MAX", 1)
-    monkeypatch.setattr(restores, "_SKIPPED_PAGES_MAX", pages_max)
+    monkeypatch.setattr(restore_pages, "_REQUESTS_MAX", 1)
+    monkeypatch.setattr(restore_pages, "_SKIPPED_PAGES_MAX", pages_max)
     numbers = itertools.count()
     monkeypatch.setattr(identified_pages, "secrets", SimpleNamespace(token_hex=lambda _size: f"{next(numbers):016x}"))
     ids = [await site.send() for _ in range(4)]

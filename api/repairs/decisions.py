@@ -1,0 +1,125 @@
+"""Decides what a repair may do, from facts that the routes have gathered. Nothing here reads, waits or saves."""
+
+from __future__ import annotations
+
+from typing import Final, Literal, NamedTuple
+
+#: The history of a target queue since its mark was taken:
+#: - kept: it was neither purged nor deleted.
+#: - undone: it was, and an undo has brought its messages back.
+#: - emptied: it was, and no message has left it in another way.
+#: - purged: the same for a purge, except that cancelled and deleted messages cannot be counted without the archive.
+#: - used: it was, and messages have left it in another way, or some have come back.
+#: - unknown: it was or may have been, and there is no record of its messages.
+Change = Literal["kept", "undone", "emptied", "purged", "used", "unknown"]
+#: What a second run does: add the rest, enqueue all messages again, or refuse.
+Action = Literal["continue", "refill", "stop"]
+
+
+class _Rule(NamedTuple):
+    restore: Action
+    undo_or_replay: Action
+
+
+#: What a second run does without `--again`.
+_SECOND_RUN: Final[dict[Change, _Rule]] = {
+    "kept": _Rule("continue", "continue"),
+    # An undo or a replay goes on from its cursor. A restore has no cursor, and sends every message again.
+    "undone": _Rule("stop", "continue"),
+    "emptied": _Rule("refill", "refill"),
+    # A restore must also work in a cluster without an archive, so it refills with a warning.
+    "purged": _Rule("refill", "stop"),
+    "used": _Rule("stop", "stop"),
+    "unknown": _Rule("stop", "stop"),
+}
+
+
+def owns_target(created_index: int | None, target_index: int | None) -> bool:
+    """Return whether the target is the queue that a repair has created. Only there do copies keep their dedup ids.
+
+    `created_index` is from the repair's saved state, and `target_index` from the queue that has the name now.
+    """
+    return created_index is not None and created_index == target_index
+
+
+def decide_archive_run(change: Change, *, has_messages: bool, again: bool) -> Action:
+    """Decide how an unfinished undo or replay goes on. `has_messages`: the target is not empty now."""
+    action = _SECOND_RUN[change].undo_or_replay
+    # A message in the target may be a copy that has arrived after the purge, or that is in another partition.
+    if action == "refill" and has_messages:
+        action = "stop"
+    return "refill" if action == "stop" and again else action
+
+
+class IdentityFacts(NamedTuple):
+    #: Whether an earlier run of the restore has begun, and has not ended.
+    is_unfinished: bool
+    earlier_has_identities: bool
+    #: Whether an earlier run has enqueued messages.
+    continues: bool
+    #: Whether the command, all nodes and the token allow copies with identities.
+    can_send_identities: bool
+    #: Whether the operator wants the messages once more.
+    repeats: bool
+
+
+def decide_identities(facts: IdentityFacts) -> Literal["none", "same", "new", "refuse"]:
+    """Decide which identities the copies of a restore carry. "same" are those of the earlier run, or the plain ones."""
+    # A restore that has enqueued messages recognizes them only in the way in which it has sent them.
+    if facts.continues and not facts.earlier_has_identities:
+        return "none"
+    if not facts.can_send_identities:
+        return "refuse" if facts.continues else "none"
+    return "new" if facts.repeats and not facts.is_unfinished else "same"
+
+
+class RestoreFacts(NamedTuple):
+    again: bool
+    #: What has happened to the target since the earlier run. "kept" for a first run.
+    change: Change
+    #: Whether a partition from the earlier run's mark was not purged.
+    has_kept_partition: bool
+    #: Whether this restore, and one from another backup that it does not recognize, both bring stranded messages.
+    has_rival_stranded: bool
+    #: Whether a restore from another backup has enqueued copies that this one does not recognize.
+    has_unrecognized_copies: bool
+    #: Whether the copies get new identities, because the operator wants the messages once more.
+    repeats: bool
+    #: Whether an undo or a replay may have enqueued the same messages under another cluster's identities.
+    has_inherited_copies: bool
+
+
+Refusal = Literal["other-backup", "target-emptied", "target-unknown"]
+RestoreWarning = Literal["refills", "cancelled_return", "finished_run_again", "unrecognized", "repeats", "inherited"]
+
+
+class RestorePlan(NamedTuple):
+    #: Whether the target gets a new mark, instead of keeping the earlier run's.
+    refills: bool
+    #: Whether the new mark allows a later run to refill the target without `--again`.
+    allows_later_refill: bool
+    warnings: list[RestoreWarning]
+
+
+def decide_restore(facts: RestoreFacts) -> RestorePlan | Refusal:
+    """Decide whether a restore may enqueue its messages, and of what it warns."""
+    action = _SECOND_RUN[facts.change].restore
+    if facts.has_rival_stranded and not facts.again:
+        return "other-backup"
+    if action == "stop" and not facts.again:
+        return "target-unknown" if facts.change == "unknown" else "target-emptied"
+
+    refills = action != "continue"
+    is_forced = action == "stop"
+    applies: dict[RestoreWarning, bool] = {
+        "refills": refills,
+        "cancelled_return": facts.change == "purged",
+        "finished_run_again": is_forced,
+        "unrecognized": facts.has_unrecognized_copies,
+        "repeats": facts.repeats,
+        "inherited": facts.has_inherited_copies,
+    }
+
+    # The partitions that were not purged have had their messages since before the new mark.
+    has_older_copies = is_forced and facts.has_kept_partition
+    return RestorePlan(refills, not has_older_copies, [warning for warning in applies if applies[warning]])
