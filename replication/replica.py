@@ -365,7 +365,8 @@ class Replica(Protocol[View]):
         """Propose a command for the next log entry that has room for it. The command must not be modified afterwards.
 
         While more commands wait than an entry can hold, the clients are served round robin; the commands of one
-        `client` keep their order. The leader checks `token` when it admits the command.
+        `client` keep their order. An entry that takes all waiting commands has them in their order of arrival. The
+        leader checks `token` when it admits the command.
 
         On the leader, the command waits up to `linger_seconds` for another command, which follows it in one entry.
 

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import random
 
 import pytest
 
 from raftq.queues import commands
-from raftq.replication.proposals import ForwardedProposal, Proposals
+from raftq.replication.proposals import ForwardedProposal, LocalProposal, Proposals
 from raftq.replication.replica import NothingReady, Overloaded, ReplicaError
 from raftq.replication.state_machine import NextEntry
 from tests.replication.helpers import OWN, enter, names, proposals
@@ -21,13 +22,48 @@ def command(name: str, size: int = 0) -> bytes:
     return commands.encode(commands.Enqueue(name, [commands.EnqueuePart(0, None, bytes(size))], None, True))
 
 
-def test_an_entry_takes_all_when_it_fits_each_client_in_its_order() -> None:
+def test_an_entry_that_takes_all_commands_keeps_their_order_of_arrival() -> None:
     pending = proposals()
     for number in range(3):
         pending.add(command(f"a{number}"), 1, OWN, "a")
         pending.add(command(f"b{number}"), 1, OWN, "b")
-    assert names(enter(pending, 1)) == ["a0", "a1", "a2", "b0", "b1", "b2"]
+    assert names(enter(pending, 1)) == ["a0", "b0", "a1", "b1", "a2", "b2"]
     assert not pending.queued
+
+
+async def test_an_early_lease_follows_its_enqueue_although_an_ack_of_its_worker_lingers() -> None:
+    pending = proposals()
+    pending.add(command("ack"), 1, ASKED, "worker", None, 3600)
+    pending.add(command("enqueue"), 1, ASKED, "producer")
+    pending.add(command("lease"), 1, ASKED, "worker")
+    assert names(enter(pending, 1)) == ["ack", "enqueue", "lease"]
+
+
+def test_a_lease_passes_the_backlog_of_a_producer_within_a_full_entry() -> None:
+    pending = proposals(entry_bytes=10_000)
+    for number in range(1000):
+        pending.add(command(f"enqueue{number}", 100), 1, OWN, "producer")
+    pending.add(command("lease"), 1, OWN, "worker")
+    first = names(enter(pending, 1))
+    assert first.index("lease") < len(first) / 4
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_each_command_enters_once_with_its_own_waiter_and_in_the_order_of_its_client(seed) -> None:
+    rand = random.Random(seed)
+    pending, clients, log = proposals(entry_bytes=2000), [], []
+    for index in range(1, 100):
+        for _ in range(rand.randrange(12) if index < 30 else 0):
+            clients.append(rand.choice("aaabc"))
+            number = len(clients) - 1
+            waiter = LocalProposal(number, None)
+            pending.add(command(str(number), rand.randrange(600)), 1, waiter, clients[-1])
+        numbers = list(map(int, names(enter(pending, index))))
+        assert numbers == [waiter.command for waiter in pending.waiters(index, 1) or []]
+        assert pending.queued or numbers == sorted(numbers)
+        pending.on_committed(index)
+        log += numbers
+    assert sorted(log, key=clients.__getitem__) == sorted(range(len(clients)), key=clients.__getitem__)
 
 
 @pytest.fixture
