@@ -144,6 +144,8 @@ decode_finished_history = msgspec.msgpack.Decoder(FinishedHistoryRecord).decode
 
 
 class MessageHistory(Feature):
+    awaits_acks = False  # a client that waits for an outcome waits in `Results`
+
     def __init__(self, state: State) -> None:
         self._state = state
         self._txn = state.txn

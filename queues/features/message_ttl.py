@@ -69,6 +69,8 @@ class Expires(MessageOption, tag=2):
 
 
 class MessageTtls(Feature):
+    awaits_acks = False  # an ack only removes the message's record
+
     def __init__(self, state: State) -> None:
         self._state = state
         self._txn = state.txn
