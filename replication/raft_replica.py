@@ -36,6 +36,10 @@ class RaftReplica(Cycle[View]):
     def has_lost_files(self) -> bool:
         return self._applier.has_withdrawn
 
+    @property
+    def recent_folders(self) -> tuple[str, ...]:
+        return self._raft.recent_folders
+
     def status(self) -> Status:
         status = self._raft_status()
         if not self.has_lost_files:

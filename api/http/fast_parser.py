@@ -25,7 +25,7 @@ _NAME: Final = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 #: A request head (request line and headers) up to this size is cached as a whole, including the headers that vary
 #: between requests. Larger heads contain an AWS signature, which differs in every request, so caching them would not
 #: help.
-_CACHED_HEAD_BYTES_MAX: Final = 512
+_CACHED_HEAD_BYTES_MAX: Final = 576
 #: A request with any of these headers falls back to aiohttp.
 _SLOW_PATH_HEADERS: Final = (
     hdrs.TRANSFER_ENCODING,

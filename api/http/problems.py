@@ -50,6 +50,7 @@ KINDS = {
     "target-too-long": (414, "The target of the request is too long"),
     "unsupported-media-type": (415, "This content type is not understood"),
     "expectation-failed": (417, "This expectation cannot be met"),
+    "other-cluster": (421, "The node belongs to another cluster than the request expects"),
     "invalid": (422, "A field of the request is invalid"),
     "overloaded": (429, "Too many requests are waiting"),
     "queue-full": (429, "The queue is full"),

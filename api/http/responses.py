@@ -19,6 +19,7 @@ from aiohttp.web_request import BaseRequest
 from msgspec import Struct
 
 from raftq.api.http.fast_parser import Request
+from raftq.api.http.headers import CLUSTER
 from raftq.api.interfaces import ClientConnection, ClientProtocol
 
 JSON = "application/json"
@@ -45,6 +46,8 @@ class Response(Struct):
     close: bool = False
     #: Value of the `Cache-Control` header.
     caching: str = NO_STORE
+    #: Value of the `Rq-Cluster` header, which the dispatcher sets.
+    cluster: str = ""
     #: Whether the connection stays open. None until the response is written.
     keep_alive: bool | None = None
     #: The request, if aiohttp parsed it. None if raftq's own `fast_parser` did.
@@ -75,7 +78,7 @@ class Response(Struct):
     def _head(self, request: Request, body_bytes: int) -> bytes:
         self.keep_alive = request.keep_alive and not self.close
         plain = self.keep_alive and not self.headers and request.version != HttpVersion10
-        arguments = self.status, self.content_type, self.caching, int(time.time()), body_bytes
+        arguments = self.status, self.content_type, self.caching, self.cluster, int(time.time()), body_bytes
         return _plain_head(*arguments) if plain else _encode_head(*arguments, self._extra_headers())
 
     def _extra_headers(self) -> bytes:
@@ -147,9 +150,14 @@ def common_header_lines(status: int, content_type: str, caching: str = NO_STORE)
     return f"HTTP/1.1 {status} {phrase}\r\nServer: raftq\r\nCache-Control: {caching}\r\n{type_line}".encode()
 
 
-def _encode_head(status: int, content_type: str, caching: str, second: int, size: int, extra: bytes = b"") -> bytes:
+def _encode_head(
+    status: int, content_type: str, caching: str, cluster: str, second: int, size: int, extra: bytes = b""
+) -> bytes:
+    identity = f"{CLUSTER}: {cluster}\r\n".encode() if cluster else b""
     length = b"Content-Length: %d\r\n" % size if size or status not in _BODILESS else b""
-    return b"".join((common_header_lines(status, content_type, caching), _date(second), extra, length, b"\r\n"))
+    return b"".join(
+        (common_header_lines(status, content_type, caching), _date(second), identity, extra, length, b"\r\n")
+    )
 
 
 #: The responses to enqueues and acks have only a few different sizes.

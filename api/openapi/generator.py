@@ -208,7 +208,7 @@ _MAY_BE_QUARANTINED = ("/v1/queues/", "/v1/topics/", "/v1/batches/", "/v1/schedu
 
 def problem_types(route: Route) -> list[str]:
     """Return the slugs of all problem types that the route can respond with."""
-    types = ["malformed", "invalid", "internal", *PROBLEMS.get(f"{route.method} {route.pattern}", ())]
+    types = ["malformed", "other-cluster", "invalid", "internal", *PROBLEMS.get(f"{route.method} {route.pattern}", ())]
     if route.needs is not Permission.NOTHING:
         types += ["unauthorized", "forbidden", "not-formed", "no-leader"]
     if not route.always_served:

@@ -13,6 +13,7 @@ from collections.abc import Callable
 
 from raftq.client.connection import plain_http
 from raftq.client.connection.api_request import ApiRequest
+from raftq.client.connection.cluster_identity import CLUSTER_HEADER
 from raftq.client.connection.direct_connection import DirectConnection
 from raftq.client.connection.failure_detector import Abandoned
 from raftq.client.connection.request_retries import LEADER_HEADER, RequestSender
@@ -73,7 +74,9 @@ class DirectAttempt:
         """Return whether the client has nothing to learn from the response, apart from its body."""
         headers = response.headers
         names_other_leader = LEADER_HEADER in headers and headers[LEADER_HEADER] != self.url
-        is_plain = response.is_reusable and not names_other_leader and "Set-Cookie" not in headers
+        names_other_members = headers.get(CLUSTER_HEADER) != self._headers.get(CLUSTER_HEADER)
+        has_news = names_other_leader or (names_other_members and CLUSTER_HEADER in headers)
+        is_plain = response.is_reusable and not has_news and "Set-Cookie" not in headers
         return is_plain and response.status in (200, 201) and is_msgpack(response.body)
 
     def end(self) -> None:

@@ -12,6 +12,8 @@ Nodes advertise each other by their `api_url`. If the client cannot reach the le
 Docker publishes other ports or a route has failed, it asks another node to forward its requests. After a
 timeout, it bypasses the leader for a while even if probes reach it: a route may drop only large packets.
 
+All of this describes one cluster. `cluster_identity.py` keeps others out, and decides when one takes its place.
+
 The token is sent only to the seeds, and to nodes that `/v1/cluster` of such a node lists. Redirects to other URLs are
 not followed. If a seed has an https URL, nodes with http URLs are contacted only if they are seeds.
 
@@ -27,6 +29,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Container, Sequence
 from contextlib import suppress
 
+from raftq.client.connection.cluster_identity import ClusterIdentity
 from raftq.client.log import Log, RateLimitedLog
 from raftq.client.models import Cluster
 from raftq.common.urls import DEFAULT_URL, FALLBACK_URLS, DefaultUrl, node_url
@@ -57,10 +60,15 @@ class Discovery:
         self._may_fall_back = not has_token and any(isinstance(seed, DefaultUrl) for seed in seeds)
         self._has_token = has_token
         self._secure = any(seed.startswith("https:") for seed in self.seeds)
+        self._probe = probe
+        self._is_start_running = False
+        self._begin(ClusterIdentity())
+
+    def _begin(self, cluster: ClusterIdentity) -> None:
+        self.cluster = cluster
         self.leader: str | None = None
         #: The Raft term of the newest leader that `/v1/cluster` has named.
         self.term = 0
-        self._probe = probe
         self._known: list[str] = []
         #: URLs that may lead to any node: one that several members advertise, or an only seed that none advertises.
         self.proxies = set(self.seeds) if len(self.seeds) == 1 else set()
@@ -90,7 +98,13 @@ class Discovery:
         self._failed_at: dict[str, float] = {}
         #: Event loop time at which the next update of the node list is due.
         self._refresh_at = 0.0
-        self._is_start_running = False
+
+    def change_cluster(self, cluster: ClusterIdentity, url: str, view: Cluster | None) -> None:
+        """Forget all nodes, and start again with the cluster that has responded at the seed `url`."""
+        self._begin(cluster)
+        self._reached.add(url)
+        if view is not None:
+            self._update_nodes(view)
 
     @property
     def is_starting(self) -> bool:
@@ -197,6 +211,8 @@ class Discovery:
 
     def adopt_nodes(self, other: Discovery) -> None:
         """Take over the nodes that another client of the cluster has discovered. Any thread may call this."""
+        if other.cluster.members:
+            self.cluster = other.cluster
         self._known = list(other._known) or self._known
 
     def nodes(self) -> list[str]:
@@ -324,6 +340,7 @@ class Discovery:
                     "slower. Check the network, and set the api_url of each node to a URL that clients can reach"
                 )
         probed_url = self.choose()
+        is_first_update = not self._known
         probe = seed_probe if seed_probe is not None and probed_url in self.seeds else self._probe
         cluster = await probe(probed_url)
         if cluster is None:
@@ -332,6 +349,12 @@ class Discovery:
             self.update_leader(cluster)
         else:
             self._update_nodes(cluster)
+
+        if cluster is not None and self.cluster.members and not is_first_update:
+            # A recovery may have taken over a seed that gets no requests, such as that of a standby.
+            working = {node_url(node.api_url) for node in cluster.nodes if node.api_url and node.reachable}
+            idle_seeds = set(self.seeds) - working - self._unreachable - {probed_url}
+            await asyncio.gather(*map(self._probe, sorted(idle_seeds)))
 
     def record_failure(self, url: str, *, connected: bool = True) -> None:
         """Avoid the node for a while. If it was not `connected`, avoid it until it responds to a probe."""

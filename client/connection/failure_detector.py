@@ -96,6 +96,14 @@ class FailureDetector:
         """Forget the attempts and checks of a previous event loop."""
         self._nodes = {}
 
+    def on_cluster_change(self) -> None:
+        """End the attempts and streams at the previous cluster, whose terms say nothing about the new one."""
+        for node in self._nodes.values():
+            node.term = 0
+            node.reason = "the client has changed to another cluster"
+            while node.attempts:
+                node.attempts.popitem()[0].reschedule(0)
+
     async def close(self) -> None:
         checks = [node.check for node in self._nodes.values() if node.check is not None]
         self.reset()

@@ -109,6 +109,10 @@ class ProxyWatch:
         self._term = max(self._term, view.term)
         self._voters = sum(node.voter for node in view.nodes)
 
+    def forget_term(self) -> None:
+        """The terms of two clusters cannot be compared."""
+        self._term = 0
+
     async def close(self) -> None:
         check = self._check
         self._check = None

@@ -13,7 +13,8 @@ import math
 import socket
 import struct
 import sys
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from types import TracebackType
 from typing import NamedTuple, Protocol
@@ -24,6 +25,14 @@ _SAMPLE_SECONDS_MIN = 0.01
 _IDLE_SAMPLE_SECONDS = 2.0
 #: `tcpi_retransmits`, `tcpi_bytes_acked`, `tcpi_bytes_received` and `tcpi_notsent_bytes` of Linux's `struct tcp_info`.
 _TCP_INFO = struct.Struct("=2xB117xQQ8xI")
+
+LEASE_BYTES_HEADER = "Rq-Lease-Bytes"
+#: A response should arrive within this fraction of its lease.
+TRANSFER_FRACTION = 0.4
+#: The first value of a `LeaseBudget`.
+_FIRST_BYTES = 64 * 1024
+#: Nodes have a lower limit of their own.
+_UNLIMITED_BYTES = 16 * 1024 * 1024
 
 
 class SlowTransfer(TimeoutError):
@@ -181,3 +190,35 @@ class SilenceTimeout:
         else:
             # This takes effect in the next iteration, so a response that arrived while the loop was blocked counts.
             self._timeout.reschedule(0)
+
+
+class LeaseBudget:
+    """Limits a consumer's leases to the bytes that its link has been seen to carry, so that none expires in transit.
+
+    It starts small, and only grows: a slow response may have been a long poll.
+    """
+
+    def __init__(self, lease_seconds: float) -> None:
+        self._transfer_seconds = lease_seconds * TRANSFER_FRACTION
+        self._bytes = _FIRST_BYTES
+
+    @contextmanager
+    def applied(self) -> Iterator[None]:
+        """Limit the block's lease requests, and learn from their responses."""
+        token = current_budget.set(self)
+        try:
+            yield
+        finally:
+            current_budget.reset(token)
+
+    def headers(self) -> dict[str, str]:
+        return {LEASE_BYTES_HEADER: str(self._bytes)} if self._bytes < _UNLIMITED_BYTES else {}
+
+    def record_response(self, size_bytes: int, seconds: float) -> None:
+        fitting_bytes = size_bytes * self._transfer_seconds / max(seconds, 0.001)
+        # Few distinct values let the nodes cache the request heads.
+        while 2 * self._bytes <= fitting_bytes and self._bytes < _UNLIMITED_BYTES:
+            self._bytes *= 2
+
+
+current_budget: ContextVar[LeaseBudget | None] = ContextVar("current_budget", default=None)

@@ -20,9 +20,11 @@ from contextlib import suppress
 from typing import Any, NamedTuple, NoReturn, Protocol
 
 from raftq.client.connection.ack_with_lease import AckFieldSupport
+from raftq.client.connection.cluster_identity import ClusterIdentity, ClusterLeft, only_in
 from raftq.client.connection.event_loop_binding import running_loop
 from raftq.client.connection.request_ids import unique_id
-from raftq.client.connection.traffic import SlowTransfer
+from raftq.client.connection.request_retries import RequestSender
+from raftq.client.connection.traffic import TRANSFER_FRACTION, LeaseBudget, SlowTransfer
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.consuming.leases import CLOSE_SECONDS, Leases, WorkSpec
 from raftq.client.consuming.settlements import REQUEST_SECONDS, CarriedAcks
@@ -42,8 +44,6 @@ WAIT_FRACTION = 0.3
 #: A lease response is late if it arrives after this fraction of the lease duration. The leases of a late response are
 #: extended before any task gets the messages.
 LATE_FRACTION = 0.5
-#: After a late response, the consumer asks for as many messages as would have arrived in this fraction.
-TRANSFER_FRACTION = 0.4
 #: Adaptive prefetch: the consumption rate is measured over at least RATE_WINDOW_SECONDS, and the buffer holds about
 #: PREFETCH_SECONDS of messages at that rate.
 RATE_WINDOW_SECONDS = 0.05
@@ -80,6 +80,9 @@ class LeasingClient(Protocol):
 
     @property
     def _ack_field(self) -> AckFieldSupport: ...
+
+    @property
+    def _caller(self) -> RequestSender: ...
 
     @property
     def leases(self) -> Leases: ...
@@ -283,6 +286,8 @@ class _Request(NamedTuple):
     #: The value of `Leases.check_suspension` at that time.
     suspended_seconds: float
     acks: CarriedAcks | None
+    #: No other cluster gets the request, so its leases belong to this one.
+    cluster: ClusterIdentity
 
 
 class _Poll(NamedTuple):
@@ -481,6 +486,10 @@ class _Prefetcher:
             self._measured = self._taken
             self._measured_at = now
 
+    @property
+    def _cluster(self) -> ClusterIdentity:
+        return self._client._caller.discovery.cluster
+
     def _free_capacity(self) -> int:
         return self._prefetch_target + self._waiting - self._ready.qsize()
 
@@ -511,7 +520,7 @@ class _Prefetcher:
             return None
         is_small = max(count, self.request_size_min, self._prefetch_target) <= CARRY_MESSAGES_MAX
         if is_small and self._client._ack_field.is_likely:
-            return self._client.leases.take_acks(self._queue)
+            return self._client.leases.take_acks(self._queue, self._cluster)
         return None
 
     async def _fetch(self, count: int, acks: CarriedAcks | None) -> None:
@@ -526,7 +535,8 @@ class _Prefetcher:
         if self._wait_for_queue:  # older nodes refuse the field
             arguments["wait_for_queue"] = True
         suspended_seconds = self._client.leases.check_suspension()
-        request = self._request = _Request(arguments, asyncio.get_running_loop().time(), suspended_seconds, acks)
+        sent_at = asyncio.get_running_loop().time()
+        request = self._request = _Request(arguments, sent_at, suspended_seconds, acks, self._cluster)
         wait_seconds = self.wait_seconds_max
         if self.poll is not None:
             wait_seconds = min(wait_seconds, self.poll.wait_seconds)
@@ -584,13 +594,24 @@ class _Prefetcher:
         else:
             self._client.leases.request_sizes.pop(self._queue, None)
 
+    @property
+    def _budget(self) -> LeaseBudget:
+        budgets = self._client.leases.budgets
+        key = self._queue, self._lease_seconds
+        if key not in budgets:
+            budgets[key] = LeaseBudget(self._lease_seconds)
+        return budgets[key]
+
     async def _lease(self, request: _Request, *, wait_seconds: float) -> list[LeasedMessage]:
-        return await self._client.lease(self._queue, wait_seconds=wait_seconds, **request.arguments)
+        with suppress(ClusterLeft), only_in(request.cluster), self._budget.applied():
+            return await self._client.lease(self._queue, wait_seconds=wait_seconds, **request.arguments)
+        return []
 
     async def _lease_with_acks(self, request: _Request, acks: CarriedAcks) -> list[LeasedMessage] | None:
         """Return None if the lease must be repeated. The acks never wait for that: they succeed, fail or go alone."""
         try:
-            return await self._client._lease_with_ack(self._queue, acks.receipts, acks.confirm, **request.arguments)
+            with only_in(request.cluster), self._budget.applied():
+                return await self._client._lease_with_ack(self._queue, acks.receipts, acks.confirm, **request.arguments)
         except (Unavailable, OutcomeUnknown) as error:
             acks.fail(error)
         except RaftqError:  # a refusal of one half must not fail the other
@@ -605,6 +626,9 @@ class _Prefetcher:
 
         If the response was late, the leases may have expired or be about to, so they are extended first.
         """
+        if request.cluster is not self._cluster:  # the client has left it meanwhile, so the leases are lost
+            return
+
         leases = self._client.leases
         now = asyncio.get_running_loop().time()
         sent_at = request.sent_at - (leases.check_suspension() - request.suspended_seconds)
@@ -624,6 +648,7 @@ class _Prefetcher:
                 self._prefetch_target = self._prefetch_max
         deliveries = [Delivery(message, leases, self._queue, self._lease_seconds, until) for message in messages]
         for delivery in deliveries:
+            delivery._cluster = request.cluster
             delivery._check_at = now + CHECK_SECONDS
             if delivery.expires_at_ms is not None:
                 # Count from the node's time of the lease, since this machine's wall clock may be wrong. A message

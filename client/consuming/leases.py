@@ -21,6 +21,8 @@ from weakref import WeakSet
 
 import msgspec
 
+from raftq.client.connection.cluster_identity import ClusterIdentity
+from raftq.client.connection.traffic import LeaseBudget
 from raftq.client.consuming.settlements import Action, Settle, Settlements, Verb
 from raftq.client.consuming.suspension import suspended_seconds
 from raftq.client.encoding.codec import PayloadCodec
@@ -46,6 +48,8 @@ REPEAT_PAUSE_SECONDS = 0.5
 SUSPENSION_SECONDS_MIN = 0.01
 #: Why the lease of a cancelled message is lost.
 CANCELLED = "it was cancelled"
+#: Why the leases of a cluster are lost when the client leaves it.
+CLUSTER_LEFT = "its lease is from a cluster that the client has left"
 
 _logger = Log("raftq.client")
 _log = RateLimitedLog(_logger)
@@ -67,6 +71,8 @@ class LeaseHolder(Protocol):
 
     queue: str
     own_receipt: str
+    #: The cluster that has given the lease.
+    _cluster: ClusterIdentity | None
     lease_seconds: float
     #: The earliest event loop time at which the lease may expire.
     until: float
@@ -108,6 +114,8 @@ class Leases:
         self._settlements = Settlements(settle)
         #: Queue -> the most messages to ask for, after a late response. It outlives consumers, which a worker replaces.
         self.request_sizes: dict[str, int] = {}
+        #: Queue and lease duration -> the most bytes to ask for. It outlives consumers too.
+        self.budgets: dict[tuple[str, float], LeaseBudget] = {}
         self.take_acks = self._settlements.take_acks
         self._held: WeakSet[LeaseHolder] = WeakSet()
         #: The event loop of the deliveries, cached because `asyncio.get_running_loop` is slow.
@@ -158,6 +166,16 @@ class Leases:
                     # The nodes may have slept too. Then the lease is still valid, and its expiry would be a failure.
                     self._release_at(self._resumed_at + delivery.lease_seconds / CHECKS_PER_LEASE, delivery)
         return self._suspended_seconds
+
+    def on_cluster_change(self) -> None:
+        """Give up all leases, before the lease guard learns of the new cluster and extends their receipts there."""
+        for delivery in list(self._held):
+            if delivery.settling:
+                self.drop(delivery)
+            else:
+                self._lose(delivery, CLUSTER_LEFT + LOST_LEASE_SUFFIX)
+        if self._guard is not None:
+            self._guard.heartbeat()
 
     def hold(self, deliveries: Sequence[LeaseHolder]) -> None:
         """Extend the leases of these deliveries from now on, until `drop`."""
@@ -277,7 +295,7 @@ class Leases:
         The lease is still extended until `drop` is called.
         """
         fields = tuple(item for item in options.items() if item[0] != "result") if options else ()
-        action = Action(delivery.queue, verb, fields, linger_seconds)
+        action = Action(delivery.queue, verb, fields, linger_seconds, delivery._cluster)
         return self._settlements.settle(action, delivery.own_receipt, options.get("result", b""))
 
     def release(
@@ -291,7 +309,8 @@ class Leases:
         options = () if delay_seconds is None else (("delay_seconds", delay_seconds),)
         for delivery in deliveries:
             self.drop(delivery)
-            futures.append(self._settle_persistently(Action(delivery.queue, "release", options), delivery.own_receipt))
+            action = Action(delivery.queue, "release", options, cluster=delivery._cluster)
+            futures.append(self._settle_persistently(action, delivery.own_receipt))
         return futures
 
     def is_pending(self, delivery: LeaseHolder) -> bool:
@@ -335,7 +354,8 @@ class Leases:
         futures = []
         failures = []
         for holder in deliveries:
-            action = Action(holder.queue, "extend", (("lease_seconds", holder.lease_seconds), *report))
+            options = (("lease_seconds", holder.lease_seconds), *report)
+            action = Action(holder.queue, "extend", options, cluster=holder._cluster)
             futures.append(self._settlements.settle(action, holder.own_receipt))
         if progress is not None:
             for holder, future in zip(deliveries, futures, strict=True):
@@ -432,7 +452,7 @@ class Leases:
 
     def _release_at(self, when: float, delivery: LeaseHolder) -> None:
         self._unanswered.add(delivery.own_receipt)
-        release = Action(delivery.queue, "release"), delivery.own_receipt
+        release = Action(delivery.queue, "release", cluster=delivery._cluster), delivery.own_receipt
         asyncio.get_running_loop().call_at(when, self.settle_after_outage, *release)
 
     def _sync_with_guard(self) -> None:

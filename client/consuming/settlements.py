@@ -14,6 +14,7 @@ from typing import Any, Literal
 
 import msgspec
 
+from raftq.client.connection.cluster_identity import ClusterIdentity, ClusterLeft, only_in
 from raftq.client.connection.request_coalescing import Coalescer, Coalescers, PendingCall, fail_calls
 from raftq.client.errors import NotApplied, OutcomeUnknown, Refused, is_foreign
 from raftq.client.models import Settled
@@ -42,6 +43,8 @@ class Action(msgspec.Struct, frozen=True):
     options: tuple[tuple[str, Any], ...] = ()
     #: How long the first call waits for further calls to share its request.
     linger_seconds: float = 0.0
+    #: The cluster that has issued the receipts. Another cluster may issue the same ones for other messages.
+    cluster: ClusterIdentity | None = None
 
 
 class _Call(PendingCall):
@@ -98,15 +101,16 @@ class Settlements:
         coalescer.waiting.append(_Call(future, receipt, result))
         return future
 
-    def take_acks(self, queue: str) -> CarriedAcks | None:
+    def take_acks(self, queue: str, cluster: ClusterIdentity | None = None) -> CarriedAcks | None:
         """Remove the waiting acks of the queue, for a lease request. It carries only plain acks."""
         for action, coalescer in self._coalescers.items():
             calls = coalescer.waiting
-            if action.verb == "ack" and action.queue == queue and 0 < len(calls) <= RECEIPTS_MAX:
+            is_for_queue = action.queue == queue and action.cluster is cluster
+            if action.verb == "ack" and is_for_queue and 0 < len(calls) <= RECEIPTS_MAX:
                 is_plain = "results_dropped" not in dict(action.options)
                 if not is_plain or any(call.result or call.is_in_doubt for call in calls):
                     continue
-                acks = CarriedAcks(list(calls), partial(self._add_calls, Action(queue, "ack")))
+                acks = CarriedAcks(list(calls), partial(self._add_calls, Action(queue, "ack", cluster=cluster)))
                 calls.clear()
                 return acks
         return None
@@ -146,17 +150,23 @@ class _ActionCoalescer(Coalescer[_Call]):
                 return taken[:index]
         return taken
 
+    async def _request(self, receipts: list[str], options: dict[str, Any]) -> list[Settled]:
+        action = self._action
+        try:
+            with only_in(action.cluster):
+                return await self._settle(action.queue, action.verb, receipts, options, request_seconds=REQUEST_SECONDS)
+        except ClusterLeft:
+            return [Settled(receipt=receipt, status="gone") for receipt in receipts]
+
     async def send(self, calls: list[_Call]) -> None:
         receipts = [call.receipt for call in calls]
-        queue = self._action.queue
-        verb = self._action.verb
         options = dict(self._action.options)
         if "progress" in options:
             options["progress"] = msgspec.Raw(options["progress"])
         if any(call.result for call in calls):
             options["results"] = [msgspec.Raw(call.result or _NO_RESULT) for call in calls]
         try:
-            results = await self._settle(queue, verb, receipts, options, request_seconds=REQUEST_SECONDS)
+            results = await self._request(receipts, options)
             for call, result in zip(calls, results, strict=True):
                 if call.is_in_doubt and result.status != "done":
                     fail_calls([call], OutcomeUnknown(f"{_IN_DOUBT}, then the lease was gone"))

@@ -145,7 +145,7 @@ class Suspects:
     async def until_lone_attempt_ends(self, delivery: Delivery) -> None:
         try:
             async with asyncio.timeout(ALONE_SECONDS):
-                while delivery.own_receipt in self._held:
+                while delivery._lease_key in self._held:
                     self._wake()
                     self._has_settled.clear()
                     await self._has_settled.wait()

@@ -3,11 +3,10 @@
 import asyncio
 import math
 import time
-from contextlib import suppress
 
 import pytest
 
-from raftq import NotFound, OutcomeUnknown, Refused, Unavailable
+from raftq import NotFound, OutcomeUnknown, Refused
 from raftq.client.connection.api_request import ApiRequest, AttemptFailure
 from raftq.client.connection.discovery import Discovery
 from raftq.client.connection.retry_state import RetryState
@@ -77,7 +76,7 @@ async def test_a_client_without_retries_leaves_a_foreign_address_with_its_next_c
     nodes = Nodes()
     async with await nodes.client(timeout_seconds=0) as client:
         nodes.routes[A] = page(404)
-        with suppress(Unavailable):
+        with pytest.raises(OutcomeUnknown):  # a proxy may have passed it on
             await client.enqueue("jobs", HELLO)
         await client.enqueue("jobs", HELLO)
     assert written_to(nodes).count(A) == 1

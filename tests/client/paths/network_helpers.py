@@ -17,6 +17,7 @@ from raftq.client.blocking.background_loop import BackgroundLoop
 from raftq.client.connection import direct_connection, enqueue_connection
 from raftq.replication.replica import PeerStatus
 from tests.api.fake_node import LocalNode
+from tests.client.fake_nodes import Node
 
 #: Loopback may deliver a packet after `send` has returned.
 _DELIVERY_SECONDS = 0.001
@@ -116,7 +117,7 @@ class Route:
         self.writes = []
 
     async def start(self, node):
-        self.node = node
+        self.node = self.target = node
         self._listener = await asyncio.start_server(self._serve, sock=self._socket, limit=_BUFFER_BYTES)
 
     def refuse_connections(self):
@@ -134,7 +135,7 @@ class Route:
         greeting = self.greeting
         with suppress(OSError, asyncio.CancelledError):
             if greeting is None:
-                from_node, link.node = await asyncio.open_connection("127.0.0.1", self.node.port)
+                from_node, link.node = await asyncio.open_connection("127.0.0.1", self.target.port)
                 await asyncio.gather(self._pass_requests(reader, link), self._pass_responses(from_node, link))
             elif greeting:
                 await reader.read(65536)
@@ -182,10 +183,15 @@ class Network:
 
     def __init__(self):
         self.routes = [Route(self) for _ in range(3)]
+        #: A further route to the second node, which no node advertises.
+        self.tunnel = Route(self)
         self.last_write = b""
         #: Is called with the link of the next write, and returns whether the write reaches the node.
         self.next_fault = None
         self._term = 0
+        #: The only node of another cluster, which has the same name.
+        self.stranger = None
+        self._nodes = []
 
     def take_fault(self):
         fault = self.next_fault
@@ -198,15 +204,31 @@ class Network:
             await node.start()
             await route.start(node)
             node.replica.status = self._status_of(node)
+            self._nodes.append(node)
         self.leader = self.routes[0]
         self.elect(self.leader)
+        await self.tunnel.start(self.routes[1].node)
+
+        self.stranger = Node()
+        self.stranger.replica.recent_folders = ("5" * 32,)
+        await self.stranger.start()
+        self._nodes.append(self.stranger)
+
+    def give_to_stranger(self, route):
+        """The route's own node keeps running."""
+        route.target = self.stranger
+        route.close_connections()
+
+    def lose_majority(self):
+        for route in self.routes:
+            route.node.follow(None)
 
     def _status_of(self, node):
         own_status = node.replica.status
 
         def status():
             found = own_status()
-            found.leader = self.leader.node.replica.node_id
+            found.leader = found.leader and self.leader.node.replica.node_id
             found.term = self._term
             found.peers = [self._peer_status(route) for route in self.routes]
             return found
@@ -215,7 +237,8 @@ class Network:
 
     def _peer_status(self, route):
         role = "leader" if route is self.leader else "follower"
-        return PeerStatus(route.node.replica.node_id, route.url, "x:1", role, True, True, 0, 0, "0")
+        is_reachable = route.target is route.node
+        return PeerStatus(route.node.replica.node_id, route.url, "x:1", role, True, is_reachable, 0, 0, "0")
 
     def elect(self, leader):
         leader.node.replica.above = None
@@ -228,7 +251,8 @@ class Network:
                 route.node.follow(leader.url, above=leader.node)
 
     async def stop(self):
-        for route in self.routes:
+        for route in (*self.routes, self.tunnel):
             route.refuse_connections()
             route.close_connections()
-            await route.node.api.stop(1.0)
+        for node in self._nodes:
+            await node.api.stop(1.0)

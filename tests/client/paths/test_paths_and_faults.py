@@ -7,20 +7,24 @@ stored once and in order, and the producer still uses its own path in the end, u
 import asyncio
 import json
 import sys
+from contextlib import suppress
 from functools import partial
 
 import pytest
 
-from raftq import AsyncClient, OutcomeUnknown
+from raftq import AsyncClient, NewMessage, NotFound, OutcomeUnknown, Unavailable
+from raftq.api.trackers.member_reports import MemberReport
 from raftq.client.connection import enqueue_connection
 from raftq.client.connection.transport import AiohttpTransport
+from raftq.replication.network.wire import Recovery
 from tests.client.blocking.direct_enqueue_helpers import http_response
 from tests.client.paths.network_helpers import Clock, Network
-from tests.client.paths.sender_helpers import SENDERS, CallingThread, LoneEnqueue
+from tests.client.paths.sender_helpers import SENDERS, CallingThread, LoneEnqueue, Stream
 
 #: The longest timer is the pause of the fast path, which is shortened to this. Node lookups come every 30 seconds.
 LONGEST_TIMER_SECONDS = 35
 INTERVAL_SECONDS = 5
+TUNNEL = 3
 #: A stream has no attempts: it never repeats a request.
 with_attempts = pytest.mark.parametrize("start_cell", [name for name in SENDERS if name != "stream"], indirect=True)
 on_linux = pytest.mark.skipif(sys.platform != "linux", reason="needs the kernel's byte counts")
@@ -72,6 +76,35 @@ def leader_is_replaced_by_a_welcome_page(network):
     network.elect(network.routes[1])
 
 
+def leader_is_replaced_by_another_cluster(network):
+    network.give_to_stranger(network.leader)
+    network.elect(network.routes[1])
+
+
+def route_to_leader_ends_at_another_cluster(network):
+    network.give_to_stranger(network.leader)
+
+
+def recovery_is_rehearsed(network, *, stops_old_site=False):
+    recovery = Recovery(
+        cluster_id="c2",
+        old_cluster_id="c1",
+        node="n2",
+        at_ms=0,
+        point_ms=0,
+        last_entry_ms=0,
+        stops_old_site=stops_old_site,
+    )
+    network.stranger.api.shared.members.own = partial(MemberReport, recoveries=[recovery])
+    network.give_to_stranger(network.routes[2])
+
+
+def election_beside_a_rehearsal(network):
+    recovery_is_rehearsed(network)
+    network.lose_majority()
+    asyncio.get_running_loop().call_later(3, network.elect, network.routes[1])
+
+
 def connections_are_forgotten(network):
     for route in network.routes:
         for link in route.links:
@@ -115,6 +148,10 @@ FAULTS = [
     route_to_leader_ends_at_another_server,
     leader_is_replaced_by_a_404,
     leader_is_replaced_by_a_welcome_page,
+    leader_is_replaced_by_another_cluster,
+    route_to_leader_ends_at_another_cluster,
+    recovery_is_rehearsed,
+    election_beside_a_rehearsal,
     connections_are_forgotten,
     new_connections_are_refused,
     new_connections_hang,
@@ -122,6 +159,41 @@ FAULTS = [
     idle_connections_are_closed,
     idle_connections_get_408,
 ]
+
+
+def cluster_is_restored(network):
+    for route in network.routes:
+        network.give_to_stranger(route)
+
+
+def site_is_lost_and_recovered(network):
+    recovery_is_rehearsed(network)
+    for route in network.routes[:2]:
+        route.is_silent = True
+
+
+def recovery_stops_the_old_site(network):
+    recovery_is_rehearsed(network, stops_old_site=True)
+    network.lose_majority()
+
+
+def recovery_cannot_reach_the_old_site(network):
+    recovery_is_rehearsed(network, stops_old_site=True)
+
+
+def recovery_leaves_a_minority(network):
+    recovery_is_rehearsed(network)
+    network.lose_majority()
+
+
+#: These put a new cluster at a URL of the client. The numbers bound the seconds until it stores a message.
+SUCCESSIONS = {
+    cluster_is_restored: (0, 2),
+    site_is_lost_and_recovered: (0, 15),
+    recovery_stops_the_old_site: (0, 5),
+    recovery_cannot_reach_the_old_site: (0, 40),
+    recovery_leaves_a_minority: (30, 40),
+}
 
 
 def request_crosses_a_close(link):
@@ -202,6 +274,7 @@ DIVERTED = {
         route_to_leader_refuses,
         gateway_has_lost_the_leader,
         route_to_leader_ends_at_another_server,
+        route_to_leader_ends_at_another_cluster,
         new_connections_are_refused,
         new_connections_hang,
         nodes_are_at_their_connection_limit,
@@ -249,19 +322,27 @@ class Cell:
 
     def outlast_the_timers(self, fault=None):
         uses_own_path = self.send_for(LONGEST_TIMER_SECONDS + 3 * INTERVAL_SECONDS)
-        assert self.sender.thread.run(self._stored()) == list(range(self.sent))
+        assert self.stored_at(self.network.leader.node) == list(range(self.sent))
         assert uses_own_path or fault in DIVERTED.get(type(self.sender), ())
 
-    async def _stored(self):
-        async with AsyncClient(self.network.leader.node.url, transport=AiohttpTransport(defers_import=True)) as client:
-            return [self.sender.number_of(message.body) for message in await client.lease("jobs", max=1000)]
+    def stored_at(self, node):
+        """Lease the messages that were not returned before."""
+
+        async def lease():
+            async with AsyncClient(node.url, transport=AiohttpTransport(defers_import=True)) as client:
+                with suppress(NotFound):
+                    return await client.lease("jobs", max=1000)
+            return []
+
+        return [self.sender.number_of(message.body) for message in self.sender.thread.run(lease())]
 
 
 @pytest.fixture(params=SENDERS)
 def start_cell(request, monkeypatch):
     def start(order=(0, 1, 2)):
         network = Network()
-        sender = SENDERS[request.param]([network.routes[number].url for number in order], monkeypatch)
+        routes = [*network.routes, network.tunnel]
+        sender = SENDERS[request.param]([routes[number].url for number in order], monkeypatch)
         request.addfinalizer(sender.close)
         sender.thread.run(network.start())
         request.addfinalizer(lambda: sender.thread.run(network.stop()))
@@ -310,6 +391,82 @@ def test_a_new_producer_passes_a_seed_that_is_another_server(start_cell, status)
     cell.network.routes[1].greeting = http_response(status, b"<html>", CLOSE)
 
     cell.outlast_the_timers()
+
+
+def test_a_producer_behind_a_tunnel_avoids_the_cluster_at_the_advertised_addresses(start_cell):
+    cell = start_cell([TUNNEL])
+    cluster_is_restored(cell.network)
+
+    cell.send_for(LONGEST_TIMER_SECONDS + 3 * INTERVAL_SECONDS)
+
+    assert cell.stored_at(cell.network.leader.node) == list(range(cell.sent))
+
+
+@with_attempts
+def test_a_producer_whose_tunnel_is_closed_fails_rather_than_use_another_cluster(start_cell):
+    cell = start_cell([TUNNEL])
+    cell.warm_up()
+
+    cell.in_loop(cell.network.tunnel.refuse_connections)
+    cell.in_loop(cell.network.tunnel.close_connections)
+    cell.in_loop(partial(cluster_is_restored, cell.network))
+
+    with pytest.raises(Unavailable):
+        cell.time_message()
+    assert cell.stored_at(cell.network.stranger) == []
+
+
+@pytest.mark.parametrize("fault", SUCCESSIONS)
+def test_a_producer_follows_its_urls_to_a_new_cluster(start_cell, fault, caplog):
+    cell = start_cell()
+    cell.warm_up()
+    earliest, latest = SUCCESSIONS[fault]
+    began = cell.clock.now
+
+    cell.in_loop(partial(fault, cell.network))
+    while not cell.stored_at(cell.network.stranger):
+        assert cell.clock.now - began < latest
+        if isinstance(cell.sender, Stream) and fault is recovery_cannot_reach_the_old_site:
+            cell.sender.client.cluster()  # an open stream looks up no nodes
+        with suppress(Unavailable, OutcomeUnknown):
+            cell.time_message()
+        cell.sender.wait(1)
+
+    assert earliest <= cell.clock.now - began <= latest
+    first = cell.sent
+    cell.send_for(LONGEST_TIMER_SECONDS)
+    assert cell.stored_at(cell.network.stranger) == list(range(first, cell.sent))
+    assert caplog.text.count("leads to another cluster") == 1
+
+
+@pytest.mark.parametrize("order", [(0, 2), (2, 0)])
+def test_a_new_producer_does_not_wait_for_the_rest_of_a_recovered_cluster(start_cell, order):
+    cell = start_cell(order)
+    cell.in_loop(partial(recovery_leaves_a_minority, cell.network))
+
+    assert cell.time_message() < 2
+    assert cell.stored_at(cell.network.stranger) == [0]
+
+
+@pytest.mark.parametrize("start_cell", ["pool"], indirect=True)
+def test_a_write_without_an_id_is_not_repeated_after_the_refusal_of_a_proxy(start_cell):
+    def proxy_loses_its_node(link):
+        cell.network.leader.greeting = http_response(404, b"<html>", CLOSE)
+        for other in cell.network.leader.links:
+            if other is not link:
+                other.close()
+        return replace_response(link, lambda _: cell.network.leader.greeting)
+
+    cell = start_cell()
+    cell.warm_up()
+    cell.network.next_fault = proxy_loses_its_node
+    enqueue = partial(cell.sender.client.enqueue, "jobs", request_id=None)
+
+    with pytest.raises(NotFound):
+        enqueue([NewMessage(body=cell.sent)])
+    enqueue([NewMessage(body=cell.sent + 1)])
+
+    assert cell.stored_at(cell.network.leader.node) == list(range(cell.sent + 2))
 
 
 @on_linux

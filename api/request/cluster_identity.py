@@ -1,0 +1,33 @@
+"""The header `Rq-Cluster`, with which a client stays with its cluster.
+
+Names do not tell clusters apart, since most deployments keep the default. So the identity lists the data folders of
+the members, and two identities mean the same cluster if they share a folder. A recovery or a restore renews them all.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import Final
+
+from raftq.api.http.problems import Problem
+
+#: The identity of a node that is no recorded member yet. It matches no cluster.
+_NO_IDENTITY: Final = "none"
+#: So much of each uuid is sent. A short header keeps the head of a request within the size that nodes cache.
+_UUID_CHARACTERS: Final = 8
+
+
+@lru_cache(16)
+def of_folders(uuids: tuple[str, ...]) -> str:
+    return ".".join(sorted(uuid[:_UUID_CHARACTERS] for uuid in uuids)) or _NO_IDENTITY
+
+
+def check(expected: str | None, own: str) -> None:
+    """Raises Problem 421 if the request expects another cluster."""
+    if expected is None or expected in (own, _NO_IDENTITY):
+        return
+
+    if set(expected.split(".")).isdisjoint(own.split(".")):
+        detail = "This node is not a member of the cluster that Rq-Cluster names. Check the URL, and each api_url."
+        # On a new connection, a load balancer may choose another node.
+        raise Problem("other-cluster", detail, close=True)

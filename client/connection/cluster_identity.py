@@ -1,0 +1,220 @@
+"""The cluster that a client works with, and when it leaves it: after a recovery, a restore or a fresh `raftq up`.
+
+Nodes name their cluster in the header `Rq-Cluster`: a list of members, see `api/request/cluster_identity.py`. The
+client sends the last value back, and a node of another cluster refuses the request.
+
+Such a node is a *stranger*, and its address counts as unreachable. Only a stranger at a seed can succeed
+the client's cluster, because the program has chosen that URL. The client follows it:
+
+- at once if it has recovered the client's cluster with `--stop-old-site`;
+- as soon as no known address responds as the client's cluster;
+- if that cluster has had no leader for LEADERLESS_SECONDS, or for as long as this client has known it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from contextvars import Context, ContextVar
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, NamedTuple
+
+from raftq.client.connection.transport import Response
+from raftq.client.errors import NODE_TYPES, Refused
+from raftq.client.log import Log
+from raftq.client.models import Cluster
+
+if TYPE_CHECKING:
+    from raftq.client.connection.discovery import Discovery
+
+CLUSTER_HEADER = "Rq-Cluster"
+#: What a node sends before it is a recorded member of any cluster.
+NO_IDENTITY = "none"
+#: Much longer than an election, during which a rehearsed recovery must not take the clients of production.
+LEADERLESS_SECONDS = 30.0
+_PAUSE_SECONDS = 1.0
+#: A load balancer may have nodes of both clusters, so a stranger's address gets this many probes at once.
+_PROBES_PER_ADDRESS = 8
+
+_log = Log("raftq.client")
+
+
+@dataclass(eq=False)
+class ClusterIdentity:
+    """Stays the same object while members are replaced. A client that changes its cluster gets another one."""
+
+    #: The value of the header. Empty until a node has sent one, which nodes up to 0.13.0 never do.
+    members: str = ""
+    #: The number of clusters that the client has left before this one.
+    generation: int = 0
+    #: The `cluster_id`, once a probe has shown it.
+    name: str | None = None
+    has_had_leader: bool = False
+
+    def recognize(self, members: str | None) -> bool:
+        """Return whether a response with this header may be from this cluster. If so, take over its members."""
+        if members is None or members == self.members:
+            return True
+        if members == NO_IDENTITY:
+            return not self.members
+
+        is_same = not self.members or not set(members.split(".")).isdisjoint(self.members.split("."))
+        if is_same:
+            self.members = members
+        return is_same
+
+
+class ClusterLeft(Refused):
+    """The request is valid only in a cluster that the client has left. It never reaches the program."""
+
+    @classmethod
+    def create(cls) -> ClusterLeft:
+        return cls(421, {"type": f"{NODE_TYPES}other-cluster", "detail": "the client has changed to another cluster"})
+
+
+required_cluster: ContextVar[ClusterIdentity | None] = ContextVar("required_cluster", default=None)
+
+
+@contextmanager
+def only_in(cluster: ClusterIdentity | None) -> Iterator[None]:
+    """Send the block's requests to no other cluster. They raise ClusterLeft instead, or OutcomeUnknown if in doubt."""
+    token = required_cluster.set(cluster)
+    try:
+        yield
+    finally:
+        required_cluster.reset(token)
+
+
+class _Stranger(NamedTuple):
+    url: str
+    members: str
+    #: None if the node has refused a request. It may have other tokens, or a proxy may block `/v1/cluster`.
+    view: Cluster | None
+
+
+class Succession:
+    """probe: requests `/v1/cluster`, and reports the response to `recognize` and `record_view`.
+    on_follow: called right after the client has changed to another cluster.
+    """
+
+    def __init__(
+        self, discovery: Discovery, probe: Callable[[str], Awaitable[object]], on_follow: Callable[[], None]
+    ) -> None:
+        self._discovery = discovery
+        self._probe = probe
+        self._on_follow = on_follow
+        self._candidate: _Stranger | None = None
+        self._task: asyncio.Task[None] | None = None
+        #: Whether a node of the client's cluster has responded in this round of probes.
+        self._has_responded = False
+        #: The event loop time of the first round without a leader. None once the cluster has had one again.
+        self._leaderless_since: float | None = None
+
+    def reset(self) -> None:
+        """Forget the task of a previous event loop."""
+        self._task = None
+
+    async def close(self) -> None:
+        if self._task is not None and self._task.cancel():
+            await asyncio.wait([self._task])
+
+    async def wait(self, seconds: float) -> None:
+        """Wait for a pending decision."""
+        if self._task is not None:
+            await asyncio.wait([self._task], timeout=seconds)
+
+    def recognize(self, url: str, response: Response, view: Cluster | None = None) -> bool:
+        """Return False if the response is a stranger's. `view` is its body, if it describes a cluster."""
+        members = response.headers.get(CLUSTER_HEADER)
+        if self._discovery.cluster.recognize(members):
+            return True
+
+        assert members is not None
+        self._discovery.record_failure(url, connected=False)
+        if url not in self._discovery.seeds:
+            return False
+
+        stranger = _Stranger(url, members, view)
+        may_serve = response.status < 500 if view is None else _has_leader(view)
+        if may_serve and members != NO_IDENTITY:
+            self._consider(stranger)
+        elif self._candidate is not None and self._candidate.url == url:
+            self._candidate = None
+        return self._discovery.cluster.members == members
+
+    def record_view(self, view: Cluster) -> None:
+        """Record a response of the client's cluster to a probe."""
+        self._discovery.cluster.name = view.cluster_id
+        self._has_responded |= not _is_stopped(view)
+        if _has_leader(view):
+            self.record_leader()
+
+    def record_leader(self) -> None:
+        """Record that the client's cluster works."""
+        self._discovery.cluster.has_had_leader = True
+        self._leaderless_since = None
+        self._candidate = None
+
+    def _consider(self, stranger: _Stranger) -> None:
+        name = self._discovery.cluster.name
+        recoveries = () if stranger.view is None else stranger.view.recoveries
+        if any(each.stops_old_site and each.old_cluster_id == name for each in recoveries):
+            self._follow(stranger, "a recovery has replaced the previous cluster")
+            return
+
+        self._candidate = stranger
+        if self._task is None or self._task.done():
+            self._task = asyncio.create_task(self._decide(), context=Context())
+
+    async def _decide(self) -> None:
+        """Probe in rounds, until the client's cluster shows a leader, or the client has left it."""
+        now = asyncio.get_running_loop().time
+        while self._candidate is not None:
+            self._has_responded = False
+            await self._probe_while_undecided(self._discovery.nodes())
+            if self._candidate is not None:
+                await self._probe_while_undecided([self._candidate.url] * _PROBES_PER_ADDRESS)
+            if self._candidate is None:
+                return
+
+            if self._leaderless_since is None:
+                self._leaderless_since = now()
+            is_overdue = now() - self._leaderless_since >= LEADERLESS_SECONDS
+            if not self._has_responded:
+                self._follow(self._candidate, "no node of the previous cluster responds")
+            elif is_overdue or not self._discovery.cluster.has_had_leader:
+                self._follow(self._candidate, "the previous cluster has no leader")
+            else:
+                await asyncio.sleep(_PAUSE_SECONDS)
+
+    async def _probe_while_undecided(self, urls: list[str]) -> None:
+        pending = {asyncio.ensure_future(self._probe(url)) for url in urls}
+        try:
+            while pending and self._candidate is not None:
+                _, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            for probe in pending:
+                probe.cancel()
+
+    def _follow(self, stranger: _Stranger, reason: str) -> None:
+        cluster = ClusterIdentity(stranger.members, self._discovery.cluster.generation + 1)
+        self._discovery.change_cluster(cluster, stranger.url, stranger.view)
+        self._candidate = None
+        self._leaderless_since = None
+        if stranger.view is not None:
+            self.record_view(stranger.view)
+
+        _log.warning("%s leads to another cluster, which this client uses from now on: %s", stranger.url, reason)
+        self._on_follow()
+
+
+def _is_stopped(view: Cluster) -> bool:
+    """A node that a recovery has stopped lists no URLs."""
+    return not any(node.api_url for node in view.nodes)
+
+
+def _has_leader(view: Cluster) -> bool:
+    """A node that is not ready may name a leader that is long gone, unless the reason is a halt."""
+    is_current = view.ready or view.halt is not None
+    return view.leader is not None and is_current and not _is_stopped(view)
