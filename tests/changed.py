@@ -2,16 +2,21 @@
 
 Changed tests, and a changed module's own test file, run even if they are slow. A changed module also runs the quick
 tests of its folder, and those elsewhere that import it directly. A file that has neither runs all quick tests.
+
+Repairs span several folders, so a change to any of their files also runs all their tests.
 """
 
 from __future__ import annotations
 
 import subprocess
 import sys
+from fnmatch import fnmatch
 from functools import cache
 from pathlib import Path
 
 import grimp
+
+from tests.mutation.areas import AREAS
 
 
 def git(*arguments: str) -> list[str]:
@@ -38,6 +43,14 @@ def import_graph() -> grimp.ImportGraph:
     return grimp.build_graph("raftq", "tests", cache_dir=None)
 
 
+def repair_tests(file: Path) -> set[str]:
+    """Return the tests of repairs if this file belongs to their code."""
+    repairs = AREAS["repairs"]
+    name = file.as_posix().removeprefix("src/raftq/")
+    is_repair = any(fnmatch(name, pattern) for pattern in repairs.sources)
+    return {f"tests/{test}" for test in repairs.tests} if is_repair else set()
+
+
 def related(files: set[str]) -> set[str]:
     """Return the folders and files with the tests of these files."""
     graph = import_graph()
@@ -53,6 +66,7 @@ def related(files: set[str]) -> set[str]:
             importers = [name.replace(".", "/") + ".py" for name in graph.find_modules_that_directly_import(module)]
             tests |= set(filter(is_test, importers))
         found |= tests or {"tests"}
+        found |= repair_tests(file)
     return {name for name in found if name == "tests" or not found & set(map(str, Path(name).parents))}
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
 from tests.changed import own_tests, related
@@ -28,6 +30,16 @@ def test_a_changed_module_runs_tests_elsewhere_that_import_it() -> None:
     found = related({"queues/commands.py"})
     assert {"tests/queues", "tests/api/routes/messages/test_leases.py"} < found
     assert "tests/queues/test_leases.py" not in found
+
+
+@pytest.mark.parametrize(
+    "file", ["api/repairs/decisions.py", "cli/backups/restore_target.py", "queues/features/copy_records.py"]
+)
+def test_a_change_to_repairs_runs_their_tests_in_every_folder(file: str) -> None:
+    found = related({file})
+    for test in "api/repairs/test_decisions.py", "cli/test_second_runs.py", "queues/features/test_copies.py":
+        path = Path("tests", test)
+        assert found & {each.as_posix() for each in (path, *path.parents)}, test
 
 
 def test_a_changed_module_runs_its_own_tests_even_if_they_are_slow() -> None:
