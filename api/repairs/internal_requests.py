@@ -9,13 +9,14 @@ import asyncio
 import copy
 from collections.abc import Mapping, Sequence
 from functools import partial
+from http import HTTPStatus
 from typing import Any
 
 import msgspec
 
 from raftq.api.archive import routes as archive
 from raftq.api.http import identifiers
-from raftq.api.http.responses import MSGPACK
+from raftq.api.http.responses import MSGPACK, Response
 from raftq.api.request import auth
 from raftq.api.request.context import RequestContext
 from raftq.api.request.reads import up_to_date_view
@@ -33,8 +34,13 @@ class InternalRequests:
 
     def __init__(self, ctx: RequestContext) -> None:
         self._ctx = ctx
+        #: Whether `define_queue` has created its queue, instead of changing a queue that somebody else has created.
+        self.has_created_queue = False
 
     async def _call(self, handler: Handler, scope: Scope | None, parameters: list[str], body: Any = None) -> Any:
+        return msgspec.msgpack.decode((await self._send(handler, scope, parameters, body)).body)
+
+    async def _send(self, handler: Handler, scope: Scope | None, parameters: list[str], body: Any) -> Response:
         """`scope` is what the handler's line in the route table requires on the first path parameter."""
         await up_to_date_view(self._ctx)
         auth.require(self._ctx, scope, parameters[0])
@@ -44,7 +50,7 @@ class InternalRequests:
         inner.content_type = MSGPACK
         inner.response_type = MSGPACK
         inner.body = b"" if body is None else msgspec.msgpack.encode(body)
-        return msgspec.msgpack.decode((await handler(inner)).body)
+        return await handler(inner)
 
     async def enqueue(self, queue: str, messages: list[dict[str, Any]], request_id: str) -> list[CopyResult]:
         """Enqueue messages from the archive of the request's queue. Implements `page_sender.Enqueue`."""
@@ -65,7 +71,8 @@ class InternalRequests:
         return dict(response)
 
     async def define_queue(self, queue: str, settings: Mapping[str, Any], /) -> None:
-        await self._call(queues.define, "admin", [queue], settings)
+        response = await self._send(queues.define, "admin", [queue], settings)
+        self.has_created_queue = response.status == HTTPStatus.CREATED
 
     async def change_queue(self, queue: str, settings: Mapping[str, Any], /) -> None:
         await self._call(queues.change, "admin", [queue], settings)

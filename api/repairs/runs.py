@@ -13,7 +13,7 @@ import asyncio
 import hashlib
 import math
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from datetime import UTC, datetime
 from typing import Any, Final, Generic, TypeVar
 
@@ -31,13 +31,25 @@ from raftq.api.request import auth
 from raftq.api.request.context import RequestContext
 from raftq.api.request.proposals import check_version, propose
 from raftq.api.request.reads import require_queue
+from raftq.api.routes.messages.copies import CopyResult
 from raftq.queues import commands, replies
 from raftq.queues.views.view import View
 
 #: The start of the request ids of undos and replays.
 ARCHIVE_RUN: Final = "archive"
 #: The kinds of `queue_copy.LEFT_OUT` that count whole messages.
-_SKIPPED: Final = ("refused", "cancelled", "replaced", "expired", "part", "body", "repeated", "duplicate", "copy")
+_SKIPPED: Final = (
+    "refused",
+    "cancelled",
+    "replaced",
+    "expired",
+    "part",
+    "body",
+    "repeated",
+    "gone",
+    "duplicate",
+    "copy",
+)
 #: The state machine applies a page at once, and also records each copy. More would block the event loop for too long.
 _STEP_COPIES_MAX: Final = 400
 #: A saved state has at most this many details of each kind, of at most this length.
@@ -118,10 +130,12 @@ class RunStore(Generic[R]):
         self.latest = msgspec.msgpack.decode(reply.value, type=self._kind)
         return not reply.repeated
 
-    async def enqueue(self, run: R, page: Sequence[Outgoing | None]) -> None:
+    async def enqueue(
+        self, run: R, page: Sequence[Outgoing | None], on_result: Callable[[Outgoing, CopyResult], None] | None = None
+    ) -> None:
         """Enqueue the page of the latest state, and add the results to the report."""
         await asyncio.sleep(0)  # building the page has taken a while
-        sender = PageSender(InternalRequests(self._ctx).enqueue, Problem, run.report)
+        sender = PageSender(InternalRequests(self._ctx).enqueue, Problem, run.report, on_result)
         await sender.send(page, f"{ARCHIVE_RUN}-{self.name}-{run.start_index}-{self._number}")
 
 

@@ -20,7 +20,16 @@ from raftq.api.archive.routes import archived_name, describe_purge
 from raftq.api.http import identifiers, problems
 from raftq.api.http.problems import Problem
 from raftq.api.http.responses import Response
-from raftq.api.repairs import copy_identities, purge_cache, queue_copy, restore_runs, run_schemas, runs, signal_copy
+from raftq.api.repairs import (
+    copy_identities,
+    purge_cache,
+    queue_copy,
+    restore_runs,
+    run_schemas,
+    runs,
+    signal_copy,
+    undo_counts,
+)
 from raftq.api.repairs.internal_requests import InternalRequests
 from raftq.api.repairs.page_sender import Outgoing
 from raftq.api.repairs.purge_cache import PurgedQueue, SignalProgress, position_of
@@ -32,7 +41,8 @@ from raftq.api.repairs.undo_runs import UndoRun, store_of_purge
 from raftq.api.request import auth
 from raftq.api.request.audit import RequestActivity
 from raftq.api.request.context import RequestContext
-from raftq.api.request.reads import PAGE_MAX, linearizable_view
+from raftq.api.request.reads import PAGE_MAX, linearizable_view, up_to_date_view
+from raftq.api.routes.messages.copies import CopyResult
 from raftq.queues import records, versions
 from raftq.queues.archive import withheld
 from raftq.queues.archive.queries import Span
@@ -159,13 +169,19 @@ class _Step:
         self._cache = purge_cache.cache_of(ctx.shared)
         self._store = _store_of(ctx, purge)
         self._to = request.to or self._name
+        self._to_key = identifiers.queue_key(self._to)
+        self._requests = InternalRequests(ctx)
         #: A queue that was only purged has kept its definition, which may have changed since.
         self._restores_definition = self._event.kind == "queue-deleted" or request.to is not None
         #: Warnings about target queues that were purged or deleted after an earlier run.
         self._target_warnings: list[str] = []
 
     def _target(self) -> QueueInfo | None:
-        return self._ctx.node.replica.stale().queue(identifiers.queue_key(self._to))
+        return self._ctx.node.replica.stale().queue(self._to_key)
+
+    def _keeps_dedup_ids(self, run: UndoRun) -> bool:
+        """Return False if the target's producers may use the same dedup ids and replace keys for other jobs."""
+        return run.to is None or Target(self._ctx, self._to_key).is_created_by(run.created_index)
 
     async def take(self) -> UndoProgress:
         request = self._request
@@ -246,7 +262,6 @@ class _Step:
             cursor=_START,
             takes="all" if self._request.with_parts else "plain",
             to=self._request.to,
-            is_target_new=self._target() is None,
             defines_queue=self._target() is None or self._restores_definition,
         )
 
@@ -281,9 +296,9 @@ class _Step:
         count = 0 if info is None else info.ready + info.delayed + info.leased
         if count and self._purge.messages and not run.report.messages:
             yield f"The restored messages go behind the {count:,} that {self._to} has now, also within a group."
-        if run.has_other_producers:
+        if info is not None and not self._keeps_dedup_ids(run):
             yield queue_copy.replace_key_warning(self._to)
-        yield from restore_runs.warnings_for_undo(self._ctx, identifiers.queue_key(self._to))
+        yield from restore_runs.warnings_for_undo(self._ctx, self._to_key)
         if self._follows_older_release:
             yield (
                 "The copies of an earlier repair can look newer than they are, so a message with a replace key returns "
@@ -343,7 +358,7 @@ class _Step:
             )
 
     async def _advance(self, run: UndoRun, queue: PurgedQueue, copies: list[MessageCopy]) -> None:
-        definition = DefinitionCopier(InternalRequests(self._ctx), Problem, queue.source, self._to, run.report)
+        definition = DefinitionCopier(self._requests, Problem, queue.source, self._to, run.report)
         if self._store.latest is None or run.start_index != self._store.latest.start_index:
             if await self._store.save(run):
                 self._ctx.activity = RequestActivity("undo started", {"purge": self._event.purge_id})
@@ -365,7 +380,7 @@ class _Step:
         view = self._ctx.node.replica.stale()
         key = run.start_index, target.number
         progress = deepcopy(queue.signal_progress.get(key) or SignalProgress(run.report))
-        send = partial(InternalRequests(self._ctx).copy_signals, self._to, partial=self._request.partial)
+        send = partial(self._requests.copy_signals, self._to, partial=self._request.partial)
         if progress.archived < len(queue.source.signals):
             archived = await signal_copy.send_page(send, queue.source.signals, progress.archived, progress.report)
             queue.signal_progress[key] = progress._replace(archived=archived)
@@ -408,20 +423,36 @@ class _Step:
             page = next(queue_copy.paginate(page))
             run.page_ms = self._ctx.node.replica.wall_ms()
         await asyncio.sleep(0)
-        outgoing = [self._outgoing(run, queue, copy) for copy in page]
+        keeps_ids = self._keeps_dedup_ids(run)
+        outgoing = [self._outgoing(run, queue, copy, keeps_id=keeps_ids) for copy in page]
         if run.page_end is None:
             page = page[: runs.count_fitting(self._ctx, outgoing)]
             run.page_end = position_of(page[-1])
+            run.page_rivals = self._find_rivals(run, queue, outgoing[: len(page)])
             if not await self._store.save(run):
                 return
-        await self._store.enqueue(run, outgoing[: len(page)])
+
+        await self._enqueue(run, outgoing[: len(page)])
         for copy in page:
             if reason := self._skip_reason(run, copy):
                 run.report.leave_out(reason)
         run.cursor = run.page_end
         run.page_end = None
+        run.page_rivals = {}
         run.passed += len(page)
         await self._store.save(run)
+
+    def _find_rivals(self, run: UndoRun, queue: PurgedQueue, page: list[Outgoing | None]) -> dict[str, list[int]]:
+        view = self._ctx.node.replica.stale()
+        merges_partitions = queue.source.info.partitions not in (None, view.partitions(self._to_key))
+        return undo_counts.find_rivals(view, self._to_key, run, page) if merges_partitions else {}
+
+    async def _enqueue(self, run: UndoRun, page: list[Outgoing | None]) -> None:
+        results: list[tuple[Outgoing, CopyResult]] = []
+        await self._store.enqueue(run, page, lambda item, result: results.append((item, result)))
+
+        undo_counts.count_replaced(run, results)
+        undo_counts.count_gone(await up_to_date_view(self._ctx), self._to_key, run, results)
 
     async def _prepare(self, run: UndoRun, definition: DefinitionCopier) -> None:
         """Define the queue, or complete the definition of a queue that a running program has created again."""
@@ -429,11 +460,9 @@ class _Step:
         replica = self._ctx.node.replica
         # An earlier attempt of this step may have created the queue.
         run.defines_queue = run.defines_queue or info is None or self._restores_definition
-        # A producer may have created it too, since the first step, but that queue has had a message.
-        run.is_target_new = info is None or (run.is_target_new and not info.enqueued)
         if info is None:
-            run.has_signals = False
-            await definition.create(replica.wall_ms())
+            if not await self._create_target(run, definition):
+                return
         elif run.defines_queue:
             await definition.restore_defaults(info, replica.stale().archive_mode(info.key).mode, replica.wall_ms())
         if run.defines_queue:
@@ -441,6 +470,21 @@ class _Step:
             await definition.copy_metadata()
         run.is_prepared = True
         await self._store.save(run)
+
+    async def _create_target(self, run: UndoRun, definition: DefinitionCopier) -> bool:
+        """Create the queue, and save at once that it is this undo's. Return False if another step has saved first.
+
+        A later step cannot tell who has created the queue. So after an interruption here, the undo does not own it.
+        """
+        await definition.create(self._ctx.node.replica.wall_ms())
+
+        await up_to_date_view(self._ctx)
+        target = Target(self._ctx, self._to_key)
+        run.created_index = target.created_index if self._requests.has_created_queue else None
+        run.has_signals = False
+        if not run.may_have_enqueued:  # otherwise the old mark must show the next step that those copies are gone
+            run.target = target.mark
+        return await self._store.save(run)
 
     def _skip_reason(self, run: UndoRun, copy: MessageCopy) -> str | None:
         """Return the kind of `LEFT_OUT` for a message that must not return, or "" if an earlier pass has handled it."""
@@ -461,7 +505,7 @@ class _Step:
         """
         index = self._event.index
         # The purge has removed earlier copies only from its own queue.
-        first_indexes = {identifiers.queue_key(self._to): 0} | {self._ctx.queue: index}
+        first_indexes = {self._to_key: 0} | {self._ctx.queue: index}
         if any(restore_runs.has_run_without_identities(self._ctx, key, first) for key, first in first_indexes.items()):
             return True
         undos = [_store_of(self._ctx, other).latest for other in self._purges if other.events[0].index < index]
@@ -471,7 +515,7 @@ class _Step:
             if run is not None and run.salt is None
         )
 
-    def _outgoing(self, run: UndoRun, queue: PurgedQueue, copy: MessageCopy) -> Outgoing | None:
+    def _outgoing(self, run: UndoRun, queue: PurgedQueue, copy: MessageCopy, *, keeps_id: bool) -> Outgoing | None:
         if self._skip_reason(run, copy) is not None:
             return None
         if _is_part(copy):  # its chain is dropped on request, and does not count as a loss
@@ -488,9 +532,9 @@ class _Step:
         identity = copy_identities.of_copy(copy, run.cluster_id, queue.source.info.key, self._salt(run.number))
         fields = queue_copy.identified_fields(copy, now_ms, identity, first, is_again=is_again)
         fields["dedup_expires_at_ms"] = copy.dedup_expires_ms
-        if run.has_other_producers:
+        if not keeps_id:
             queue_copy.drop_dedup_id(fields)
-        partitions = view.partitions(identifiers.queue_key(self._to))
+        partitions = view.partitions(self._to_key)
         has_same_partitions = partitions == queue.source.info.partitions
         # A live successor may finish before the copy arrives. With other partitions, the two may never meet.
         counts_live = has_same_partitions or run.to is not None

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Literal
 
+import msgspec
+
 from raftq.api.archive.reader import Purge
 from raftq.api.repairs.runs import Run, RunStore
 from raftq.api.request.context import RequestContext
@@ -17,8 +19,8 @@ class UndoRun(Run, kw_only=True):
     is_prepared: bool = False
     #: The name of the queue that gets the messages, if it is another one.
     to: str | None = None
-    #: Whether this undo creates the queue that gets the messages.
-    is_target_new: bool = False
+    #: The `created_index` of the queue that this undo has created. None in doubt, as after a step of 0.13.0 or older.
+    created_index: int | None = None
     #: The cluster's id at the start, so that a recovery changes no identity, and the wall time of the start.
     cluster_id: str = ""
     started_ms: int = 0
@@ -30,11 +32,8 @@ class UndoRun(Run, kw_only=True):
     page_ms: int = 0
     #: Whether the step that copies the stored signals is behind it.
     has_signals: bool = False
-
-    @property
-    def has_other_producers(self) -> bool:
-        """Whether the target's producers may use the same dedup ids and replace keys for other jobs."""
-        return self.to is not None and not self.is_target_new
+    #: Old id of a message of the saved page -> the numbers of the queues in which this undo's copy has its replace key.
+    page_rivals: dict[str, list[int]] = msgspec.field(default_factory=dict)
 
 
 def store_of_purge(ctx: RequestContext, key: str, purge: Purge) -> RunStore[UndoRun]:

@@ -241,6 +241,7 @@ def _advice_for_undo(queue: str, plan: UndoProgress) -> dict[str, str]:
     advice = dict.fromkeys(
         ("refused", "duplicate", "replaced", "expired", "cancelled"), look_up if plan.to else run_one
     )
+    advice["gone"] = f"If these jobs have finished or were replaced, do nothing. {advice['replaced']}"
     advice["part"] = f"To get them as plain messages: {suggest('queues undelete', queue, **same_undo, with_parts=True)}"
     advice["gap"] = f"If nodes are down, start them, and run: {suggest('queues undelete', queue, **same_undo)}"
     advice["body"] = _backup_advice(queue)

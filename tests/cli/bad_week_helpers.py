@@ -350,6 +350,8 @@ class BadWeek:
         if "queues" not in ended.json:  # --stranded prints no total of earlier runs
             totals = "messages", "enqueued", "restored_before", "still_present"
             reported = sum(ended.json.get(name, 0) for name in totals)
+            if "enqueued" in ended.json:  # a restore counts them in restored_before
+                reported += counts["gone"]
             assert reported + counts["repeated"] + counts["replaced"] + counts["duplicate"] == source.total(), ended
         self.copied |= set(present - live) | (self.held - set(live))
         keyless = {_body(copy) for copy in self.site.copy("jobs").messages if copy.replace_key is None}
