@@ -359,6 +359,11 @@ class Replica(Protocol[View]):
     #: Whether this node is a standby. It can forward commands and reads, but applies entries later than the voters.
     is_standby: bool
 
+    @property
+    def recent_folders(self) -> tuple[str, ...]:
+        """The uuids of the current and the last few former members. Empty until this node is a recorded member."""
+        ...
+
     def propose(
         self, command: Any, client: str = "", token: Token | None = None, linger_seconds: float = 0.0
     ) -> asyncio.Future[Committed]:

@@ -358,6 +358,13 @@ def _move_away_and_back(scenario: Scenario, message: Message) -> None:
         assert scenario.receiver.job(scenario.queue, message.id).due_ms == due_ms
 
 
+def come_from_another_cluster(scenario: Scenario, queue: str) -> None:
+    """The programs' clients remember a cluster that is gone, so the node refuses them until they follow their URL."""
+    blocking = scenario.producer, scenario.receiver, scenario.admin
+    for client in (*scenario.clients, *(each._wrapped for each in blocking)):
+        client._caller.discovery.cluster.members = "00000000"
+
+
 #: The steps come before the event and after it.
 FAILURE = {
     "none": Steps(),
@@ -398,6 +405,7 @@ MEANWHILE = {
     "raised limit": Steps(second=raise_limit),
     "waiting poll": Steps(waiting_poll.start, waiting_poll.finish),
     "waiting consumer": Steps(waiting_poll.start_consumer, waiting_poll.finish_consumer),
+    "new cluster": Steps(come_from_another_cluster, come_from_another_cluster),
     "check": Steps(check, check),
     "export + apply": Steps(second=export_and_apply),
 }

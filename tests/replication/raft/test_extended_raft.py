@@ -131,3 +131,19 @@ def test_a_standby_that_is_cut_off_forgets_the_leader_and_never_campaigns(networ
 def test_the_core_of_raft_knows_neither_standbys_nor_voids(name):
     source = Path(raft_package.__file__).with_name(f"{name}.py").read_text()
     assert re.findall(r".*(?:standby|\bvoid|_void).*", source, re.IGNORECASE) == []
+
+
+def test_recent_folders_keep_former_members_but_not_those_of_a_cluster_before_a_recovery(network):
+    raft = network[network.leader].raft
+    raft.folder = membership.Folder("own")
+
+    def configure(*uuids):
+        members = {name: membership.Member("x:1", uuid=uuid) for name, uuid in zip(network.names, uuids, strict=False)}
+        network.change(raft.id, membership.Configuration(raft.configuration.members | members))
+        network.settle(0.3)
+
+    configure("old", "old2", "old3")
+    assert raft.recent_folders == ()
+    configure("own", "b", "c")
+    configure("own", "b", "d")
+    assert set(raft.recent_folders) == {"own", "b", "c", "d"}

@@ -57,6 +57,10 @@ class Fault:
         """A proxy refuses many requests of the workers that have reached a node."""
         await self._last(self._world, "refusing_until", min(self._seconds, 15))
 
+    async def new_cluster(self):
+        """Another cluster takes the address. It has the same data, so it would accept each old receipt."""
+        self._world.cluster_of(self._queue).node.replica.recent_folders = (self._rng.randbytes(16).hex(),)
+
     async def partition(self):
         await self._last(self._process, "partitioned_until", self._seconds)
 

@@ -113,12 +113,14 @@ KINDS = {
 #: Each fault strikes twice. See `faults.py`.
 FAULTS = (
     "lossy", "unanswered", "silent-node", "outage", "partition", "kill", "stop", "stop-twice", "pause", "cancel",
-    "cancel-batch", "delete", "dependency", "suspension", "child-dies", "failed-start", "proxy",
+    "cancel-batch", "delete", "dependency", "suspension", "child-dies", "failed-start", "proxy", "new-cluster",
 )  # fmt: skip
 #: The faults that may make any lease expire.
-LOSES_LEASES = frozenset({"kill", "partition", "unanswered", "silent-node", "suspension", "proxy"})
+LOSES_LEASES = frozenset({"kill", "partition", "unanswered", "silent-node", "suspension", "proxy", "new-cluster"})
 #: The faults that keep a worker from learning news in time.
-DELAYS_RESPONSES = frozenset({"lossy", "unanswered", "silent-node", "outage", "partition", "suspension", "proxy"})
+DELAYS_RESPONSES = frozenset(
+    {"lossy", "unanswered", "silent-node", "outage", "partition", "suspension", "proxy", "new-cluster"}
+)
 
 FEATURES = {*SHAPES, *KINDS, *FAULTS} | {name for name, _ in (HANDLER_OPTIONS | QUEUE_SETTINGS).values() if name}
 #: The shares of the features in the seeds that search among handlers with shared slots.
@@ -142,6 +144,7 @@ def features_of(seed):
         "chunks": 0.5,
         "long": share / 3,
         "bursts": 0.0,  # only on request, since it needs two workers that take single jobs
+        "new-cluster": 0.0,  # only on request, since the checks of lone attempts know nothing of lost leases
         "two-clusters": share / 2,
     }
     shares |= dict.fromkeys(("slow-start", "recycle", "child-dies", "failed-start"), 0.5)  # they need `processes`

@@ -29,6 +29,8 @@ class Safety:
         self._world, self._check, self._features = world, world.check, world.features
         #: Receipt -> its message.
         self._leased = {}
+        #: Receipt -> the identity of the cluster that has issued it.
+        self._issuers = {}
         #: Receipt -> what the handler has found for this message itself: started, succeeded, failed or unknown.
         self.verdicts = {}
         #: Receipt -> the delivery of a thread that has outlived its job.
@@ -179,7 +181,10 @@ class Safety:
             world.trace(process.name, exchange.method, exchange.url, response.status)
             return
         items = decode(response.body)["messages" if verb == "lease" else "results"]
+        cluster = response.headers.get("Rq-Cluster")
         for item in items:
+            issuer = self._issuers.setdefault(item["receipt"], cluster)
+            self._check(issuer == cluster, "receipt-of-another-cluster", (verb, item))
             if verb == "lease":
                 self._on_lease(item)
             elif verb != "extend" or item["status"] != "done":
@@ -210,6 +215,8 @@ class Safety:
         self._check(not decode(exchange.body)["wait_seconds"], "ack-behind-long-poll", receipts)
         body = (decode if response.status == 200 else json.decode)(response.body or b"{}")  # empty: a disconnect
         for item in body.get("acked", ()):
+            is_issuer = self._issuers[item["receipt"]] == response.headers.get("Rq-Cluster")
+            self._check(is_issuer, "receipt-of-another-cluster", item)
             self._world.trace(process.name, "ack with lease", self._leased[item["receipt"]].number, item["status"])
             self._on_lease_end(process, item["receipt"])
             if item["status"] == "done":

@@ -89,6 +89,7 @@ class World:
 
     async def _serve(self, cluster, _process):
         cluster.node = MemoryNode()
+        cluster.node.sends_identity = "new-cluster" in self.features
         cluster.node.api.shared.archive = SimpleNamespace(enabled=False, keeps_logs=True)  # accepts and drops logs
         if all(each.node for each in self.clusters):
             self._spawn("director", self._direct)

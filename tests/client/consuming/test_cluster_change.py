@@ -1,0 +1,141 @@
+"""A lease belongs to the cluster that gave it, and a consumer leases no more than its link has carried."""
+
+import asyncio
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from raftq import AsyncClient, LeaseLost, NewMessage, OutcomeUnknown
+from raftq.client.connection.cluster_identity import ClusterIdentity
+from raftq.client.connection.traffic import LEASE_BYTES_HEADER, LeaseBudget
+from raftq.client.connection.transport import Lost
+from tests.client.fake_nodes import IMPATIENT
+from tests.client.memory_node import URL, MemoryNode
+
+
+class Address:
+    """The transport to one address, at which a test puts one cluster after another."""
+
+    def __init__(self):
+        self.clusters = 0
+        self.after_response = lambda _exchange: None
+
+    async def start_cluster(self):
+        self.clusters += 1
+        node = MemoryNode()
+        node.sends_identity = True
+        node.replica.recent_folders = (str(self.clusters) * 32,)
+        self.admin = AsyncClient(URL, transport=node)
+        await self.admin.enqueue("jobs", [NewMessage(body=self.clusters)])
+        return node
+
+    async def send(self, exchange):
+        response = await self.node.send(exchange)
+        self.after_response(exchange)
+        return response
+
+    async def close(self): ...
+
+
+@pytest.fixture
+async def held():
+    """A delivery of the first cluster, and a second cluster that has issued the same receipt."""
+    address = Address()
+    address.node = await address.start_cluster()
+    client = AsyncClient(URL, transport=address, patience=IMPATIENT)
+    async with client, client.queue("jobs").consume(prefetch=0, lease_seconds=600) as consumer:
+        delivery = await anext(consumer)
+        successor = await address.start_cluster()
+        [twin] = await address.admin.lease("jobs", lease_seconds=600)
+        assert twin.receipt == delivery.own_receipt
+
+        yield address, successor, client, delivery
+
+        assert [result.status for result in await address.admin.ack("jobs", [twin.receipt])] == ["done"]
+
+
+@pytest.mark.parametrize("has_followed", [False, True])
+@pytest.mark.parametrize("verb", ["ack", "nack", "release", "reject", "transact"])
+async def test_a_lease_of_a_former_cluster_settles_nothing(held, verb, has_followed):
+    address, address.node, client, delivery = held
+    if has_followed:
+        await client.stats("jobs")
+        assert delivery.lost
+
+    with pytest.raises(LeaseLost):
+        await (delivery.transact([]) if verb == "transact" else getattr(delivery, verb)())
+
+
+async def test_an_ack_that_the_former_cluster_may_have_applied_stays_unknown(held):
+    def vanish(exchange):
+        if exchange.url.endswith("/ack") and address.node is not successor:
+            address.node = successor
+            raise Lost("reset")
+
+    address, successor, _, delivery = held
+    address.after_response = vanish
+
+    with pytest.raises(OutcomeUnknown):
+        await delivery.ack()
+
+
+async def test_the_lease_guard_names_the_cluster_and_forgets_the_leases_of_a_former_one(held):
+    address, successor, client, delivery = held
+    assert client._caller.access(None).headers["Rq-Cluster"] == "11111111"
+
+    address.node = successor
+    await client.stats("jobs")
+
+    assert client._caller.access(None).headers["Rq-Cluster"] == "22222222"
+    assert not client.leases.is_pending(delivery)
+
+
+async def test_equal_receipts_of_two_clusters_give_celery_two_delivery_tags():
+    address = Address()
+    deliveries = []
+    client = AsyncClient(URL, transport=address, patience=IMPATIENT)
+    async with client, client.queue("jobs").consume(prefetch=0) as consumer:
+        for _ in range(2):
+            address.node = await address.start_cluster()
+            deliveries.append(await anext(consumer))
+        old, new = deliveries
+
+        assert old.receipt == new.receipt
+        assert old._lease_key != new._lease_key
+
+
+@given(st.lists(st.integers(0, 2), max_size=20))
+def test_a_cluster_is_recognized_while_its_members_are_replaced_one_by_one(positions):
+    members = ["a", "b", "c"]
+    cluster = ClusterIdentity(".".join(members))
+    for number, position in enumerate(positions):
+        members[position] = f"new{number}"
+        assert cluster.recognize(".".join(members))
+        assert not any(map(cluster.recognize, ["x.y.z", "none"]))
+
+
+async def test_a_new_consumer_starts_with_one_large_message():
+    address = Address()
+    address.node = await address.start_cluster()
+    await address.admin.enqueue("scans", [NewMessage(body=bytes(100_000))] * 4)
+
+    async with AsyncClient(URL, transport=address) as client, client.queue("scans").consume() as consumer:
+        deliveries = await asyncio.gather(*(anext(consumer) for _ in range(4)))
+        for delivery in deliveries:
+            await delivery.ack()
+
+    first, second, *_ = sorted(delivery.fence for delivery in deliveries)
+    assert first != second
+
+
+@given(st.integers(1, 2**23), st.floats(0.001, 100), st.floats(1, 600))
+def test_a_budget_grows_to_what_arrives_in_less_than_half_of_a_lease(size_bytes, seconds, lease_seconds):
+    budget = LeaseBudget(lease_seconds)
+    first = int(budget.headers()[LEASE_BYTES_HEADER])
+
+    budget.record_response(size_bytes, seconds)
+
+    carried = size_bytes / seconds * lease_seconds
+    limit = int(budget.headers().get(LEASE_BYTES_HEADER, 2**24))
+    assert min(carried / 6, 2**24) <= limit <= max(first, carried / 2)
