@@ -87,13 +87,13 @@ CAUSES_BY_ALERT: dict[str, list[CauseType]] = {
 }
 
 
-def causes(names: Iterable[CauseType]) -> str:
+def causes(names: Iterable[CauseType], *, with_advice: bool = True) -> str:
     sections = []
     for name in names:
         row = TEMPLATES[name]
         sections.append(f"### `{name}`\n\nLevel `{row.level}`. {row.condition}\n")
         has_own_runbook = row.alert not in {None, "RaftqStuck"}
-        if not has_own_runbook:  # a runbook gives the advice under "Fix"
+        if with_advice and not has_own_runbook:  # a runbook gives the advice under "Fix"
             facts = _Facts(whole_queue="QUEUE", advice=_TYPICAL_ADVICE.get(name, ""))
             sections.append(f"**Advice:** {row.help.format_map(facts).strip()}\n")
     return "\n".join(sections)
@@ -103,7 +103,7 @@ def all_causes() -> str:
     """Link to the causes that have a runbook, and describe the others."""
     with_runbook = sorted(name for names in CAUSES_BY_ALERT.values() for name in names)
     links = ",\n".join(f"[`{name}`](runbooks.md#{name})" for name in with_runbook)
-    others = causes(name for name in TEMPLATES if name not in with_runbook)
+    others = causes((name for name in TEMPLATES if name not in with_runbook), with_advice=False)
     return f"These causes are described in the runbook of their alert:\n{links}.\n\n{others}"
 
 

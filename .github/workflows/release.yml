@@ -1,4 +1,4 @@
-# Publishes a tagged release. docs/internals/releasing.md lists the settings that this needs.
+# Publishes a tagged release. contributing/releasing.md lists the settings that this needs.
 name: Release
 
 on:

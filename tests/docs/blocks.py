@@ -7,9 +7,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 ROOT = Path(__file__).parents[2]
-PAGES = sorted(
-    {*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("examples/*.md"), *ROOT.glob("[!.]*/[A-Z]*.md")}
-)
+_PATTERNS = ("*.md", "docs/**/*.md", "contributing/*.md", "examples/*.md", "[!.]*/[A-Z]*.md")
+PAGES = sorted({page for pattern in _PATTERNS for page in ROOT.glob(pattern)})
 
 _BLOCK = re.compile(r"^ *```(\w+)\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
 
@@ -114,9 +113,9 @@ NOT_RUN = {
     "docs/getting-started/install.md: pip install '/path/to/raftq[se": "tests/release",
     'docs/getting-started/install.md: pip install "raftq[server] @ g': "needs a remote repository",
     "docs/getting-started/proof.md: .venv/bin/pip install --editab": "needs Docker: tests/docker/test_under_faults.py",
-    "docs/internals/releasing.md: make tags": "tests/release/test_tags.py",
-    "docs/internals/releasing.md: git push origin vVERSION": "publishes a release",
-    "docs/internals/releasing.md: make golden NEXT=X.Y.Z": "needs a released commit, and changes the working tree",
+    "contributing/releasing.md: make tags": "tests/release/test_tags.py",
+    "contributing/releasing.md: git push origin vVERSION": "publishes a release",
+    "contributing/releasing.md: make golden NEXT=X.Y.Z": "needs a released commit, and changes the working tree",
     "README.md: docker compose -f cluster.yml": "tests/docker/test_procedures.py",
     "README.md: raftq chaos run": "make chaos, and tests/chaos/test_run.py",
     "CONTRIBUTING.md: make check": "this test suite",

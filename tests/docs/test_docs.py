@@ -112,12 +112,15 @@ def test_tests_exist() -> None:
     assert named - tests - {file.stem for file in files} == set()
 
 
-def test_each_footnote_of_the_guarantees_names_tests_and_is_used_once() -> None:
-    page = TEXTS[ROOT / "docs/reference/semantics.md"]
-    with_tests = re.findall(r"^\[\^([\w-]+)\]: `test_", page, re.MULTILINE)
-    used = re.findall(r"(?<!\n)\[\^([\w-]+)\]", page)
-    assert len(used) > 80
-    assert sorted(with_tests) == sorted(set(used)) == sorted(used)
+def test_each_listed_guarantee_names_tests() -> None:
+    entries = re.findall(r"^- [\w ]+: (.*)", TEXTS[ROOT / "contributing/guarantees.md"], re.MULTILINE)
+    assert len(entries) > 80
+    assert [entry for entry in entries if not entry.startswith("`test_")] == []
+
+
+def test_the_manual_stays_shorter_than_that_of_0_13_0() -> None:
+    """Before you add to the manual, move out what only maintainers or old installations need."""
+    assert sum(len(text.split()) for page, text in TEXTS.items() if page.is_relative_to(ROOT / "docs")) < 137_000
 
 
 def test_every_block_is_run_or_listed_with_the_reason() -> None:
