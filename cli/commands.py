@@ -95,11 +95,13 @@ COMMANDS = {
 #: Sections of `raftq --help`, in the order in which a new user needs them. The last section gets all remaining
 #: commands.
 SECTIONS = {
-    "Start here": ("up", "trial", "enqueue", "lease", "ack", "nack", "stats", "why", "top"),
+    "Start here": ("up", "worker", "jobs", "why", "stats", "top", "enqueue"),
     "Queues": (
         "queues",
-        "jobs",
         "messages",
+        "lease",
+        "ack",
+        "nack",
         "archive",
         "reasons",
         "leases",
@@ -108,7 +110,6 @@ SECTIONS = {
         "schedules",
         "batches",
         "signal",
-        "worker",
         "check",
         "apply",
         "export",
@@ -119,6 +120,7 @@ SECTIONS = {
     ),
     "Cluster": (
         "setup",
+        "trial",
         "cluster",
         "activity",
         "quarantine",
@@ -167,7 +169,7 @@ class LazyGroup(click.Group):
         """
         if close := get_close_matches(name.lower(), COMMANDS, 1):
             return close[0]
-        groups = ((group, self.get_command(ctx, group)) for group in SECTIONS["Queues"])
+        groups = ((group, self.get_command(ctx, group)) for group in (*SECTIONS["Queues"], *SECTIONS["Start here"]))
         return next(
             (
                 f"{group_name} {name}"
@@ -221,9 +223,9 @@ def raftq(context: click.Context) -> None:
     """raftq: a message queue for work you cannot lose, on a cluster of equal nodes.
 
     \b
-    raftq up                     start a cluster on this machine; then, in another terminal:
-    raftq enqueue jobs hello     enqueue a message into the queue jobs
-    raftq lease jobs             lease it; prints its receipt
-    raftq ack jobs RECEIPT       ack it when its work is done
+    raftq up               start a cluster on this machine, and print a first task
+    raftq worker tasks     in another terminal: run the tasks of tasks.py
+    raftq jobs dead        list the jobs that have failed for good
+    raftq why              find out why a job waits
     """
     context.color = terminals.colors()

@@ -45,7 +45,7 @@ async def check_workers(
             caller.convert_foreign = for_commands
         handled = dict.fromkeys(binding.queue for bindings in bound.values() for binding in bindings)
         if unknown := [queue for queue in queues if queue not in handled]:
-            raise ValueError(f"no handler for {', '.join(unknown)}: there are handlers for {', '.join(handled)}")
+            raise ValueError(f"no task or handler for {', '.join(unknown)}: the worker serves {', '.join(handled)}")
         reports = []
         #: (cluster, namespace) -> its sources, and the bindings of all workers in it.
         namespaces: dict[tuple[str, str], tuple[Sources, list[QueueBinding]]] = {}

@@ -7,6 +7,7 @@ treats errors as an empty result.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from typing import Any
 from urllib.parse import urlencode
@@ -17,6 +18,8 @@ import msgspec
 from raftq.cli.common.connection import resolve_credentials, resolve_urls
 from raftq.node.exit_codes import Fatal
 from raftq.node.local import http_probe
+
+MESSAGE_ID = re.compile(r"[0-9]+-[0-9]-[0-9]+")
 
 NAMES_MAX = 100
 #: Timeout of a completion request to one node, and the maximum number of nodes to try.

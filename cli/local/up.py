@@ -140,16 +140,7 @@ def _show_first_steps(cluster: LocalCluster, data: Path) -> None:
     echo(f"\nSee the cluster in a browser:\n  {first}")
     echo(f"\nFor your programs, and for raftq in another folder:\n  export RAFTQ_URL={urls}{ca}")
     echo(f"""
-In another terminal, enqueue a message through one node and take it through another:
-  {curl} -d hello {first}/q/jobs
-  {curl} -X POST {last}/q/jobs/take
-
-To lose no message when a worker dies, lease it, and ack it with its receipt when the work is done:
-  {curl} -L --json '{{"body": {{"to": "ada"}}}}' {first}/v1/queues/jobs/messages
-  {curl} -L --json '{{"lease_seconds": 60}}' {last}/v1/queues/jobs/lease
-  {curl} -L --json '{{"receipts": ["THE-RECEIPT"]}}' {last}/v1/queues/jobs/ack
-
-Or run Python functions as jobs. Save this as tasks.py, and run `{raftq} worker tasks`:
+To run a task, save this as tasks.py, and run `{raftq} worker tasks` in another terminal:
   from raftq import Worker
   worker = Worker()
   @worker.task
@@ -158,6 +149,15 @@ Or run Python functions as jobs. Save this as tasks.py, and run `{raftq} worker 
 
 Then enqueue a call:
   {python} -c 'import tasks; tasks.greet.enqueue("ada")'
+
+Other languages use HTTP. Enqueue a message through one node, and take it through another:
+  {curl} -d hello {first}/q/jobs
+  {curl} -X POST {last}/q/jobs/take
+
+To lose no message when a worker dies, lease it, and ack it with its receipt when the work is done:
+  {curl} -L --json '{{"body": {{"to": "ada"}}}}' {first}/v1/queues/jobs/messages
+  {curl} -L --json '{{"lease_seconds": 60}}' {last}/v1/queues/jobs/lease
+  {curl} -L --json '{{"receipts": ["THE-RECEIPT"]}}' {last}/v1/queues/jobs/ack
 
 Show the cluster, kill a node, and start it again:
   {curl} {first}/v1/cluster

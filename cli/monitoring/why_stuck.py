@@ -15,7 +15,7 @@ from urllib.parse import quote
 import click
 
 from raftq.cli.common.connection import call_cluster, print_if_json, print_result, queue_options, wants_json
-from raftq.cli.common.name_arguments import queue_argument
+from raftq.cli.common.name_arguments import MESSAGE_ID, queue_argument
 from raftq.cli.common.output import Styled, echo
 from raftq.cli.common.suggested_commands import complete_commands, suggest
 from raftq.cli.common.table_output import format_utc, terminal_width
@@ -74,6 +74,9 @@ def why(queue: str | None, mute: Sequence[str], unmute: Sequence[str]) -> None:
         except NotFound as error:
             if error.type.endswith("/not-found"):  # the route is missing, not the queue
                 raise Fatal(Exit.REFUSED, f"{needs_release('`raftq why`', '0.3.0')}, or ask a newer node") from error
+            if queue is not None and MESSAGE_ID.fullmatch(queue):
+                advice = suggest("messages show", queue)
+                raise Fatal(Exit.REFUSED, f"There is no queue {queue}. If that is a job, run {advice}") from error
             raise
         if queue is None and [(cause.type, cause.level) for cause in response.causes] == [("reseed", "stuck")]:
             # This may come from the node with the empty folder, which knows nothing about the others.

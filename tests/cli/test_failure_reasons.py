@@ -9,8 +9,9 @@ from typing import Any
 
 import pytest
 
+from raftq import Worker
 from raftq.api.request.context import RequestContext
-from raftq.cli.messages import failure_reasons
+from raftq.cli.messages import commands, failure_reasons
 from raftq.client.client import AsyncClient
 from raftq.client.errors import Unavailable
 from raftq.node.exit_codes import Exit
@@ -267,3 +268,27 @@ async def test_a_redrive_of_the_source_queue_advises_a_command_that_works(raftq:
     assert (ended.code, ended.out) == (0, "done: 0 moved, 0 skipped\n")
     ended = await raftq(*ended.error.partition(": raftq ")[2].split())
     assert (ended.out, ended.error) == ("done: 4 moved, 0 skipped\n", "")
+
+
+async def test_a_job_whose_retries_are_used_up_shows_all_its_failures_and_its_first_enqueue(
+    raftq: Raftq, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    worker = Worker(raftq.node.url, retries=2, backoff_seconds=0.05)
+
+    @worker.task
+    async def charge() -> None:
+        raise KeyError("card")
+
+    await charge.aenqueue()
+    await worker.run(signals=False, until_empty=True)
+    async with AsyncClient(raftq.node.url) as client:
+        [letter] = (await client.peek("raftq.tasks.dead")).messages
+
+    monkeypatch.setattr(commands, "format_utc", lambda at_ms: str(at_ms or "-"))
+    headline, *lines = (await raftq("messages", "show", letter.id)).out.splitlines()
+    rows = [line.split() for line in lines]
+
+    assert headline.endswith("its worker gave up at attempt 3: KeyError: 'card'.")
+    assert ["deliveries", "3"] in rows
+    assert ["failures", "3"] in rows
+    assert ["enqueued", str(letter.dead_letter.enqueued_at_ms)] in rows

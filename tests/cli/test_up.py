@@ -79,7 +79,7 @@ def test_git_ignores_the_files_of_the_cluster_and_not_those_of_the_project(tmp_p
 
 async def test_the_worker_of_the_banner_runs_the_call_of_the_banner(node, tmp_path, capsys, monkeypatch):
     up._show_first_steps(Mock(secure=None, nodes=[Mock(api_url=node.url)]), tmp_path)
-    source, call, *_ = capsys.readouterr().out.partition("worker tasks`:\n")[2].split("\n\n")
+    source, call, *_ = capsys.readouterr().out.partition("in another terminal:\n")[2].split("\n\n")
     monkeypatch.setenv("RAFTQ_URL", node.url)
     monkeypatch.setitem(sys.modules, "tasks", tasks := ModuleType("tasks"))
     exec(textwrap.dedent(source), vars(tasks))  # noqa: S102 - our own example

@@ -193,3 +193,12 @@ async def test_a_narrow_token_gets_the_queues_without_a_worker_that_it_may_see(r
     out = (await raftq("why")).out
     assert "no worker requests them, in exact, shop.mails\n" in out
     assert "not all queues" not in out
+
+
+async def test_the_id_of_a_job_leads_to_the_job_and_not_to_a_new_queue(raftq: Raftq) -> None:
+    ended = await raftq("why", "19-0-4")
+    missing = await raftq("why", "mails")
+
+    assert "raftq messages show" in ended.error
+    assert "create" not in ended.error
+    assert ended.code == missing.code

@@ -313,7 +313,7 @@ async def test_it_serves_only_the_queues_that_are_given(raftq: Raftq, program: P
     assert (ended.code, "working on jobs, broken, at" in ended.error) == (0, True)
     ended = await raftq.process("worker", "tasks:worker", "--queue", "job")
     assert ended.code == Exit.USAGE
-    assert "no handler for job: there are handlers for jobs, threads, executor, broken" in ended.error
+    assert "no task or handler for job: the worker serves jobs, threads, executor, broken" in ended.error
 
 
 async def test_it_works_in_the_namespace_that_is_given(raftq: Raftq, program: Path, node: Node) -> None:

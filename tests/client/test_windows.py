@@ -79,7 +79,7 @@ async def test_a_client_and_a_worker_run_on_windows(node, tmp_path):
 
 async def test_processes_for_handlers_are_refused_on_windows(node, tmp_path):
     ended = await run(node, tmp_path, 1)
-    assert "handlers cannot run in processes on Windows: use threads, or run the worker in WSL" in ended.stderr
+    assert "jobs cannot run in processes on Windows: use threads, or run the worker in WSL" in ended.stderr
 
 
 @pytest.mark.long

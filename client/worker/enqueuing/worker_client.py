@@ -215,7 +215,7 @@ class WorkerClient:
     @property
     def running(self) -> AsyncClient:
         if self._running is None:
-            raise RuntimeError("worker.client exists only while the worker runs: use it in handlers and hooks")
+            raise RuntimeError("worker.client exists only while the worker runs: use it in jobs and hooks")
         if not self._running[1].is_current_thread:
             raise RuntimeError(
                 "worker.client is for async functions, and this one runs in a thread: make it `async def`, or share "

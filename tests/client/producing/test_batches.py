@@ -176,7 +176,7 @@ def test_a_message_for_later_is_checked_as_one_that_is_sent() -> None:
         resize.message("a.png", countdown=1)  # type: ignore[call-overload]
     with pytest.raises(ValueError, match="in `then` cannot have an eta"):
         NewMessage(body=1, then=resize.message("a.png", eta=datetime.now(UTC)))
-    with pytest.raises(TypeError, match=r"then takes messages: write then=\[handler.message\(body\)\]"):
+    with pytest.raises(TypeError, match=r"then takes messages: write then=\[task.message\(...\)\]"):
         NewMessage(body=1, then=resize)  # type: ignore[arg-type]
 
 

@@ -1,6 +1,7 @@
 """Each consumer of `HandlerOptions` supports or refuses each field. A new option fails here until all have decided."""
 
 import inspect
+import typing
 import warnings
 
 import pytest
@@ -86,3 +87,8 @@ def test_the_simulation_varies_an_option_or_says_why_not(name):
 @OPTIONS
 def test_the_reference_lists_an_option(name, pytestconfig):
     assert f"\n| `{name}` |" in (pytestconfig.rootpath / "docs/reference/python-rules.md").read_text()
+
+
+def test_type_checkers_see_each_option_of_a_task():
+    overload = inspect.signature(typing.get_overloads(Worker.task)[-1]).parameters
+    assert overload.keys() == inspect.signature(Worker.task).parameters.keys() - {"function", "unknown"}

@@ -105,7 +105,7 @@ def test_a_decorator_without_a_queue_is_refused() -> None:
 
 
 async def test_a_worker_without_handlers_is_refused() -> None:
-    with pytest.raises(ValueError, match="has no handlers"):
+    with pytest.raises(ValueError, match="has no tasks and no handlers"):
         await Worker().run(signals=False)
 
 
@@ -117,7 +117,7 @@ async def test_a_worker_may_serve_only_some_of_its_queues(client: AsyncClient) -
     await worker.run(signals=False, until_empty=True, queues=[QUEUE, "mails"])
     assert sorted(seen) == [QUEUE, "mails"]
     assert (await client.stats("others"))["ready"] == 1
-    with pytest.raises(ValueError, match="no handler for mail: there are handlers for jobs, mails, others"):
+    with pytest.raises(ValueError, match="no task or handler for mail: the worker serves jobs, mails, others"):
         await worker.run(signals=False, queues=["mail"])
 
 

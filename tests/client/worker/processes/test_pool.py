@@ -371,7 +371,7 @@ async def test_processes_without_a_handler_for_them_are_logged(
 
     await client.define_queue(QUEUE)
     await worker.run(signals=False, until_empty=True)
-    assert caplog.messages == ["processes=2 has no effect: async handlers run in the event loop"]
+    assert caplog.messages == ["processes=2 has no effect: async jobs run in the event loop"]
 
 
 async def test_a_worker_that_another_process_cannot_find_is_refused(client: AsyncClient) -> None:
