@@ -17,20 +17,31 @@ from typing import Any, is_typeddict
 
 import msgspec
 
-from docs.site.public_names import ENTRY, TYPE_ALIASES, data_types, is_data, members
+from docs.site.public_names import ENTRY, FOR_TOOLS, TYPE_ALIASES, data_types, everyday_members, is_data, members
+from raftq import AsyncClient
 from tools.docs_tables import replace_table
 
 ROOT = Path(__file__).resolve().parents[1]
 PAGE = "reference/python-api.md"
+TYPES_PAGE = ROOT / "client/TYPES.md"
 LINE_CHARACTERS = 100
 _struct_fields = cache(msgspec.structs.fields)
 
 
 def generate(page: str) -> str:
-    """Return the page with its list items rewritten, and with the types that the listed names take or return."""
+    """Return the page with its list items rewritten."""
+    return ENTRY.sub(lambda found: entry(found[1]), page)
+
+
+def generate_types(types_page: str, page: str) -> str:
+    """Return the second page, with the calls for tools and the types that the names of `page` take or return."""
+    methods = [getattr(AsyncClient, name) for name in FOR_TOOLS]
+    stubs = "\n\n".join(f"{_comment(method)}\n{_definition(method.__name__, method)}" for method in methods)
+    types_page = replace_table(types_page, "calls for tools", f"```pyi\n{stubs}\n```")
+
     listed = [pkgutil.resolve_name(name) for name, _ in ENTRY.findall(page)]
     others = "\n".join(_other_type(kind) for kind in data_types(listed))
-    return replace_table(ENTRY.sub(lambda found: entry(found[1]), page), "other types", others)
+    return replace_table(types_page, "other types", others.replace("](../../", "](../"))
 
 
 def entry(name: str) -> str:
@@ -69,7 +80,7 @@ def _class_stub(owner: Any) -> str:
     methods = []
     if "Args:" in (owner.__doc__ or "") and not is_data(owner):  # programs create the other classes only indirectly
         methods.append(_definition("__init__", owner.__init__))
-    found = members(owner)
+    found = everyday_members(owner)
     # The order of a struct's fields is the order of its positional arguments.
     ordered = {name: found[name] for name in getattr(owner, "__struct_fields__", ()) if name in found} | found
     for name, member in ordered.items():
@@ -148,7 +159,9 @@ class _Text(str):
 
 def main(folder: Path) -> None:
     page = folder / PAGE
-    page.write_text(generate(page.read_text(encoding="utf-8")), encoding="utf-8")
+    text = generate(page.read_text(encoding="utf-8"))
+    page.write_text(text, encoding="utf-8")
+    TYPES_PAGE.write_text(generate_types(TYPES_PAGE.read_text(encoding="utf-8"), text), encoding="utf-8")
 
 
 if __name__ == "__main__":

@@ -114,18 +114,23 @@ MENU = {
         "docs/reference/data-folders",
         "docs/reference/stability",
         "docs/reference/upgrading",
+        "OLDER_UPGRADES",
+        "client/TYPES",
         "CHANGELOG",
         "SECURITY",
     ),
     "Internals": (
         "docs/internals/architecture",
-        "docs/internals/internals",
         "CONTRIBUTING",
-        "docs/internals/extending",
-        "docs/internals/releasing",
+        "contributing/glossary",
+        "contributing/extending",
+        "contributing/guarantees",
+        "contributing/releasing",
         *(f"{design.parent.name}/DESIGN" for design in sorted(ROOT.glob("*/DESIGN.md"))),
     ),
 }
+#: The site's search finds only what users of today's release need.
+NOT_SEARCHED = {*MENU["Internals"], "OLDER_UPGRADES", "client/TYPES"} - {"docs/internals/architecture"}
 
 project = html_title = "raftq"
 root_doc = "README"
@@ -186,6 +191,11 @@ def prepare(_app: Any, page: str, source: list[str]) -> None:
         source[0] = as_published(source[0], repository)
     if page == "docs/reference/python-api":
         source[0] = python_api.expand(source[0])
+    if page == "client/TYPES":
+        reference = (ROOT / "docs/reference/python-api.md").read_text(encoding="utf-8")
+        source[0] = python_api.expand_types(source[0], reference)
+    if page in NOT_SEARCHED:
+        source[0] = f"---\nnosearch: true\n---\n\n{source[0]}"
     if page == root_doc:
         for part, pages in MENU.items():
             found = "\n".join(page for page in pages if (ROOT / f"{page}.md").exists())

@@ -38,6 +38,8 @@ INTERNAL = {
     "Subscription": {"take", "fail"},
     "Worker": {"child_program"},
 }
+#: Public methods of `AsyncClient` that only the repair commands and workers call. They stand on the second page.
+FOR_TOOLS = ("begin_restore", "enqueue_copies", "copy_signals", "initialize_notes")
 #: Types with validation limits, such as `Delay`, are shown as their plain type.
 TYPE_ALIASES = {
     name: getattr(alias.__origin__, "__name__", "")
@@ -62,6 +64,10 @@ def members(owner: Any) -> dict[str, Any]:
                 if not name.startswith("_") and name not in INTERNAL.get(owner.__name__, ()):
                     found.setdefault(name, last_overload(base, name) or _member(base, name))
     return found
+
+
+def everyday_members(owner: Any) -> dict[str, Any]:
+    return {name: member for name, member in members(owner).items() if name not in FOR_TOOLS}
 
 
 def _member(owner: type, name: str) -> Any:

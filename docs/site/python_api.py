@@ -14,21 +14,29 @@ import textwrap
 from typing import Any
 
 import msgspec
-from public_names import ENTRY, TYPE_ALIASES, data_types, last_overload, members
+from public_names import ENTRY, FOR_TOOLS, TYPE_ALIASES, data_types, everyday_members, last_overload
 
 import raftq
 
-__all__ = ["TYPE_ALIASES", "expand", "setup"]
+__all__ = ["TYPE_ALIASES", "expand", "expand_types", "setup"]
 
 _EXPORTED = "|".join(raftq.__all__)
 
 
 def expand(page: str) -> str:
-    """Replace each list item by its autodoc directive, and append the types that the listed names use."""
+    """Replace each list item by its autodoc directive."""
+    return ENTRY.sub(lambda entry: _directive(entry[1]), page)
+
+
+def expand_types(types_page: str, page: str) -> str:
+    """Describe the calls for tools, and the types that the names of `page` use."""
+    methods = "\n\n".join(f".. automethod:: raftq.AsyncClient.{name}" for name in FOR_TOOLS)
+    calls = f"```{{eval-rst}}\n{methods}\n```"
+    types_page = re.sub(r"(?s)<!-- calls for tools.*<!-- end of calls for tools -->", calls, types_page)
+
     listed = [pkgutil.resolve_name(name) for name, _ in ENTRY.findall(page)]
     others = [_directive(f"{kind.__module__}.{kind.__name__}") for kind in data_types(listed)]
-    page = page.partition("<!-- other types")[0]
-    return ENTRY.sub(lambda entry: _directive(entry[1]), page) + "".join(others)
+    return types_page.partition("<!-- other types")[0] + "".join(others)
 
 
 def _directive(name: str) -> str:
@@ -37,7 +45,7 @@ def _directive(name: str) -> str:
         return f"\n```{{eval-rst}}\n.. autofunction:: {name}\n```\n"
     is_exception = issubclass(owner, Exception)
     lines = [f".. autoexception:: {name}\n   :show-inheritance:" if is_exception else f".. autoclass:: {name}"]
-    for member_name, member in members(owner).items():
+    for member_name, member in everyday_members(owner).items():
         if inspect.isfunction(member) and last_overload(owner, member_name):
             lines.append(textwrap.indent(_overloaded_method(member), "   "))
         else:

@@ -1,9 +1,8 @@
 // Ranks the results of the site's search. Sphinx scores a page by its best single word, so that "add node" would find every
 // page with "node" in a heading. Here, a page ranks by the heading that has the most words of the query.
 
-// Pages that mention many topics without being their home, and pages for contributors.
+// Pages that mention many topics without being their home.
 const OVERVIEW_PAGES = /^docs\/\w+\/(api.*|benchmarks|celery|cli|django|kubernetes|python-api|semantics|sns|sqs|words)$/;
-const CONTRIBUTOR_PAGES = /DESIGN$|^CONTRIBUTING$|^CHANGELOG$|^docs\/internals\/(internals|extending|releasing)$/;
 
 const stemsOf = (text) => {
   const words = splitQuery(text.toLowerCase()).filter((word) => !stopwords.has(word));
@@ -34,7 +33,7 @@ var Scorer = {
   score([page, , , , score]) {
     const query = new URLSearchParams(window.location.search).get("q") ?? "";
     if (!headingScores.has(query)) headingScores.set(query, scoreHeadings(query));
-    const weight = CONTRIBUTOR_PAGES.test(page) ? 0.3 : OVERVIEW_PAGES.test(page) ? 0.6 : 1;
+    const weight = page === "CHANGELOG" ? 0.3 : OVERVIEW_PAGES.test(page) ? 0.6 : 1;
     return weight * (score + 40 * (headingScores.get(query).get(page) ?? 0));
   },
   title: 15,

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from raftq import Client, Worker
+from raftq.client.worker.worker import _workers
 from tests.docs.programs import Program, is_continuation, module_name, programs_of
 
 #: The headings under which jobs fail on purpose. Anywhere else, a warning in the log fails the test.
@@ -32,6 +33,7 @@ FAILING = {
     "Long jobs and checkpoints",
     "Stop a slow job",
     "Survive an outage",
+    "Retry with the remaining work",
     "Report errors in a middleware",
 }
 #: For a page that only shows commands for the reader's own worker.
@@ -70,6 +72,7 @@ class Reader:
         with Path(f"{name}.py").open("a" if is_continuation(text) else "w") as file:
             file.write(text)
         sys.modules.pop(name, None)
+        _workers.clear()  # the reader starts each worker as a program of its own
         importlib.invalidate_caches()
         self._worker = getattr(importlib.import_module(name), "worker", None)
 

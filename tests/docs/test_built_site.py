@@ -82,6 +82,11 @@ def test_the_first_result_answers_a_common_question(query: str, results: dict[st
     assert results[query][:1] == [FIRST_RESULTS[query]], results[query][:8]
 
 
+def test_the_search_leaves_out_the_pages_for_maintainers(results: dict[str, list[str]]) -> None:
+    found = {page for pages in results.values() for page in pages}
+    assert [page for page in found if page.lower().startswith(("contributing", "older")) or "DESIGN" in page] == []
+
+
 def test_the_reference_shows_every_exported_name_with_its_members() -> None:
     page = Path(SITE, "docs/reference/python-api.html").read_text(encoding="utf-8")
     names = [*raftq.__all__, "AsyncClient.define_schedule", "QueueSettings.max_failures", "outbox.enqueue"]

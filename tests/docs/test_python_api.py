@@ -36,6 +36,9 @@ def test_the_page_is_up_to_date() -> None:
     page = PAGE.read_text(encoding="utf-8")
     assert python_api_page.generate(page) == page, "run `make docs`"
 
+    types_page = python_api_page.TYPES_PAGE.read_text(encoding="utf-8")
+    assert python_api_page.generate_types(types_page, page) == types_page, "run `make docs`"
+
 
 def test_a_listed_class_gets_its_source_its_signature_and_a_line_for_each_method() -> None:
     first, *methods = python_api_page.entry("raftq.Lifespan").splitlines()
@@ -79,7 +82,7 @@ def test_examples_are_valid_python() -> None:
 
 
 def test_the_reference_shows_models_and_dictionaries_as_what_they_are() -> None:
-    page = (ROOT / "docs/reference/python-api.md").read_text(encoding="utf-8")
+    page = python_api_page.TYPES_PAGE.read_text(encoding="utf-8")
     assert "reasons: list[Reason]" in python_api_page.entry("raftq.client.models.Reasons")
     assert re.search(r"Stats`\]\S+ \(a `dict`", page)
 

@@ -34,10 +34,9 @@ def test_no_two_menu_entries_share_a_title() -> None:
 
 def test_the_search_ranks_down_pages_that_exist() -> None:
     scorer = SETTINGS.with_name("search_scorer.js").read_text(encoding="utf-8")
-    overview, contributor = re.findall(r"_PAGES = /(.*)/;", scorer)
+    [overview] = re.findall(r"_PAGES = /(.*)/;", scorer)
     pages = {page.stem: page.relative_to(ROOT).with_suffix("").as_posix() for page in PAGES}
     assert re.search(overview, pages["semantics"])
-    assert re.search(contributor, pages["internals"])
 
 
 def built(folder: Path, text: str) -> subprocess.CompletedProcess[str]:
