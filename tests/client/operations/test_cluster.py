@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from raftq.client.client import AsyncClient
+from raftq.client.connection.request_retries import Patience
 from raftq.client.connection.transport import Exchange, Lost, Response
 from raftq.client.errors import NotFound, OutcomeUnknown, Refused, Unavailable
 from raftq.replication.replica import ChangeRefused
@@ -179,6 +180,37 @@ async def test_a_backup_asks_the_next_node_if_one_is_unreachable_or_refuses(node
     async with AsyncClient("http://127.0.0.1:1", patience=IMPATIENT) as client:
         with pytest.raises(Unavailable):
             await client.backup(tmp_path / "b")
+
+
+async def test_a_backup_asks_again_after_unanswered_probes(node: Node, tmp_path: Path) -> None:
+    faults = ["sunk"] * 3
+    transport = FaultyTransport(lambda _exchange: faults.pop() if faults else None)
+    async with AsyncClient(node.url, patience=IMPATIENT, transport=transport) as client:
+        assert (await client.backup(tmp_path / "b")).url == node.url
+    assert not faults
+
+
+async def test_a_backup_gives_up_on_a_silent_node_at_its_timeout(node: Node, tmp_path: Path) -> None:
+    transport = FaultyTransport(lambda _exchange: "sunk")
+    async with AsyncClient(node.url, patience=Patience(timeout_seconds=0.05), transport=transport) as client:
+        with pytest.raises(Unavailable, match="does not answer"):
+            await client.backup(tmp_path / "b")
+
+
+async def test_a_refused_backup_does_not_wait_for_a_silent_node(node: Node, tmp_path: Path) -> None:
+    requested = []
+
+    def fault(exchange: Exchange) -> str | None:
+        requested.append(exchange.url)
+        if exchange.url.startswith("http://127.0.0.1:1/"):
+            return "sunk"
+        return "busy" if exchange.url.endswith("snapshot") else None
+
+    urls = ["http://127.0.0.1:1", node.url]
+    async with AsyncClient(urls, patience=IMPATIENT, transport=FaultyTransport(fault)) as client:
+        with pytest.raises(Refused):
+            await client.backup(tmp_path / "b")
+    assert requested.count(f"{node.url}/v1/cluster/snapshot") == 1
 
 
 @pytest.mark.parametrize("fault", ["cut", "short", "foreign"])
