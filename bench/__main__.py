@@ -45,10 +45,12 @@ from raftq.bench import (
     system_stats,
     throughput,
     verification,
+    waiting_jobs,
     workers,
     write_volume,
 )
 from raftq.bench.connection import BenchmarkError
+from raftq.bench.everyday import latency, peer_costs
 from raftq.bench.fleet import idle_and_failures, sizing
 from raftq.bench.report import BenchmarkResult, Report, print_progress, save
 from raftq.common import defects
@@ -69,6 +71,7 @@ BENCHMARKS: Final[dict[str, Callable[..., BenchmarkResult]]] = {
     "scale": large_backlog.run,
     "fleet": idle_and_failures.run,
     "sizing": sizing.run,
+    "sizing-peers": peer_costs.run,
     "overload": overload.run,
     "fairness": noisy_neighbours.run,
     "turns": fair_queues.run,
@@ -77,6 +80,8 @@ BENCHMARKS: Final[dict[str, Callable[..., BenchmarkResult]]] = {
     "nodes": node_scaling.run,
     "sqs": sqs.run,
     "workers": workers.run,
+    "workers-waiting": waiting_jobs.run,
+    "workers-latency": latency.run,
     "logs": kept_logs.run,
     "outbox": outbox.run,
     "peers": broker_comparison.run,
@@ -91,7 +96,16 @@ BENCHMARKS: Final[dict[str, Callable[..., BenchmarkResult]]] = {
     "archive-list": archive.run_listing,
 }
 #: The benchmarks that write to `docs/reference/benchmarks.md`. The others write to `bench/DESIGN.md`.
-FOR_USERS: Final = ("workers", "failover", "network", "sizing", "large")
+FOR_USERS: Final = (
+    "workers",
+    "workers-waiting",
+    "workers-latency",
+    "failover",
+    "network",
+    "sizing",
+    "sizing-peers",
+    "large",
+)
 
 
 def main(arguments: list[str] | None = None) -> int:

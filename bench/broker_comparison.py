@@ -116,6 +116,12 @@ def alternating_systems(
                     measure(system, warm_up(program, "raftq" if system == OTHER else system, running, seconds))
 
 
+def order(names: list[str], number: int) -> list[str]:
+    """Rotate the names, so that each takes each position equally often."""
+    shift = number % len(names)
+    return names[shift:] + names[:shift]
+
+
 def ratios(by_system: dict[str, list[Result]], name: str, systems: Sequence[str] = SYSTEMS) -> list[list[float]]:
     """Return, for each later system, the first system's value `name` divided by that system's value in each round."""
     own, *others = (by_system[system] for system in systems)

@@ -81,11 +81,16 @@ class Load(NamedTuple):
         """`command` comes from `warm_up`. raftq's Python client is imported from `checkout`."""
         if not self.in_python:
             return run_load([*command, *self.arguments, "-ids"], queue, json_kib=self.json_kib, body=self.body)
-        variables = _python_variables(checkout)
-        variables["PYTHONPATH"] += f":{_CLIENTS}"
-        python = ["env", *map("=".join, variables.items()), str(_PYTHON), "-P"]
         script = str(_LOAD.with_name("python_load.py"))
-        return run_load([*python, script, *command[1:], *self.arguments], queue, json_kib=self.json_kib, body=self.body)
+        generator = [*python(checkout), "-P", script, *command[1:], *self.arguments]
+        return run_load(generator, queue, json_kib=self.json_kib, body=self.body)
+
+
+def python(checkout: Path = CHECKOUT) -> list[str]:
+    """Return the command of the image's Python, with the clients of `checkout`, RabbitMQ and NATS."""
+    variables = _python_variables(checkout)
+    variables["PYTHONPATH"] += f":{_CLIENTS}"
+    return ["env", *map("=".join, variables.items()), str(_PYTHON)]
 
 
 def find_checkout(source: str) -> Path:

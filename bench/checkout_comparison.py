@@ -17,9 +17,10 @@ from pathlib import Path
 from typing import Annotated, Final
 
 from raftq.bench import bodies, broker_comparison, broker_comparison_clients, brokers, system_stats
-from raftq.bench.broker_comparison import Results, ratios
+from raftq.bench.broker_comparison import Results, order, ratios
 from raftq.bench.broker_comparison_leaders import RANDOM_JOBS
 from raftq.bench.brokers import Load
+from raftq.bench.everyday.checkout_rows import SCENARIOS
 from raftq.bench.report import BenchmarkResult, Row, Table, print_progress
 from raftq.bench.system_stats import median
 from raftq.common.percentiles import percentile
@@ -52,7 +53,7 @@ LOADS: Final = {
     "python-paced": Load("Python, 100 jobs a second", ("-kind=paced",), json_kib=2, in_python=True),
     **broker_comparison_clients.LOADS,
 }
-_ROWS: Final = ",".join(LOADS)
+_ROWS: Final = ",".join([*LOADS, *SCENARIOS])
 
 
 def run(
@@ -64,9 +65,10 @@ def run(
     rows: Annotated[str, "to measure"] = _ROWS,
 ) -> BenchmarkResult:
     """Compare the rates of this checkout and others, with confidence intervals."""
-    if not set(rows.split(",")) <= set(LOADS):
+    keys = rows.split(",")
+    if not set(keys) <= {*LOADS, *SCENARIOS}:
         raise SystemExit(f"--rows is {rows!r}: choose from {_ROWS}")
-    loads = [LOADS[key] for key in rows.split(",")]
+    loads = [LOADS[key] for key in keys if key in LOADS]
     checkouts = {THIS: brokers.CHECKOUT}
     if source:
         checkouts |= {name: brokers.find_checkout(name) for name in source.split(",")}
@@ -93,13 +95,26 @@ def run(
                             written = system_stats.written_bytes(pids[name]) - before
                             result["written_bytes"] = max(written, 1) / (result["rate"] * seconds)
                             results[load.name][name].append(result)
-    return build_result(rounds, seconds, results)
+        costs = {key: _measure_scenario(key, data, checkouts, rounds, seconds) for key in keys if key in SCENARIOS}
+    return build_result(rounds, seconds, results, costs)
 
 
-def order(names: list[str], number: int) -> list[str]:
-    """Rotate the names, so that each takes each position equally often."""
-    shift = number % len(names)
-    return names[shift:] + names[:shift]
+def _measure_scenario(
+    key: str, data: Path, checkouts: dict[str, Path], rounds: int, seconds: float
+) -> dict[str, list[brokers.Result]]:
+    results = {name: list[brokers.Result]() for name in checkouts}
+    for start, first in enumerate(range(0, rounds, _ROUNDS_PER_START)):
+        with ExitStack() as stack:
+            measures = {}
+            for name in order(list(checkouts), start):
+                running = stack.enter_context(brokers.running_raftq(data, (), checkouts[name]))
+                measures[name] = stack.enter_context(SCENARIOS[key].prepare(data, checkouts[name], running))
+
+            print_progress(f"from round {first + 1}: {key}")
+            for number in range(first, min(first + _ROUNDS_PER_START, rounds)):
+                for name in order(list(measures), number):
+                    results[name].append(measures[name](seconds, number))
+    return results
 
 
 def with_interval(values: Sequence[float]) -> str:
@@ -111,7 +126,32 @@ def with_interval(values: Sequence[float]) -> str:
     return f"{statistics.geometric_mean(values):.2f} ({low:.2f} to {high:.2f})"
 
 
-def build_result(rounds: int, seconds: float, results: Results) -> BenchmarkResult:
+def build_result(rounds: int, seconds: float, results: Results, costs: Results) -> BenchmarkResult:
+    """`results` has the rounds of `LOADS` by their names, and `costs` those of `SCENARIOS` by their keys."""
+    parts: list[Table | str] = []
+    if results:
+        parts += _rate_tables(results)
+    if costs:
+        parts += _cost_tables(costs)
+    method = f"Each ratio is the geometric mean of {rounds} rounds of {seconds:g} s, with its 95 % confidence interval."
+    return BenchmarkResult([*parts, method], [], {"results": results, "costs": costs})
+
+
+def _cost_tables(costs: Results) -> list[Table | str]:
+    def row(scenario: str, key: str, other: str) -> Row:
+        by_checkout = costs[scenario]
+        [compared] = ratios(by_checkout, key, (THIS, other))
+        values = (median(result[key] for result in by_checkout[name]) for name in (THIS, other))
+        return SCENARIOS[scenario].rows[key], with_interval(compared), *values
+
+    _, *others = next(iter(costs.values()))
+    cells = [(scenario, key) for scenario in costs for key in SCENARIOS[scenario].rows]
+    head = "ratio (lower is better)", "this", "other"
+    tables = [Table((f"this / {other}", *head), [row(*cell, other) for cell in cells]) for other in others]
+    return [*tables, " ".join(SCENARIOS[scenario].method for scenario in costs)]
+
+
+def _rate_tables(results: Results) -> list[Table | str]:
     def row(scenario: str, other: str) -> Row:
         by_checkout = results[scenario]
         compared = (ratios(by_checkout, key, (THIS, other))[0] for key in _RATIOS)
@@ -122,8 +162,7 @@ def build_result(rounds: int, seconds: float, results: Results) -> BenchmarkResu
     head = *_RATIOS.values(), "busy cores", "other's busy cores", "per second"
     tables = [Table((f"this / {other}", *head), [row(scenario, other) for scenario in results]) for other in others]
     method = (
-        f"Each ratio is the geometric mean of {rounds} rounds of {seconds:g} s, with its 95 % confidence interval. "
         "Busy cores count the three nodes, without the load generator. The bytes are those that the nodes write during "
         "a round, without the file system's journal."
     )
-    return BenchmarkResult([*tables, method], [], {"results": results})
+    return [*tables, method]

@@ -12,6 +12,7 @@ from __future__ import annotations
 import gc
 import math
 import multiprocessing
+import random
 import resource
 import select
 import socket
@@ -72,13 +73,15 @@ def running(
     rate: float = 0.0,
     seconds: float = math.inf,
     sources: Sequence[str] = SOURCES[:1],
+    random_arrivals: bool = False,
 ) -> Iterator[RunningLoad]:
     """Run a load against the node at `url` until the `with` block exits.
 
     With a `rate` of 0, each connection sends as soon as it has a response. `sources` are the clients' IP addresses.
+    With `random_arrivals`, operations are due as in a Poisson process, instead of at even intervals.
     """
     ours, theirs = SPAWN.Pipe()
-    arguments = (theirs, url, script, connections, rate, seconds, sources)
+    arguments = (theirs, url, script, connections, rate, seconds, sources, random_arrivals)
     process = SPAWN.Process(target=_serve, args=arguments, daemon=True)
     process.start()
     theirs.close()
@@ -98,7 +101,14 @@ def run_load(url: str, script: Script, *, connections: int, seconds: float, **op
 
 
 def _serve(
-    pipe: Pipe, url: str, script: Script, connections: int, rate: float, seconds: float, sources: Sequence[str]
+    pipe: Pipe,
+    url: str,
+    script: Script,
+    connections: int,
+    rate: float,
+    seconds: float,
+    sources: Sequence[str],
+    random_arrivals: bool,
 ) -> None:
     """Main function of the load generator process.
 
@@ -112,7 +122,7 @@ def _serve(
     try:
         generator = LoadGenerator(url, script, connections, sources)
         pipe.send(time.monotonic() - start)
-        pipe.send(generator.run(rate, seconds, pipe))
+        pipe.send(generator.run(rate, seconds, pipe, random_arrivals=random_arrivals))
         pipe.recv()
     except (OSError, EOFError, BenchmarkError) as error:
         pipe.send(BenchmarkError(str(error) or type(error).__name__))
@@ -160,7 +170,7 @@ class LoadGenerator:
                 connection.socket.recv(1 << 16)
                 connection.socket.setblocking(False)
 
-    def run(self, rate: float, seconds: float, stop: Pipe) -> LoadResult:
+    def run(self, rate: float, seconds: float, stop: Pipe, *, random_arrivals: bool = False) -> LoadResult:
         """Send requests until all scripts have finished or `seconds` have passed.
 
         With infinite `seconds`, run until a message arrives on the pipe `stop`, and still send the operations that were
@@ -170,6 +180,7 @@ class LoadGenerator:
         result = self._result
         endless = seconds == math.inf
         interval = 1 / rate if rate else 0.0
+        rand = random.Random(0)
         cpu = time.process_time()
         now = time.monotonic()
         result.closed = not rate
@@ -179,7 +190,7 @@ class LoadGenerator:
         while (now < self._end or (endless and rate and due < self._end)) and self._finished < len(self._open):
             while self._free and due <= now:
                 self._begin(self._free.pop(), due if rate else now)
-                due += interval
+                due += interval * rand.expovariate(1) if random_arrivals else interval
             next_due = due if self._free else math.inf
             self._receive(min(next_due, self._end, now + 1) - time.monotonic(), exact=bool(rate))
             now = time.monotonic()

@@ -14,7 +14,7 @@ import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from importlib.metadata import version
 from pathlib import Path
@@ -45,6 +45,27 @@ def cpu_seconds(pid: int) -> float:
     """User and system time of all threads of the process so far."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / _TICKS
+
+
+def exact_cpu_seconds(pids: Iterable[int]) -> float:
+    """Return the CPU time of those processes that still exist. Unlike `cpu_seconds`, it is not rounded to ticks."""
+    seconds = 0.0
+    for pid in pids:
+        with suppress(OSError):
+            seconds += time.clock_gettime(~pid << 3 | 2)  # the clock of clock_getcpuclockid(3)
+    return seconds
+
+
+def process_tree(pid: int) -> list[int]:
+    """Return a process and its descendants, including those with a session of their own."""
+    parents = {}
+    for folder in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):  # the process has exited
+            parents[int(folder.name)] = int((folder / "stat").read_text().rpartition(")")[2].split()[1])
+    tree = [pid]
+    for member in tree:
+        tree.extend(child for child, parent in parents.items() if parent == member)
+    return tree
 
 
 def cores(pid: int, seconds: float) -> float:

@@ -1,7 +1,8 @@
-"""`make bench NAME=workers`: benchmark of raftq's workers against Celery and Dramatiq, with jobs that do nothing.
+"""`make bench NAME=workers`: raftq's workers against Celery, Dramatiq and Taskiq, with jobs that do nothing.
 
 A raftq job is stored on the disks of three nodes, and is acked when it is done. The others use Redis without
-persistence. Dramatiq acks a job when it is done, and Celery is configured to do so. One row runs Celery on raftq.
+persistence. Dramatiq and Taskiq ack a job when it is done, and Celery is configured to do so. One row runs Celery on
+raftq.
 """
 
 from __future__ import annotations
@@ -10,8 +11,9 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from importlib import import_module
 from pathlib import Path
 from typing import Annotated, Final, NamedTuple
 
@@ -36,6 +38,7 @@ CELERY: Final = "Celery, 2 processes"
 CELERY_8: Final = "Celery, 8 processes"
 CELERY_ON_RAFTQ: Final = "Celery on raftq, 8 processes"
 DRAMATIQ: Final = "Dramatiq, 8 threads"
+TASKIQ: Final = "Taskiq, asyncio, 50 at a time"
 #: Share of the jobs that is left out of the measurement, while the worker starts and reaches a steady rate.
 _WARMUP_SHARE: Final = 0.2
 
@@ -87,6 +90,28 @@ if __name__ == "__main__":
     for number in range(int(sys.argv[1])):
         job.send(number)
 """
+_TASKIQ_PROGRAM = """
+import asyncio
+from taskiq_redis import RedisStreamBroker
+
+broker = RedisStreamBroker(
+    "redis://127.0.0.1:{port}", consumer_id="0", xread_count={read_count}, max_connection_pool_size=200
+)
+
+@broker.task(task_name="job")
+async def job(number: int) -> None:
+    if {seconds}:
+        await asyncio.sleep({seconds})
+
+async def fill():
+    await broker.startup()
+    for first in range(0, {jobs}, 100):
+        await asyncio.gather(*map(job.kiq, range(first, min(first + 100, {jobs}))))
+    await broker.shutdown()
+
+if __name__ == "__main__":
+    asyncio.run(fill())
+"""
 
 
 class WorkerResult(NamedTuple):
@@ -98,23 +123,29 @@ class WorkerResult(NamedTuple):
 def run(
     folder: Path, *, jobs: Annotated[int, "per measurement"] = 6000, rounds: Annotated[int, "over all workers"] = 5
 ) -> BenchmarkResult:
-    """Compare raftq's workers with those of Celery and Dramatiq."""
-    port = free_port()
-    results = {name: list[WorkerResult]() for name in (CELERY, CELERY_8, CELERY_ON_RAFTQ, DRAMATIQ, *RAFTQ)}
-    with ExitStack() as stack:
-        nodes = stack.enter_context(cluster.running(folder))
-        redis = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", "", "--appendonly", "no"]
-        stack.enter_context(cluster.running_process(redis, nodes.folder))
-        cluster.wait_until(lambda: cluster.is_listening(port), "redis-server listens")
+    """Compare raftq's workers with those of Celery, Dramatiq and Taskiq."""
+    results = {name: list[WorkerResult]() for name in (CELERY, CELERY_8, CELERY_ON_RAFTQ, DRAMATIQ, TASKIQ, *RAFTQ)}
+    with cluster.running(folder) as nodes, running_redis(nodes.folder) as port:
         for round_index in range(rounds):
             print_progress(f"round {round_index + 1}")
             results[CELERY].append(_celery(nodes.folder, port, jobs, 2))
             results[CELERY_8].append(_celery(nodes.folder, port, jobs, 8))
             results[CELERY_ON_RAFTQ].append(_celery_on_raftq(nodes, jobs, 8))
             results[DRAMATIQ].append(_dramatiq(nodes.folder, port, jobs))
+            results[TASKIQ].append(measure_taskiq(nodes.folder, port, jobs, 50))
             for name in RAFTQ:
                 results[name].append(_raftq(nodes, name, round_index, jobs))
     return build_result(results, jobs)
+
+
+@contextmanager
+def running_redis(folder: Path) -> Iterator[int]:
+    """Run a Redis server without persistence, and yield its port."""
+    port = free_port()
+    redis = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", "", "--appendonly", "no"]
+    with cluster.running_process(redis, folder):
+        cluster.wait_until(lambda: cluster.is_listening(port), "redis-server listens")
+        yield port
 
 
 def build_result(results: Mapping[str, Sequence[WorkerResult]], jobs: int) -> BenchmarkResult:
@@ -126,13 +157,14 @@ def build_result(results: Mapping[str, Sequence[WorkerResult]], jobs: int) -> Be
     def cell(name: str, other: str) -> str | None:
         return None if name == other else with_range(ratios(name, other))
 
-    head = ("worker", "throughput / Celery's", "throughput / Dramatiq's", "jobs per second", "worker's CPU ms per job")
+    others = {CELERY: "throughput / Celery's", DRAMATIQ: "throughput / Dramatiq's", TASKIQ: "throughput / Taskiq's"}
+    head = ("worker", *others.values(), "jobs per second", "worker's CPU ms per job")
     rows: list[tuple[str | float | None, ...]] = [
-        (name, cell(name, CELERY), cell(name, DRAMATIQ), *medians(measured)) for name, measured in results.items()
+        (name, *(cell(name, other) for other in others), *medians(measured)) for name, measured in results.items()
     ]
     text = (
-        f"Each worker runs {jobs:,} jobs that do nothing. The broker of Celery and Dramatiq is a Redis server that "
-        "writes nothing to disk, unless the row names raftq. The workers with threads have one process. A ratio "
+        f"Each worker runs {jobs:,} jobs that do nothing. The broker of the others is a Redis server that writes "
+        "nothing to disk, unless the row names raftq. The workers with threads or asyncio have one process. A ratio "
         f"compares two measurements from the same round. {describe_rounds(len(results[CELERY]))}"
     )
     threads = "raftq, 5 threads (the default)"
@@ -171,6 +203,25 @@ def _dramatiq(folder: Path, port: int, jobs: int) -> WorkerResult:
     command = [cluster.find_command("dramatiq"), "dramatiq_jobs", "--processes", "1", "--threads", "8"]
     # Dramatiq stores a message in this hash until the message is acked.
     return measure_worker(command, folder, lambda: _redis_sum(port, "HLEN dramatiq:default.msgs"), jobs)
+
+
+def measure_taskiq(folder: Path, port: int, jobs: int, slots: int, job_seconds: float = 0) -> WorkerResult:
+    """Measure Taskiq on a Redis stream, since its broker on lists has no acks. `left` needs Redis 7."""
+    read_count = min(max(slots, 100), 1000)  # 100 is Taskiq's default
+    program = _TASKIQ_PROGRAM.format(port=port, jobs=jobs, read_count=read_count, seconds=job_seconds)
+    (folder / "taskiq_jobs.py").write_text(program)
+    options = ["--workers", "1", "--log-level", "ERROR", "--max-async-tasks", str(slots), "--max-prefetch", str(slots)]
+    command = [cluster.find_command("taskiq"), "worker", "taskiq_jobs:broker", *options]
+
+    with import_module("redis").Redis("127.0.0.1", port) as redis:
+
+        def left() -> int:
+            [group] = redis.xinfo_groups("taskiq")
+            return int(group["lag"] + group["pending"])
+
+        redis.delete("taskiq")  # a stream keeps the jobs of the previous round
+        subprocess.run([sys.executable, "taskiq_jobs.py"], cwd=folder, check=True)
+        return measure_worker(command, folder, left, jobs)
 
 
 def _redis_sum(port: int, *commands: str) -> int:
@@ -227,12 +278,4 @@ def measure_worker(command: Sequence[str], folder: Path, left: Callable[[], int]
 
 
 def _tree_cpu_seconds(pid: int) -> float:
-    """Return the CPU seconds of a process and its descendants, including those with a session of their own."""
-    parents = {}
-    for folder in Path("/proc").glob("[0-9]*"):
-        with suppress(OSError):  # the process has exited
-            parents[int(folder.name)] = int((folder / "stat").read_text().rpartition(")")[2].split()[1])
-    tree = [pid]
-    for member in tree:
-        tree.extend(child for child, parent in parents.items() if parent == member)
-    return sum(map(system_stats.cpu_seconds, tree))
+    return system_stats.exact_cpu_seconds(system_stats.process_tree(pid))

@@ -13,6 +13,7 @@ import msgspec
 
 from raftq.bench import bodies, brokers, cluster, load_generator, system_stats
 from raftq.bench.connection import Connection, encode_request
+from raftq.bench.everyday import application, programs
 from raftq.bench.fleet import workers as fleet
 from raftq.bench.report import BenchmarkResult, Row, Table, print_progress
 from raftq.bench.request_scripts import Conversation, Done
@@ -55,21 +56,20 @@ def run(
     with cluster.running(folder, 1, raftq=command, environment=environment) as nodes:
         disk_bytes = {size: _bytes_on_disk(nodes.leader(), size, messages) for size in WAITING_BYTES}
 
-    with (
-        cluster.running(folder, raftq=command, environment=environment) as nodes,
-        fleet.running(nodes, _WORKERS, ["jobs"]) as status,
-    ):
-        rows = [
-            _measure(nodes, status, int(rate), warmup=warmup, seconds=seconds, disk_bytes=disk_bytes[JOB_BYTES])
-            for rate in rates.split(",")
-        ]
+    with cluster.running(folder, raftq=command, environment=environment) as nodes:
+        application.leave_a_retry(nodes.leader().api_url, "jobs")
+        with fleet.running(nodes, _WORKERS, ["jobs"]) as status:
+            rows = [
+                _measure(nodes, status, int(rate), warmup=warmup, seconds=seconds, disk_bytes=disk_bytes[JOB_BYTES])
+                for rate in rates.split(",")
+            ]
 
     parts = (
         Table(_HEAD, rows),
         "The figures are for one of three nodes, with the archive on. Each job is 2 KiB of JSON, and is enqueued on "
-        f"its own, with a request id. {_WORKERS} Python workers lease and ack the jobs, or wait for them. Jobs arrive "
-        f"at even intervals, from {warmup} s before the measurement. The writes are a third of what reached the shared "
-        f"disk in {seconds} s, including the file system's journal.",
+        f"its own, with a request id. {_WORKERS} Python workers lease and ack the jobs, and one retry waits. Jobs "
+        f"arrive at random times and from another address than the workers', from {warmup} s before the measurement. "
+        f"The writes are a third of what reached the shared disk in {seconds} s, including the file system's journal.",
         Table(("bytes of a body", *(f"{size:,}" for size in disk_bytes)), [("bytes on disk", *disk_bytes.values())]),
         f"The second table is for {messages:,} waiting messages that arrived one by one. It and the backlog "
         "are for bodies that do not shrink, such as encrypted ones.",
@@ -89,8 +89,11 @@ def _measure(
         cpu_seconds = system_stats.cpu_seconds(leader.pid)
         return status.completed, entries, cpu_seconds, *system_stats.device_writes(nodes.folder)
 
-    load = load_generator.running(leader.api_url, _produce, connections=64, rate=rate) if rate else nullcontext()
-    with load:
+    sources = [programs.PRODUCER_ADDRESS]
+    load = load_generator.running(
+        leader.api_url, _produce, connections=64, rate=rate, sources=sources, random_arrivals=True
+    )
+    with load if rate else nullcontext():
         time.sleep(warmup if rate else min(warmup, _IDLE_WARM_UP_SECONDS))
         before = totals()
         with system_stats.sampled(lambda: system_stats.anonymous_bytes([leader.pid])) as heap:

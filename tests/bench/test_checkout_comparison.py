@@ -4,7 +4,8 @@ import re
 import pytest
 
 from raftq.bench import checkout_comparison
-from raftq.bench.checkout_comparison import THIS, build_result, order, with_interval
+from raftq.bench.broker_comparison import order
+from raftq.bench.checkout_comparison import THIS, build_result, with_interval
 
 
 def test_each_checkout_takes_each_position():
@@ -27,7 +28,7 @@ def test_a_machine_that_changes_its_speed_between_rounds_changes_no_ratio():
             for k in (1, 2, 3)
         ]
 
-    body = build_result(3, 1, {"load": {THIS: rounds(200), "old": rounds(100)}}).body
+    body = build_result(3, 1, {"load": {THIS: rounds(200), "old": rounds(100)}}, {}).body
     ratios = "2.00 (2.00 to 2.00) | 0.50 (0.50 to 0.50) | 1.00 (1.00 to 1.00) | 0.75 (0.75 to 0.75)"
     assert f"| load | {ratios} | 1.00 | 1.00 | 400 |" in body
 
@@ -36,3 +37,12 @@ def test_a_machine_that_changes_its_speed_between_rounds_changes_no_ratio():
 def test_a_wrong_option_is_refused_before_anything_starts(options, tmp_path):
     with pytest.raises(SystemExit, match=r"choose from 1,256|not a checkout"):
         checkout_comparison.run(tmp_path, **options)
+
+
+def test_a_cost_is_compared_within_each_round():
+    def rounds(enqueue_ms, cpu_ms):
+        return [{"enqueue_ms": enqueue_ms * k, "cpu_ms": cpu_ms * k} for k in (1, 2, 3)]
+
+    body = build_result(3, 1, {}, {"start": {THIS: rounds(50, 120), "old": rounds(200, 200)}}).body
+    assert "first enqueue, ms | 0.25 (0.25 to 0.25) | 100 | 400 |" in body
+    assert "exit, CPU ms | 0.60 (0.60 to 0.60) | 240 | 400 |" in body

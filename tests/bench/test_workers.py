@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from raftq.bench import cluster, kept_logs, workers
+from raftq.bench import cluster, kept_logs, waiting_jobs, workers
 
 pytestmark = pytest.mark.extended
 
@@ -18,6 +18,7 @@ def test_every_kind_of_worker_does_all_jobs(tmp_path: Path) -> None:
         for name in workers.RAFTQ:
             worked = workers._raftq(nodes, name, 0, 2000)
             assert min(worked) > 0
+        assert min(waiting_jobs.measure_raftq(nodes, "waiting", 2000, 200)) > 0
 
 
 @pytest.mark.cluster
@@ -27,7 +28,7 @@ def test_each_kind_of_job_is_measured_with_and_without_its_log(tmp_path: Path) -
 
 
 def test_the_lowest_round_decides_against_dramatiq_and_the_median_against_celery() -> None:
-    rates = {workers.CELERY: (100, 100, 100), workers.DRAMATIQ: (100, 400, 100)}
+    rates = {workers.CELERY: (100, 100, 100), workers.DRAMATIQ: (100, 400, 100), workers.TASKIQ: (1, 1, 1)}
     rates |= {workers.CELERY_8: (200, 200, 200), workers.CELERY_ON_RAFTQ: (100, 180, 300)}
     rates |= dict.fromkeys(workers.RAFTQ, (200, 400, 500))
     rates[workers.TASKS] = (100, 380, 500)
