@@ -127,6 +127,7 @@ MENU = {
         "contributing/guarantees",
         "contributing/releasing",
         *(f"{design.parent.name}/DESIGN" for design in sorted(ROOT.glob("*/DESIGN.md"))),
+        "api/repairs/DESIGN",
     ),
 }
 #: The site's search finds only what users of today's release need.
