@@ -87,10 +87,6 @@ class Memory:
     pss: int
     pss_file: int
 
-    @property
-    def anonymous(self) -> int:
-        return self.pss - self.pss_file
-
     def __add__(self, other: Memory) -> Memory:
         return Memory(self.rss + other.rss, self.pss + other.pss, self.pss_file + other.pss_file)
 

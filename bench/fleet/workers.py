@@ -19,16 +19,14 @@ from raftq.client.client import AsyncClient
 from raftq.client.connection.transport import AiohttpTransport
 from raftq.client.worker.worker import Worker
 
-#: The body of a job that runs until it loses its lease.
-ENDLESS_JOB = {"endless": True}
 #: The workers start this far apart, so that their polls do not all end at once.
 _START_INTERVAL_SECONDS = 0.045
 
 
 class FleetStatus(ctypes.Structure):
-    """In shared memory: the workers' process, its completed jobs, and its running and interrupted endless jobs."""
+    """In shared memory: the workers' process, and its completed jobs."""
 
-    _fields_ = tuple((name, ctypes.c_int64) for name in ("pid", "completed", "running", "interrupted"))
+    _fields_ = tuple((name, ctypes.c_int64) for name in ("pid", "completed"))
 
 
 class _UnguardedTransport(AiohttpTransport):
@@ -61,14 +59,7 @@ def _main(urls: list[str], workers: int, queues: Sequence[str], status: FleetSta
     gc.set_threshold(100_000)  # a collection stops all workers at once, unlike in a real fleet
     logging.disable()
 
-    async def job(body: Any) -> None:
-        if body == ENDLESS_JOB:
-            status.running += 1
-            try:
-                await asyncio.Event().wait()
-            finally:
-                status.running -= 1
-                status.interrupted += 1
+    async def job(_body: Any) -> None:
         status.completed += 1
 
     async def run_all() -> None:

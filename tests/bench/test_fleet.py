@@ -1,4 +1,4 @@
-"""Small runs of `make bench NAME=fleet`: it works, whatever its speed."""
+"""Small runs of `make bench NAME=sizing`: it works, whatever its speed."""
 
 from __future__ import annotations
 
@@ -7,21 +7,13 @@ import pytest
 
 from raftq.api.request.proposals import REQUEST_SECONDS
 from raftq.bench import bodies
-from raftq.bench.fleet import idle_and_failures, sizing
+from raftq.bench.fleet import sizing
 from raftq.queues.replicated_machine import CLEANUP_INTERVAL_MS
 
 
 @pytest.mark.parametrize("size", sizing.WAITING_BYTES)
 def test_an_order_has_the_requested_size(size):
     assert len(msgspec.json.encode(bodies.order(size))) == size
-
-
-@pytest.mark.cluster
-@pytest.mark.bench
-def test_a_small_fleet(tmp_path):
-    outcome = idle_and_failures.run(tmp_path, workers=2, seconds=1, overload=1)
-    assert "their 20 long polls" in outcome.body
-    assert [row.starved for row in outcome.parts[1].rows] == ["the workers", "the nodes"]
 
 
 @pytest.mark.cluster
