@@ -82,7 +82,7 @@ def test_examples_are_valid_python() -> None:
 
 
 def test_the_reference_shows_models_and_dictionaries_as_what_they_are() -> None:
-    page = python_api_page.TYPES_PAGE.read_text(encoding="utf-8")
+    page = PAGE.read_text(encoding="utf-8")
     assert "reasons: list[Reason]" in python_api_page.entry("raftq.client.models.Reasons")
     assert re.search(r"Stats`\]\S+ \(a `dict`", page)
 
