@@ -75,7 +75,7 @@ def pytest(*arguments: str) -> int:
     return 0 if code == 5 else code  # 5: no test is quick
 
 
-def main(quick: str) -> int:
+def main() -> int:
     files = changed_files()
     changed = {name for name in files if is_test(name)}
     others = related(files - changed)
@@ -86,9 +86,9 @@ def main(quick: str) -> int:
     print(f"Running {', '.join(named)}. Left out: slow tests, and tests that import a change indirectly.", flush=True)
     failed = pytest(*sorted(changed)) if changed else 0
     if others - changed and not failed:
-        failed = pytest("-m", quick, *(f"--ignore={name}" for name in changed), *sorted(others - changed))
+        failed = pytest("--tier=quick,sweep", *(f"--ignore={name}" for name in changed), *sorted(others - changed))
     return failed
 
 
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1]))
+    sys.exit(main())

@@ -73,7 +73,7 @@ def pytest_runtest_makereport(call: pytest.CallInfo[None]) -> Generator[None, An
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    reports = [report for report in terminalreporter.stats.get("", []) if "essential" not in report.keywords]
+    reports = [report for report in terminalreporter.stats.get("", []) if "quick" not in report.keywords]
     measured = [(getattr(report, "cpu_seconds", 0.0), report.nodeid) for report in reports]
     if slow := sorted((each for each in measured if each[0] > SECONDS_MAX), reverse=True):
         terminalreporter.section(f"{len(slow)} tests used over {SECONDS_MAX:g} s of CPU time. The costliest:")

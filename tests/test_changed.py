@@ -8,6 +8,8 @@ import pytest
 
 from tests.changed import own_tests, related
 
+pytestmark = pytest.mark.sweep
+
 
 @pytest.mark.parametrize(
     ("file", "tests"),

@@ -8,6 +8,8 @@ from hypothesis.stateful import RuleBasedStateMachine, rule
 
 from tests import state_machines
 
+pytestmark = pytest.mark.sweep
+
 
 class Breaks(RuleBasedStateMachine):
     failures = 0

@@ -48,6 +48,8 @@ from raftq.storage.write_overlay import Overlay
 from tests.api.fake_node import LocalNode, LocalReplica
 from tests.storage.data_folders import save
 
+pytestmark = pytest.mark.sweep
+
 T = TypeVar("T")
 
 #: Enough queues that a read of all of them is far more work than the steps of a scan.
@@ -467,10 +469,7 @@ def _case(route: Route, *marks: pytest.MarkDecorator) -> Any:
 
 @pytest.mark.parametrize(
     "route",
-    [
-        _case(one, pytest.mark.long, pytest.mark.extended) if one.pattern in DIAGNOSING else _case(one)
-        for one in HTTP_ROUTES
-    ],
+    [_case(one, pytest.mark.extended) if one.pattern in DIAGNOSING else _case(one) for one in HTTP_ROUTES],
 )
 def test_no_pass_scans_through_many_records(
     apart: Apart, many: Tables, route: Route, monkeypatch: pytest.MonkeyPatch
@@ -491,7 +490,6 @@ def test_no_pass_lists_many_jobs(apart: Apart, many: Tables, state: str, monkeyp
 
 
 @pytest.mark.parametrize("route", [_case(one) for one in HTTP_ROUTES])
-@pytest.mark.long
 @pytest.mark.extended
 def test_no_pass_reads_several_large_messages(apart: Apart, large: Tables, route: Route) -> None:
     took = [_longest(apart, large, route, LARGE)]
@@ -543,7 +541,6 @@ async def _enqueue_values(node: LocalNode) -> None:
         "GET /v1/messages?text={id}",
     ],
 )
-@pytest.mark.long
 @pytest.mark.extended
 def test_no_pass_converts_a_large_value_to_msgpack(apart: Apart, large: Tables, request_line: str) -> None:
     _check_msgpack(apart, large, *request_line.split(), None)
@@ -553,7 +550,6 @@ def test_no_pass_converts_a_large_value_to_msgpack(apart: Apart, large: Tables, 
     "request_line", ["POST /v1/queues/new/messages", "POST /v1/topics/t000/messages", "POST /v1/transactions"]
 )
 @pytest.mark.parametrize("value", [VALUES, [1] * 7_000_000, '"' * 7_000_000], ids=["objects", "numbers", "text"])
-@pytest.mark.long
 @pytest.mark.extended
 def test_no_pass_converts_a_large_value_from_msgpack(
     apart: Apart, large: Tables, request_line: str, value: Any
@@ -579,7 +575,6 @@ def test_no_pass_converts_a_large_value_from_msgpack(
     ],
 )
 @pytest.mark.parametrize("encoder", [msgspec.json, msgspec.msgpack], ids=["json", "msgpack"])
-@pytest.mark.long
 @pytest.mark.extended
 def test_no_pass_decodes_a_million_items(apart: Apart, large: Tables, path: str, field: str, encoder: Any) -> None:
     items = [{"body": 1}] * 700_000
@@ -599,7 +594,6 @@ def test_no_pass_decodes_a_million_items(apart: Apart, large: Tables, path: str,
     assert min(took) <= large.most, took
 
 
-@pytest.mark.long
 @pytest.mark.extended
 def test_no_pass_finds_many_large_messages_after_a_restart(apart: Apart, large: Tables) -> None:
     took: list[float] = []
@@ -629,7 +623,6 @@ def test_no_pass_finds_many_large_messages_after_a_restart(apart: Apart, large: 
     ],
     ids=["large", "queues", "small", "batches"],
 )
-@pytest.mark.long
 @pytest.mark.extended
 def test_no_pass_takes_a_whole_frame(
     apart: Apart, large: Tables, protocol: str, operations: list[dict[str, Any]]
@@ -716,7 +709,6 @@ AWS_INPUTS: dict[str, tuple[Callable[[], bytes], dict[str, str], int]] = {
 
 
 @pytest.mark.parametrize("name", AWS_INPUTS)
-@pytest.mark.long
 @pytest.mark.extended
 def test_no_pass_decodes_a_whole_aws_request(apart: Apart, large: Tables, name: str) -> None:
     build, headers, expected = AWS_INPUTS[name]

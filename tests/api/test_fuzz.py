@@ -20,6 +20,8 @@ from tests.api import openapi_conformance
 from tests.api.fake_node import LocalNode
 from tests.api.fuzz_helpers import BATCH, requests
 
+pytestmark = pytest.mark.slow
+
 LIMITS = Limits(
     wait_seconds=0.02,
     read_seconds=0.02,
@@ -73,7 +75,6 @@ async def _start(nodes: Fuzzed) -> None:
     await nodes.start()
 
 
-@pytest.mark.long
 @settings(max_examples=400, deadline=None, suppress_health_check=list(HealthCheck))
 @given(data=requests(), to_leader=st.booleans())
 def test_any_request_is_answered(fuzzed: tuple[asyncio.Runner, Fuzzed], data: bytes, to_leader: bool) -> None:

@@ -10,7 +10,7 @@ import pytest
 from raftq.bench import cluster, failover, load_generator, request_scripts, system_stats
 from raftq.bench.connection import BenchmarkError
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.extended]
+pytestmark = pytest.mark.extended
 
 
 @pytest.fixture(scope="module")

@@ -11,6 +11,8 @@ from raftq.bench import (
 )
 from tests.bench.helpers import outcome, results
 
+pytestmark = pytest.mark.sweep
+
 
 def test_the_faster_one_of_the_others_decides():
     bars = outcome().thresholds

@@ -7,6 +7,8 @@ from raftq.bench import checkout_comparison
 from raftq.bench.broker_comparison import order
 from raftq.bench.checkout_comparison import THIS, build_result, with_interval
 
+pytestmark = pytest.mark.sweep
+
 
 def test_each_checkout_takes_each_position():
     orders = [order(["a", "b", "c"], number) for number in range(3)]

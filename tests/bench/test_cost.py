@@ -16,6 +16,8 @@ from raftq.bench.cost.loads import LOADS
 from raftq.common.free_ports import free_port_range
 from raftq.replication.checkpoints import Checkpoints
 
+pytestmark = pytest.mark.sweep
+
 
 def counts(leader: float, follower: float) -> dict[str, dict[str, float]]:
     return {"leader": {"total": leader}, "follower": {"total": follower}}
@@ -66,7 +68,6 @@ def test_a_missing_tool_is_named(program: str, named: str, tmp_path: Path, monke
         CountedCluster(tmp_path, 0, by_function=False)
 
 
-@pytest.mark.cluster
 @pytest.mark.extended
 @pytest.mark.skipif(not (shutil.which("valgrind") and shutil.which("cc")), reason="needs cc and valgrind's headers")
 def test_every_count_of_an_idle_cluster_has_the_same_periodic_work(tmp_path: Path) -> None:

@@ -10,8 +10,6 @@ import pytest
 from raftq.bench import cluster
 from raftq.bench.everyday import application, programs
 
-pytestmark = pytest.mark.extended
-
 
 def test_a_seed_gives_the_same_random_arrivals_at_the_requested_rate():
     calls = programs.schedule("a", 100, 50, 0.02)
@@ -30,7 +28,6 @@ def test_a_producer_connects_from_its_own_address():
     assert subprocess.check_output([sys.executable, "-c", program], text=True).strip() == programs.PRODUCER_ADDRESS
 
 
-@pytest.mark.cluster
 @pytest.mark.bench
 def test_all_jobs_run_while_one_retry_waits(tmp_path):
     with cluster.running(tmp_path, nodes=1) as nodes:

@@ -8,6 +8,8 @@ from raftq.bench import failover
 from raftq.bench.connection import BenchmarkError
 from raftq.bench.failover_pauses import PROGRAMS, longest_pause
 
+pytestmark = pytest.mark.sweep
+
 
 def test_a_response_just_after_the_fault_does_not_hide_the_pause() -> None:
     assert longest_pause([1, 10.25, 13.25, 15, 17], fault_at=10) == 3

@@ -8,11 +8,9 @@ import pytest
 
 from raftq.bench import fair_queues
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.bench
 
 
-@pytest.mark.cluster
-@pytest.mark.bench
 def test_a_quiet_customer_does_not_wait_in_a_fair_queue(tmp_path: Path) -> None:
     waits, _, costs, _ = fair_queues.run(tmp_path, messages=60, rounds=1, seconds=1).parts
     (_, plain, _), _, (_, fair, seconds) = waits.rows

@@ -10,13 +10,14 @@ from raftq.bench import bodies
 from raftq.bench.fleet import sizing
 from raftq.queues.replicated_machine import CLEANUP_INTERVAL_MS
 
+pytestmark = pytest.mark.sweep
+
 
 @pytest.mark.parametrize("size", sizing.WAITING_BYTES)
 def test_an_order_has_the_requested_size(size):
     assert len(msgspec.json.encode(bodies.order(size))) == size
 
 
-@pytest.mark.cluster
 @pytest.mark.bench
 def test_a_short_sizing(tmp_path, monkeypatch):
     monkeypatch.setattr(sizing, "WAITING_BYTES", (sizing.JOB_BYTES,))

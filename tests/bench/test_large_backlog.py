@@ -8,11 +8,9 @@ import pytest
 
 from raftq.bench import large_backlog
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.bench
 
 
-@pytest.mark.cluster
-@pytest.mark.bench
 def test_a_small_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(large_backlog, "REPETITIONS", 3)
     monkeypatch.setattr(large_backlog, "REWRITE_SECONDS", 0.1)

@@ -13,8 +13,6 @@ from raftq.bench import load_generator, load_result, request_scripts
 from raftq.bench.connection import BenchmarkError, encode_request, response_length
 from raftq.bench.load_result import Latency, LoadResult
 
-pytestmark = pytest.mark.extended
-
 Answer = Callable[[int], Awaitable[bytes]]
 ACCEPTED = b"HTTP/1.1 201 Created\r\nContent-Length: 2\r\n\r\n{}"
 REFUSED = b"HTTP/1.1 429 Too Many Requests\r\nRetry-After: 1\r\nContent-Length: 0\r\n\r\n"
@@ -82,7 +80,7 @@ async def test_a_pause_of_the_server_delays_every_request_due_in_it() -> None:
     assert seen.latency_since_sent.p50_ms < 100
 
 
-@pytest.mark.long
+@pytest.mark.extended
 async def test_a_closed_loop_has_as_many_under_way_as_connections() -> None:
     waiting: list[asyncio.Future[None]] = []
 

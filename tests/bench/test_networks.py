@@ -4,9 +4,9 @@ import pytest
 
 from raftq.bench import networks
 from raftq.chaos.clusters.packets.layouts import Layout
-from tests.support.packets import PACKET_MARKS
+from tests.support.packets import NEEDS_PACKETS
 
-pytestmark = [*PACKET_MARKS, pytest.mark.bench]
+pytestmark = [pytest.mark.bench, NEEDS_PACKETS]
 
 
 def test_a_small_run(tmp_path, monkeypatch):

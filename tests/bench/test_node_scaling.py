@@ -1,4 +1,8 @@
+import pytest
+
 from raftq.bench import node_scaling
+
+pytestmark = pytest.mark.sweep
 
 
 def outcome():

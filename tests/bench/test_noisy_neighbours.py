@@ -8,11 +8,9 @@ import pytest
 
 from raftq.bench import noisy_neighbours
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.bench
 
 
-@pytest.mark.cluster
-@pytest.mark.bench
 def test_a_small_run_next_to_each_greedy_client(tmp_path: Path) -> None:
     outcome = noisy_neighbours.run(tmp_path, seconds=1, polls=100, messages=2_000)
     figures = outcome.parts[0].rows

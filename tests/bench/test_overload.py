@@ -11,10 +11,7 @@ from raftq.bench.cluster import Measurement
 from raftq.bench.load_result import LoadResult
 from raftq.bench.overload import RequestKind, Step
 
-pytestmark = pytest.mark.extended
 
-
-@pytest.mark.cluster
 @pytest.mark.bench
 def test_a_small_overload(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(overload, "LOAD_FACTORS", (0.1, 1.0, 2.0))

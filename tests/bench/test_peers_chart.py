@@ -11,6 +11,8 @@ from tests.bench.helpers import outcome
 from tests.bench.report_helpers import report
 from tests.docs.blocks import ROOT
 
+pytestmark = pytest.mark.sweep
+
 
 def test_the_chart_of_the_manual_shows_the_recorded_figures() -> None:
     page = (ROOT / "bench/DESIGN.md").read_text(encoding="utf-8")

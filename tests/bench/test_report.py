@@ -14,6 +14,8 @@ from raftq.bench.report import save, with_section
 from tests.bench.report_helpers import outcome, report
 from tests.docs.blocks import ROOT
 
+pytestmark = pytest.mark.sweep
+
 
 def test_each_bar_of_the_load_is_judged() -> None:
     verdicts = [bar.passed for bar in outcome().thresholds]

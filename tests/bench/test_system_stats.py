@@ -10,6 +10,8 @@ import pytest
 
 from raftq.bench import system_stats
 
+pytestmark = pytest.mark.sweep
+
 
 def test_median_of_an_even_number_is_one_of_them() -> None:
     assert system_stats.median([4.0, 1.0, 3.0, 2.0]) == 2.0

@@ -6,6 +6,8 @@ import pytest
 
 from raftq.bench.thresholds import Threshold, at_least, at_most, format_number, format_ratio
 
+pytestmark = pytest.mark.sweep
+
 
 @pytest.mark.parametrize(
     ("bar", "verdict"),

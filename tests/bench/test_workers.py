@@ -8,10 +8,7 @@ import pytest
 
 from raftq.bench import cluster, kept_logs, waiting_jobs, workers
 
-pytestmark = pytest.mark.extended
 
-
-@pytest.mark.cluster
 @pytest.mark.bench
 def test_every_kind_of_worker_does_all_jobs(tmp_path: Path) -> None:
     with cluster.running(tmp_path, nodes=1) as nodes:
@@ -21,7 +18,6 @@ def test_every_kind_of_worker_does_all_jobs(tmp_path: Path) -> None:
         assert min(waiting_jobs.measure_raftq(nodes, "waiting", 2000, 200)) > 0
 
 
-@pytest.mark.cluster
 @pytest.mark.bench
 def test_each_kind_of_job_is_measured_with_and_without_its_log(tmp_path: Path) -> None:
     assert [threshold.value > 0 for threshold in kept_logs.run(tmp_path, jobs=2000, rounds=1).thresholds] == [True] * 3

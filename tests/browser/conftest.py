@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
@@ -14,14 +13,15 @@ from raftq.client.sync import Client
 from raftq.node.local.local_cluster import LocalCluster
 from tests.cluster.conftest import LASTING_LEADER
 from tests.support.clusters import cluster_on_free_ports
+from tests.support.missing import skip_or_fail
 
 CHROMIUM = shutil.which("chromium") or shutil.which("google-chrome")
 
 
 @pytest.fixture(scope="session")
 def browser() -> Iterator[Any]:
-    if CHROMIUM is None and os.environ.get("BROWSER_TESTS") != "required":
-        pytest.skip("there is no chromium: apt-get install chromium")
+    if CHROMIUM is None:
+        skip_or_fail("there is no chromium: apt-get install chromium")
     playwright = pytest.importorskip("playwright.sync_api", reason="make test SUITE=browser installs playwright")
     with playwright.sync_playwright() as started:
         opened = started.chromium.launch(executable_path=CHROMIUM, args=["--no-sandbox"])

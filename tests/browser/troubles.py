@@ -13,7 +13,6 @@ from typing import Any
 from unittest.mock import patch
 
 import msgspec
-import pytest
 
 from raftq.chaos.clusters import faketime
 from raftq.client.models import Grant, NewMessage
@@ -25,12 +24,13 @@ from raftq.node.local.http_probe import Credentials
 from raftq.node.local.local_cluster import PEER_PORT_OFFSET, LocalCluster
 from raftq.node.local.polling import wait_until
 from tests.cluster.conftest import LASTING_LEADER
+from tests.support.missing import skip_or_fail
 
 
 def require_faketime() -> None:
     lacking = faketime.why_unavailable()
-    if lacking and os.environ.get("BROWSER_TESTS") != "required":
-        pytest.skip(lacking)
+    if lacking:
+        skip_or_fail(lacking)
 
 
 class PastCluster(LocalCluster):

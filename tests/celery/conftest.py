@@ -56,7 +56,7 @@ class Site:
 @pytest.fixture
 def site(request):
     with ExitStack() as stack:
-        if request.node.get_closest_marker("cluster") or os.environ.get("CELERY_TESTS") == "real":
+        if request.node.get_closest_marker("real_node") or os.environ.get("CELERY_TESTS") == "real":
             real = request.getfixturevalue("node")
             yield Site(stack, real.nodes()[0].api_url, real.access.token, str(real.folder / "secure" / "ca.crt"))
         else:

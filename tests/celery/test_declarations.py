@@ -17,6 +17,8 @@ from raftq.client.errors import Unavailable
 from raftq.node.local.polling import wait_until
 from tests.celery.helpers import SHOP, receive
 
+pytestmark = pytest.mark.sweep
+
 
 def temporary(name="listener", key="order.*"):
     return Queue(name, SHOP, key, auto_delete=True)

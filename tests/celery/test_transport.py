@@ -297,8 +297,8 @@ def test_a_message_of_another_program_is_kept(site):
     assert [message.body for message in site.client.peek("celery", state="any").messages] == ["hello"]
 
 
-@pytest.mark.cluster
 @pytest.mark.extended
+@pytest.mark.real_node
 def test_a_purge_is_archived_and_control_messages_are_not(site):
     declare(app := site.app())
     app.send_task("job")

@@ -23,6 +23,8 @@ from raftq.celery import broker, receiver
 from raftq.celery.routing import NoRoute
 from tests.celery.helpers import receive
 
+pytestmark = pytest.mark.sweep
+
 NO_ROUTE = {"exchange": "shop", "routing_key": "unbound"}
 #: The options of a signature that cannot be sent. Headers are not compressed.
 FAULTS = {"full queue": {"queue": "full"}, "no route": NO_ROUTE, "too large": {"headers": {"padding": "x" * 2**20}}}

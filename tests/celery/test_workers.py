@@ -14,7 +14,7 @@ from raftq.bench.cluster import LOG_FILE, running_process
 from raftq.celery import declare
 from raftq.node.local.polling import wait_until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+pytestmark = [pytest.mark.extended, pytest.mark.real_node]
 
 WORKER = ("consume:celery", "produce:celery", "produce:celeryev")
 CONTROL = ("read:celery.pidbox", "produce:celery.pidbox", "read:reply.celery.pidbox", "produce:reply.celery.pidbox")

@@ -4,7 +4,11 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from raftq.chaos.alarms import MESSAGES, find_alarms
+
+pytestmark = pytest.mark.sweep
 
 ROOT = Path(__file__).parents[2]
 

@@ -18,8 +18,6 @@ from raftq.chaos.history import AnyLine, Complete, Fault, Final, Invoke, Phase, 
 from raftq.chaos.history_db import HistoryDb, Topics
 from tests.chaos.histories import QUEUES, Held, Model, end, model_at_work, write
 
-pytestmark = pytest.mark.extended
-
 many = settings(max_examples=25, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 Wrong = Callable[[Model], None]
 
@@ -212,7 +210,7 @@ def memory_without_bounds(model: Model) -> None:
     model.lines.append(Sample(at=model.now, node="n1", up=True, rss_bytes=1 << 33))
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("wrong", "finds"),
     [

@@ -8,6 +8,8 @@ import pytest
 
 from raftq.chaos.history import Complete, Invoke, Run, Writer, read
 
+pytestmark = pytest.mark.sweep
+
 
 def _written(path: Path) -> list[Run | Invoke | Complete]:
     clock = itertools.count(100.0, 0.25)

@@ -10,8 +10,6 @@ import pytest
 
 from tests.chaos.mutations import MUTATIONS, Mutation
 
-pytestmark = pytest.mark.extended
-
 SOURCES = Path(__file__).parents[2] / "src" / "raftq"
 
 
@@ -22,7 +20,7 @@ def test_each_piece_stands_there_once(broken: Mutation) -> None:
         assert source.count(edit.old) == 1, edit
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("broken", MUTATIONS, ids=lambda broken: broken.name)
 def test_a_process_runs_the_changed_source(broken: Mutation) -> None:
     modules = ", ".join(sorted({f"raftq.{edit.module}" for edit in broken.edits}))

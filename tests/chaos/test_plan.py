@@ -17,6 +17,8 @@ from raftq.chaos.nemeses import NEMESES, choose_mix, parse_nemesis
 from raftq.chaos.plan import Plan, check_names
 from raftq.chaos.run_matrix import BEGIN, END, plans
 
+pytestmark = pytest.mark.sweep
+
 PAGE = Path(__file__).parents[2] / "chaos" / "DESIGN.md"
 
 

@@ -24,8 +24,6 @@ from raftq.chaos.history_db import HistoryDb
 from tests.chaos.histories import Held, Model, end, model_at_work, write
 from tests.docs.blocks import NOT_RUN, ROOT, of
 
-pytestmark = pytest.mark.extended
-
 Program = Callable[[Model], str]
 
 
@@ -81,7 +79,7 @@ def program(clone: Path, environ: dict[str, str]) -> Program:
     return says
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @settings(max_examples=25, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(chance=st.randoms(use_true_random=False), steps=st.integers(0, 120))
 def test_the_history_of_a_correct_cluster_is_linearizable(program: Program, chance: random.Random, steps: int) -> None:
@@ -128,7 +126,7 @@ def test_a_message_that_overtakes_its_group_is_found(program: Program) -> None:
     assert "NOT LINEARIZABLE: strict, group mine" in program(model)
 
 
-@pytest.mark.cluster
+@pytest.mark.extended
 def test_the_commands_of_the_page_work(clone: Path, environ: dict[str, str]) -> None:
     (clone / ".venv").mkdir()
     (clone / ".venv" / "bin").symlink_to(Path(sys.executable).parent)

@@ -12,6 +12,8 @@ from raftq.chaos.checkers.programs import DELETED, PAUSED, PRODUCERS, TASKS, WOR
 from raftq.chaos.history import Complete, Fault, Invoke, Run
 from raftq.chaos.history_db import HistoryDb
 
+pytestmark = pytest.mark.sweep
+
 
 def op(kind, queue=TASKS, outcome="ok", *, client="c", at=0.0, got=None, **given):
     invocation = Invoke(id=0, at=at, client=client, op=kind, queue=queue, given=given)

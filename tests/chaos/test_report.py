@@ -9,10 +9,13 @@ from html.parser import HTMLParser
 from pathlib import Path
 from xml.etree import ElementTree
 
+import pytest
 from click.testing import CliRunner
 
 from raftq.cli.testing.chaos import check
 from tests.chaos.histories import Held, end, model_at_work, write
+
+pytestmark = pytest.mark.sweep
 
 
 def history(folder: Path, *, doubled: bool = False) -> Path:

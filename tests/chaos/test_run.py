@@ -30,7 +30,7 @@ from raftq.chaos.plan import Plan
 from raftq.chaos.probes import Probes
 from raftq.chaos.run import find_defects, run
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.extended]
+pytestmark = pytest.mark.extended
 
 
 def planned(workload: str, *nemeses: str, seconds: float = 4.0) -> Plan:

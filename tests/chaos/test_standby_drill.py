@@ -13,10 +13,8 @@ from raftq.chaos.plan import Plan, check_names
 from raftq.chaos.run import run
 from tests.chaos.histories import write
 
-pytestmark = pytest.mark.extended
 
-
-@pytest.mark.cluster
+@pytest.mark.extended
 async def test_a_recovered_standby_has_everything_up_to_the_reported_time(tmp_path: Path) -> None:
     plan = Plan(workload="standby", nemeses=("none",), cluster="local", seconds=1, seed=7)
     analysis = check(await run(plan, tmp_path, print))

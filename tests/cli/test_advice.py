@@ -15,6 +15,8 @@ from tests.api.conftest import serve  # noqa: F401 - a fixture
 from tests.cli.helpers import FACTS, _finding_of_each_cause
 from tests.cli.repairs_helpers import Site, site  # noqa: F401 - fixtures
 
+pytestmark = pytest.mark.sweep
+
 # ruff: noqa: F811
 
 #: A command that can change queues or messages, up to the end of its clause.

@@ -471,7 +471,7 @@ async def test_every_queue_setting_of_the_api_is_exported_and_applied(
     assert await client.queue_settings("q") == state
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_the_test_server_applies_a_file(raftq_server: Server, tmp_path: Path) -> None:
     (tmp_path / "queues.toml").write_text(f'name = "shop"\n{SHOP}')
     (tmp_path / "wrong.toml").write_text("[queues.mails]\nrate_limit = 0")

@@ -160,7 +160,7 @@ def test_an_error_names_the_file_that_has_the_value(tmp_path: Path) -> None:
         read(tmp_path, 'name = "a"\n[queues.q]\nrate_limit = 0', "[queues.q]\nmax_leased = 1")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_commands_need_none_of_the_packages_of_a_node() -> None:
     packages = "cramjam cronsim cryptography lmdb prometheus_client pysyncobj structlog uvloop xxhash"
     program = f"""import sys

@@ -87,7 +87,7 @@ def random_content(rng: random.Random) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize(
-    ("seed", "files"), [(0, 2), *(pytest.param(seed, 4, marks=pytest.mark.long) for seed in range(1, 7))]
+    ("seed", "files"), [(0, 2), *(pytest.param(seed, 4, marks=pytest.mark.slow) for seed in range(1, 7))]
 )
 async def test_an_interrupted_run_can_be_repeated_and_loses_no_message(
     node: Node, tmp_path: Path, seed: int, files: int

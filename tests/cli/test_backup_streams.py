@@ -24,7 +24,7 @@ def backup(tmp_path: Path) -> bytes:
     return backup_in(tmp_path / "made").read_bytes()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_standard_output_gets_the_backup_and_nothing_else(raftq: Raftq, backup: bytes) -> None:
     raftq.node.backup_body = backup
     for arguments, said in (((), b"saved cluster c1 at entry "), (("--json",), b'{"cluster_id":"c1","index":')):
@@ -42,7 +42,7 @@ async def test_a_backup_that_breaks_off_fails(raftq: Raftq) -> None:
     assert (process.returncode, len(out) < 300_000) == (Exit.UNAVAILABLE, True)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_backup_into_a_closed_pipe_or_a_full_disk_fails(raftq: Raftq) -> None:
     raftq.node.backup_body = bytes(1_000_000)
     reading, writing = os.pipe()
@@ -57,7 +57,7 @@ async def test_a_backup_into_a_closed_pipe_or_a_full_disk_fails(raftq: Raftq) ->
         assert (process.returncode, said in error, error.count(b"\n")) == (code, True, bool(said)), error
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_terminal_gets_no_backup_and_gives_none(raftq: Raftq) -> None:
     for command, help_text in (("backup", "add > FILE"), ("restore", "add < FILE")):
         async with Terminal(raftq, command, "-") as terminal:

@@ -548,7 +548,7 @@ def body_type(fields: Fields, rng: random.Random) -> Any:
     return pydantic.create_model("Body", __config__=config, **definitions)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_the_errors_are_exactly_the_messages_that_a_worker_then_rejects(
     raftq: Raftq, client: AsyncClient, release: Any
 ) -> None:

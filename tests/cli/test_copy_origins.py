@@ -28,6 +28,8 @@ from tests.cli.queue_copy_helpers import BACKUP, as_command_of_0_10, scene  # no
 from tests.cli.repairs_helpers import site  # noqa: F401 - a fixture
 from tests.storage.helpers import MADE
 
+pytestmark = pytest.mark.sweep
+
 BEFORE_ORIGINS = pytest.mark.machine_version(versions.COPY_ORIGINS - 1)
 
 

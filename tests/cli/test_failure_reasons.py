@@ -17,6 +17,8 @@ from raftq.client.errors import Unavailable
 from raftq.node.exit_codes import Exit
 from tests.cli.conftest import Raftq
 
+pytestmark = pytest.mark.sweep
+
 
 @pytest.fixture
 async def raftq(raftq: Raftq) -> Raftq:

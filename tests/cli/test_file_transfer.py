@@ -53,7 +53,7 @@ async def test_a_file_goes_through_a_queue_of_another_namespace(raftq: Raftq, so
     assert (refused.code, "out has lines of billing:jobs" in refused.error) == (Exit.FILE_REFUSED, True)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_killed_and_started_again(raftq: Raftq) -> None:
     """Kill the real processes half-way. `tests/client/files` kills them at every step."""
     lines = [b"%d " % number + b"z" * (number % 300) for number in range(100)]
@@ -84,7 +84,7 @@ async def _ended(raftq: Raftq, *arguments: str, messages: int) -> bool:
     return process.returncode == 0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 async def test_a_signal_ends_a_read_cleanly(raftq: Raftq, source: Path, number: signal.Signals) -> None:
     process = await raftq.start("read", "jobs", "out")
@@ -100,7 +100,7 @@ async def test_a_signal_ends_a_read_cleanly(raftq: Raftq, source: Path, number: 
     assert (raftq.folder / "out").read_bytes() == CONTENT
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_signal_ends_a_write_as_unfinished(raftq: Raftq, source: Path) -> None:
     raftq.node.replica.gate = asyncio.Event()
     process = await raftq.start("write", "jobs", "in")
@@ -152,7 +152,7 @@ async def test_a_number_and_a_text_of_several_lines(raftq: Raftq) -> None:
     assert (raftq.folder / "lines").read_text() == '{"body":"two\\nlines"}\n'
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_warning_comes_before_the_first_line_is_sent(raftq: Raftq) -> None:
     (raftq.folder / "in").write_bytes(b"a\rb\r")
     raftq.node.replica.gate = asyncio.Event()
@@ -236,7 +236,7 @@ async def test_lines_that_replace_or_repeat_each_other_still_count_as_written(ra
     assert again == (0, "in is already in jobs, 6 lines: to write it once more, add --again\n", "")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_write_that_a_full_queue_has_stopped_notices_a_purge(raftq: Raftq) -> None:
     (raftq.folder / "in").write_text("line\n" * 10)
     async with AsyncClient(raftq.node.url) as client:

@@ -23,7 +23,7 @@ REPORTS = ("messages find", "messages show", "export", "apply renamed.toml --dry
 FAILING = ("apply discarding", "apply renamed.toml --dry-run", "check", "cluster can-restart", "queues create jobs")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("is_sample", [True, pytest.param(False, marks=pytest.mark.extended)], ids=["sample", "all"])
 @pytest.mark.parametrize("command", COMMANDS, ids=lambda command: command.replace(str(BACKUP), "FILE"))
 async def test_a_command_ends_rightly_or_fails_without_harm(serve, tmp_path, monkeypatch, command, is_sample):

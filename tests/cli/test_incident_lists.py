@@ -14,6 +14,8 @@ from raftq.queues.commands import Expire
 from tests.cli.archive_helpers import archived as archived
 from tests.cli.conftest import Raftq
 
+pytestmark = pytest.mark.sweep
+
 
 @pytest.fixture
 async def client(raftq: Raftq, archived: list[str]) -> AsyncIterator[AsyncClient]:

@@ -25,6 +25,8 @@ from tests.cli.queue_copy_helpers import as_command_of_0_10
 from tests.cli.repairs_helpers import site  # noqa: F401 - a fixture
 from tests.cli.restore_queue_helpers import BACKUP
 
+pytestmark = pytest.mark.sweep
+
 
 class RestoreRequestWithoutRepair(msgspec.Struct, forbid_unknown_fields=True):
     id: str

@@ -27,7 +27,7 @@ async def read_line(stream):
     return (await stream.readline()).decode().strip()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_it_survives_a_syntax_error_and_runs_the_interrupted_job_with_the_new_code(raftq, node):
     source = raftq.folder / "tasks.py"
     source.write_text(PROGRAM % 1)
@@ -50,7 +50,7 @@ async def test_it_survives_a_syntax_error_and_runs_the_interrupted_job_with_the_
     assert (process.returncode, out) == (0, b"stopped\n")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_the_worker_stops_and_releases_its_job_if_the_reloader_is_killed(raftq, node):
     (raftq.folder / "tasks.py").write_text(PROGRAM % 1)
     async with client_of(node) as client:

@@ -21,6 +21,8 @@ from tests.api.archive.conftest import Cluster, cluster  # noqa: F401 - a fixtur
 from tests.api.conftest import serve  # noqa: F401 - a fixture
 from tests.cli.repairs_helpers import TOOLS, Site, site  # noqa: F401 - fixtures
 
+pytestmark = pytest.mark.sweep
+
 
 class Kind(NamedTuple):
     #: The first bytes of the keys of its tables.

@@ -18,6 +18,8 @@ from tests.api.conftest import serve  # noqa: F401 - a fixture
 from tests.cli.queue_copy_helpers import as_command_of_0_10, scene  # noqa: F401 - a fixture
 from tests.cli.repairs_helpers import site  # noqa: F401 - a fixture
 
+pytestmark = pytest.mark.sweep
+
 
 def refusing(error):
     async def refuse(*_arguments, **_options):

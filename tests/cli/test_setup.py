@@ -36,7 +36,7 @@ from raftq.storage.environment import Environment
 from tests.cli.fake_machine import FakeMachine
 from tests.docs.blocks import ROOT, of
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 CREATE = "create orders n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3"
 Setup = Callable[[str], str]

@@ -13,7 +13,7 @@ from raftq.cli.setup import agent, nightly_backup
 from raftq.node.exit_codes import Fatal
 from tests.cli.setup_deploy_helpers import contents, new, sites  # noqa: F401 - fixtures
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 FILE = Path("orders/backup.token")
 

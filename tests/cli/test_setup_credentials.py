@@ -11,6 +11,8 @@ import pytest
 
 from tests.cli.setup_deploy_helpers import new, sites  # noqa: F401 - fixtures
 
+pytestmark = pytest.mark.sweep
+
 
 def append_new_ca(sites):
     sites.setup("create new-ca n1=localhost")

@@ -28,7 +28,7 @@ from tests.cli.fake_machine import FakeMachine
 from tests.cli.setup_deploy_helpers import contents, new, sites  # noqa: F401 - fixtures
 from tests.node.helpers import RECOVERY
 
-pytestmark = [pytest.mark.long, pytest.mark.extended]
+pytestmark = pytest.mark.extended
 
 ENV = Path("orders/client.env")
 

@@ -13,6 +13,8 @@ from raftq.node import bootstrap_record
 from tests.cli.setup_deploy_helpers import new, sites  # noqa: F401 - fixtures
 from tests.node.helpers import RECOVERY
 
+pytestmark = pytest.mark.sweep
+
 
 def test_a_mistyped_address_does_not_stop_the_node_of_another_cluster(sites):
     sites.members["mails"] = {"m1": ("10.0.0.4", False)}

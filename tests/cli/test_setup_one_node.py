@@ -12,6 +12,8 @@ from raftq.node import bootstrap_record, second_cluster
 from tests.cli.setup_deploy_helpers import new  # noqa: F401 - a fixture
 from tests.docs.blocks import ROOT
 
+pytestmark = pytest.mark.sweep
+
 HOST = "10.0.0.1"
 
 

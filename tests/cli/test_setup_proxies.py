@@ -15,6 +15,8 @@ from raftq.node.local import http_probe
 from raftq.node.local.http_probe import ProbeResponse
 from tests.cli.setup_deploy_helpers import new, sites  # noqa: F401 - fixtures
 
+pytestmark = pytest.mark.sweep
+
 NODES = {f"n{number}": f"10.0.0.{number}" for number in (1, 2, 3)}
 
 

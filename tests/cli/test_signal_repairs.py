@@ -20,6 +20,8 @@ from tests.api.conftest import serve  # noqa: F401 - a fixture
 from tests.cli.queue_copy_helpers import as_command_of_0_10, scene  # noqa: F401 - a fixture
 from tests.cli.repairs_helpers import TOOLS, Site, site  # noqa: F401 - fixtures
 
+pytestmark = pytest.mark.sweep
+
 # ruff: noqa: F811
 
 COPYING = [tool for tool in TOOLS if tool != "undo of a purge"]

@@ -33,7 +33,7 @@ async def in_shell(raftq: Raftq, script: str) -> tuple[int, bytes, bytes]:
     return process.returncode, out, without_delays(error.decode()).encode()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_pipe_gets_a_body_byte_for_byte(raftq: Raftq) -> None:
     bodies = ["\x1b[31mred\x1b[0m", b"\xff\xfe\x00\x1b", "two\r\nlines\n", "h\u00e9 \U0001f600", ""]
     async with AsyncClient(raftq.node.url) as client:
@@ -46,7 +46,7 @@ async def test_a_pipe_gets_a_body_byte_for_byte(raftq: Raftq) -> None:
     assert out == b"".join(b"%b.%d  %b\n" % (lease, at, body) for at, body in enumerate(raw))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_an_argument_is_enqueued_byte_for_byte(raftq: Raftq) -> None:
     raftq.environment |= NO_UTF_8
     code, _, error = await in_shell(raftq, r"raftq enqueue jobs $'h\xc3\xa9' $'\xff\xfe' -a $'k=\xc3\xa9'")
@@ -56,7 +56,7 @@ async def test_an_argument_is_enqueued_byte_for_byte(raftq: Raftq) -> None:
     assert (first.body, second.body, first.attributes) == ("h\u00e9", b"\xff\xfe", {"k": "\u00e9"})
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="no /dev/full here")
 async def test_an_answer_that_cannot_be_written_is_one_line(raftq: Raftq) -> None:
     code, _, error = await in_shell(raftq, "raftq enqueue jobs a > /dev/full")
@@ -64,18 +64,18 @@ async def test_an_answer_that_cannot_be_written_is_one_line(raftq: Raftq) -> Non
     assert b"cannot write the result to stdout: No space left on device" in error
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_closed_pipe_ends_a_command_like_sigpipe(raftq: Raftq) -> None:
     assert await in_shell(raftq, "raftq enqueue jobs a | true; exit ${PIPESTATUS[0]}") == (141, b"", b"")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_closed_streams_do_not_stop_a_command(raftq: Raftq) -> None:
     assert await in_shell(raftq, "raftq enqueue jobs a <&- >&-") == (0, b"", b"")
     assert (await in_shell(raftq, "raftq queues purge jobs <&- 2>&-"))[0] == Exit.USAGE
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_folder_that_was_deleted_does_not_stop_a_command(raftq: Raftq) -> None:
     code, out, error = await in_shell(raftq, "unset HOME; mkdir gone; cd gone; rmdir ../gone; raftq enqueue jobs a")
     assert (code, out, error) == (0, b"1-0-1\n", b"")
@@ -101,7 +101,7 @@ async def test_a_file_named_data_is_not_a_cluster(
     assert (await raftq("stats")).code == 0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_the_loop_of_the_documents_keeps_all_lines_of_a_body(raftq: Raftq) -> None:
     page = (Path(__file__).parents[2] / "docs/reference/cli.md").read_text(encoding="utf-8")
     [split] = [line for line in page.splitlines() if line.startswith("  receipt=${")]

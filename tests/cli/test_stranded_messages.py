@@ -15,6 +15,8 @@ from tests.cli.queue_copy_helpers import Scene, as_command_of_0_10, scene  # noq
 from tests.cli.restore_queue_helpers import BACKUP
 from tests.cli.stranded_messages_helpers import recovery
 
+pytestmark = pytest.mark.sweep
+
 
 async def test_only_stranded_messages_are_added_and_only_once(
     scene: Scene,  # noqa: F811

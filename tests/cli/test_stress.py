@@ -31,7 +31,7 @@ async def test_it_keeps_to_a_rate(raftq: Raftq) -> None:
     assert told["missing"] is None
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_ctrl_c_leaves_no_queue_behind(raftq: Raftq) -> None:
     """Even if the cluster is slow with the last enqueue, which would create the queue again after its deletion."""
     replica = raftq.node.replica

@@ -71,7 +71,7 @@ async def _state(url: str, namespace: str) -> list[Any]:
         return [queues, messages, await client.schedules(), batch, await client.quarantines()]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_the_commands_of_every_cause_change_only_the_users_namespace_and_cluster(
     raftq: Raftq, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -13,7 +13,7 @@ from tests.client.fake_nodes import without_delays
 from tests.queues.conftest import blob
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_new_messages_are_shown_and_stay(raftq: Raftq) -> None:
     await raftq("enqueue", "jobs", "old")
     process = await raftq.start("tail", "jobs", "--all")

@@ -84,7 +84,7 @@ async def test_the_worker_of_a_test_is_silent_about_the_tasks_of_the_application
     assert "another Worker()" not in caplog.text
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_processes_find_the_worker_of_a_module_that_imports_its_tasks(write, raftq, node):
     write(jobs=OWN_WORKER.format(""), mails=SHARED_WORKER + task("send"), web="import mails")
     message = importlib.import_module("mails").send.message()

@@ -64,7 +64,7 @@ def test_keys_sort_filter_and_move(top: Top) -> None:
     assert top.quit.is_set()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_at_a_terminal(raftq: Raftq) -> None:
     await raftq("enqueue", "jobs", "a", "b")
     async with Terminal(raftq, "top", "--every", "0.1") as terminal:
@@ -103,7 +103,7 @@ async def test_without_a_terminal_it_is_printed_once(raftq: Raftq) -> None:
     assert (told["cluster"]["leader"], told["queues"][0]["name"]) == ("n1", "jobs")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["queues list", "why"])
 async def test_colors_are_for_terminals_and_can_be_turned_off_and_on(raftq: Raftq, command: str) -> None:
     await raftq("enqueue", "jobs", "a")
@@ -120,7 +120,7 @@ async def test_colors_are_for_terminals_and_can_be_turned_off_and_on(raftq: Raft
     assert "\x1b[1m" in (await raftq(*command.split())).out
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_dumb_terminal_gets_plain_lines_once(raftq: Raftq) -> None:
     await raftq("enqueue", "jobs", "a")
     raftq.environment["TERM"] = "dumb"
@@ -137,7 +137,7 @@ def test_the_screen_has_no_colors_after_no_color(top: Top, monkeypatch: pytest.M
     assert unreachable.styled() == f"\x1b[1m{unreachable.text}\x1b[0m"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_purge_asks_at_a_terminal(raftq: Raftq) -> None:
     await raftq("enqueue", "jobs", "a")
     for answer, said in (("n", "nothing was changed"), ("y", "deleted 1 message of jobs")):
@@ -147,7 +147,7 @@ async def test_a_purge_asks_at_a_terminal(raftq: Raftq) -> None:
             await terminal.shows(said)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_progress_bar_fits_its_line(raftq: Raftq) -> None:
     """However long the names are."""
     queue = "q" * 40

@@ -23,7 +23,7 @@ from raftq.node.local.cluster_file import ClusterFile, LocalClusterState, LocalN
 from tests.cli.conftest import Raftq
 from tests.client.fake_nodes import Node, client_of
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 PROGRAM = """
 import asyncio, time

@@ -72,7 +72,7 @@ async def test_topics_subscriptions_and_schedules_are_listed(client: AsyncClient
     assert await client.subscriptions("b") == [{"queue": "a.1", "filter": {"color": ["red", {"prefix": "dark-"}]}}]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_list_of_more_than_a_page(client: AsyncClient) -> None:
     names = [f"q-{number:04}" for number in range(501)]
     for name in names:

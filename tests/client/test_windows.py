@@ -82,7 +82,7 @@ async def test_processes_for_handlers_are_refused_on_windows(node, tmp_path):
     assert "jobs cannot run in processes on Windows: use threads, or run the worker in WSL" in ended.stderr
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_the_worker_of_django_runs_on_windows(node, tmp_path):
     ended = await run(node, tmp_path, 0, DJANGO_PROJECT)
     assert (ended.stdout, ended.returncode) == ("done with ada\n", 0), ended.stderr

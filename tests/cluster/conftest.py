@@ -21,6 +21,7 @@ from raftq.testing import Server
 from tests.cluster.programs import Start
 from tests.cluster.up import Up
 from tests.support.clusters import cluster_on_free_ports
+from tests.support.missing import skip_or_fail
 
 ROOT = Path(__file__).parents[2]
 NewCluster = Callable[..., LocalCluster]
@@ -111,9 +112,8 @@ def start(environ: dict[str, str]) -> Iterator[Start]:
 
 @pytest.fixture
 def database(environ: dict[str, str]) -> Iterator[temporary_postgres.Database]:
-    """PostgreSQL is required if POSTGRES_TESTS says so. Otherwise these tests are skipped without it."""
     if why := temporary_postgres.why_unavailable():
-        (pytest.fail if os.environ.get("POSTGRES_TESTS") == "required" else pytest.skip)(why)
+        skip_or_fail(why)
     with temporary_postgres.running() as database:
         environ["DATABASE_URL"] = database.url
         yield database

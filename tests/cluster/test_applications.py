@@ -13,7 +13,7 @@ from raftq.testing import Server
 from tests.cluster.client import ask
 from tests.cluster.programs import Start, done, serves
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.extended]
+pytestmark = pytest.mark.extended
 
 
 def test_an_order_whose_message_was_lost_is_confirmed_when_the_request_is_repeated(

@@ -22,7 +22,7 @@ from tests.cluster.client import ask
 from tests.cluster.load import Load
 from tests.cluster.up import READY, Up, run
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

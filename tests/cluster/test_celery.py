@@ -12,7 +12,7 @@ import pytest
 from raftq.testing import Server
 from tests.docs.programs import module_name, programs_of
 
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+pytestmark = pytest.mark.extended
 
 
 def test_an_old_task_passes_its_calls_on(raftq_server: Server, tmp_path: Path) -> None:

@@ -12,7 +12,7 @@ import pytest
 from raftq import AsyncClient, Consumer, Delivery, OutcomeUnknown, Queue
 from raftq.node.local.local_cluster import LocalCluster
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 TASKS = 16
 #: Messages acked between two kills of a leader.

@@ -11,7 +11,7 @@ import pytest
 
 from raftq.common.free_ports import free_port
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.slow
 
 
 class Counters:

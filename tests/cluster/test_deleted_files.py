@@ -19,7 +19,7 @@ from tests.cluster.client import SECONDS, ask, drain, enqueue
 from tests.cluster.up import READY, run
 from tests.support.bodies import incompressible
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 
 def get(url):

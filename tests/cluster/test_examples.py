@@ -19,7 +19,7 @@ from raftq.node.local.local_cluster import LocalCluster
 from raftq.node.local.polling import wait_until
 from tests.cluster.client import ask
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.extended]
+pytestmark = pytest.mark.extended
 
 ROOT = Path(__file__).parents[2]
 Example = subprocess.Popen[str]

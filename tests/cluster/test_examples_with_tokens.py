@@ -22,7 +22,6 @@ def test_no_example_passes_a_url_which_would_make_its_client_ignore_the_token() 
     assert [file.name for file in programs if re.search(r"Client\((?!\)|patience=)", file.read_text())] == []
 
 
-@pytest.mark.long
 @pytest.mark.extended
 def test_a_consumer_works_with_a_node_that_needs_a_token(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     file = tmp_path / "first-token.json"

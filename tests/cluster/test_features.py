@@ -7,7 +7,7 @@ import pytest
 from raftq.node.local.local_cluster import LocalCluster
 from tests.cluster.features import features, run
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.extended]
+pytestmark = pytest.mark.extended
 
 SOME = ("Consume by topic and group", "Retries with a limit", "Filters of a subscription", "Redrive", "Put a line")
 

@@ -11,7 +11,7 @@ import pytest
 from raftq.node.local.local_cluster import LocalCluster
 from tests.cluster.client import ask
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.extended]
+pytestmark = pytest.mark.extended
 
 CONNECTIONS = 500
 ASKED = 40

@@ -15,7 +15,7 @@ from tests.api.fuzz_helpers import requests
 from tests.cluster.client import ask, enqueue
 from tests.cluster.helpers import answered
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.extended]
+pytestmark = pytest.mark.extended
 
 
 @settings(max_examples=300, deadline=None, suppress_health_check=list(HealthCheck))

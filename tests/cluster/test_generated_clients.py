@@ -18,7 +18,7 @@ from raftq.client.models import Grant
 from raftq.testing import Server
 from tests.support.network import host_network
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.extended, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.extended, pytest.mark.timeout(900)]
 
 PROGRAMS = Path(__file__).with_name("generated_clients")
 UV = Path(sys.executable).with_name("uv")

@@ -23,7 +23,7 @@ from raftq.node.local.polling import wait_until
 from raftq.testing import Server
 from tests.client.fake_nodes import unknown_ack_field
 
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+pytestmark = pytest.mark.extended
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 LEASE_SECONDS = 6

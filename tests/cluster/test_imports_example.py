@@ -5,4 +5,4 @@ from __future__ import annotations
 import pytest
 from examples.imports.test_app import *  # noqa: F403 - its tests and fixtures
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.extended]
+pytestmark = pytest.mark.extended

@@ -10,7 +10,7 @@ from raftq.client.client import AsyncClient
 from raftq.client.models import NewMessage
 from raftq.node.local.local_cluster import LocalCluster
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.slow
 
 JOBS = 200
 

@@ -9,7 +9,7 @@ from tests.cluster.client import drain
 from tests.cluster.local_cluster_helpers import Load, followers
 
 
-@pytest.mark.essential
+@pytest.mark.quick
 def test_no_acknowledged_message_is_lost_when_the_leader_is_killed(cluster: LocalCluster) -> None:
     leader = cluster.wait_ready()
     follower = followers(cluster, leader)[0]

@@ -12,7 +12,7 @@ from raftq.node.local.polling import wait_until
 from tests.cluster.client import ask, drain, enqueue
 from tests.cluster.local_cluster_helpers import Load, followers
 
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+pytestmark = pytest.mark.extended
 
 
 def test_a_message_passes_through_any_two_nodes(cluster: LocalCluster) -> None:

@@ -12,7 +12,7 @@ from raftq.client.client import AsyncClient
 from raftq.client.connection.request_retries import FORWARD_HEADERS, Patience
 from raftq.client.connection.transport import AiohttpTransport, Lost
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 QUEUES = {"plain": {}, "partitioned": {"partitions": 2}}
 PATIENCE = Patience(timeout_seconds=100, max_delay_seconds=0.1)

@@ -19,7 +19,7 @@ from tests.cluster.client import ask
 from tests.cluster.membership_helpers import SOME, assert_equal, cluster_of, leader, load_on, voters
 from tests.cluster.up import READY, Up, run
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from raftq import Client
 from raftq.node.local.polling import wait_until
 from raftq.testing import Server
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 
 def raftq(*words: object) -> subprocess.CompletedProcess[str]:

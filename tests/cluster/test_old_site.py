@@ -18,7 +18,7 @@ from tests.cluster.up import run
 from tests.node.conftest import Node, start  # noqa: F401 - a fixture
 from tests.node.helpers import RECOVERY
 
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+pytestmark = pytest.mark.extended
 
 
 def test_the_old_site_stops_serving_and_its_stranded_messages_are_brought_over(

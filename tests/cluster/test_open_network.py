@@ -14,7 +14,7 @@ import pytest
 from tests.cluster.up import READY, Up
 from tests.docs.blocks import ROOT, of
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 START, SEND, *_ = (block.text for block in of(ROOT / "docs/operating/security.md"))
 

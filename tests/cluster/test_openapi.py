@@ -13,7 +13,7 @@ import pytest
 from raftq.node.local.local_cluster import LocalCluster
 from tests.cluster.client import ask, enqueue
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.extended]
+pytestmark = pytest.mark.extended
 
 ROOT = Path(__file__).parents[2]
 #: These routes change the cluster's members, or are WebSockets.

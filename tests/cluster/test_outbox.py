@@ -25,7 +25,7 @@ from raftq.outbox.relay_thread import Relay
 from raftq.testing import Server
 from tests.cluster.programs import Start, done
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.slow
 
 Database = psycopg.Connection[tuple[Any, ...]]
 
@@ -209,7 +209,6 @@ def test_the_relay_continues_after_the_database_was_down(
     assert "secret" not in log.read_text()
 
 
-@pytest.mark.long
 def test_every_payment_is_posted_once_though_relay_and_worker_are_killed(
     database: temporary_postgres.Database, raftq_server: Server, environ: dict[str, str], start: Start
 ) -> None:

@@ -28,8 +28,9 @@ from raftq.outbox import presence, table_discovery
 from raftq.outbox.relay_thread import Relay
 from raftq.testing import Server
 from tests.cluster.programs import Start, done
+from tests.support.missing import skip_or_fail
 
-pytestmark = [pytest.mark.cluster, pytest.mark.xdist_group("outbox-setups")]
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("outbox-setups")]
 
 NewUrl = Callable[[], str]
 NewRelay = Callable[[str], Relay]
@@ -39,7 +40,7 @@ NewRelay = Callable[[str], Relay]
 def new_url() -> Iterator[NewUrl]:
     """Create an empty database."""
     if why := temporary_postgres.why_unavailable():
-        (pytest.fail if os.environ.get("POSTGRES_TESTS") == "required" else pytest.skip)(why)
+        skip_or_fail(why)
     names = (f"shop{number}" for number in count())
     with temporary_postgres.running(encoding="SQL_ASCII") as server:
 
@@ -357,8 +358,7 @@ def pooled_url(url: str) -> Iterator[str]:
     """The URL of the same database behind PgBouncer, where all clients share one server connection."""
     program = shutil.which("pgbouncer", path=f"{os.environ['PATH']}:/usr/sbin")
     if program is None:
-        is_required = os.environ.get("POSTGRES_TESTS") == "required"
-        (pytest.fail if is_required else pytest.skip)("PgBouncer is not installed: apt-get install pgbouncer")
+        skip_or_fail("PgBouncer is not installed: apt-get install pgbouncer")
     folder = url.partition("host=")[2]
     settings = Path(folder, "pgbouncer.ini")
     settings.write_text(

@@ -14,7 +14,7 @@ from raftq.node.local.polling import wait_until
 from tests.cluster.client import ask, drain, enqueue
 from tests.cluster.helpers import answered
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.slow
 
 
 def sent_to(url: str, method: str, path: str, given: object = None) -> socket.socket:

@@ -15,8 +15,9 @@ from raftq import AsyncClient, NewMessage, Patience
 from raftq.bench import proxies
 from raftq.chaos.clusters.local import LocalCluster
 from raftq.common.free_ports import free_port
+from tests.support.missing import skip_or_fail
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.slow
 
 #: No attempt times out during a test, so only the detection of a silent node lets the programs continue.
 PATIENCE = Patience(timeout_seconds=600, attempt_seconds=600)
@@ -39,7 +40,7 @@ async def until_polls(cluster, tls, count):
 @pytest.mark.parametrize("name", ["nginx", "haproxy"])
 async def test_polls_streams_and_backups_pass_and_programs_leave_a_frozen_leader(name, tmp_path):
     if shutil.which(name, path=f"{os.environ['PATH']}:/usr/sbin") is None:
-        (pytest.fail if os.environ.get("NGINX_TESTS") == "required" else pytest.skip)(f"{name} is not installed")
+        skip_or_fail(f"{name} is not installed")
     port, tls = free_port(), tmp_path / "tls"
     url = f"https://127.0.0.1:{port}"
     cluster = LocalCluster(tmp_path, 3, settings={**proxies.issue_certificate(tls), "api-url": url})

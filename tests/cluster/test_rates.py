@@ -21,7 +21,7 @@ from raftq.storage.memory_transaction import MemoryTxn
 from tests.cluster.client import ask
 from tests.storage.replay import replay
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.slow
 
 RATE, GROUP_RATE, WINDOW_MS, MESSAGES = 20, 6, 500, 300
 WAYS = ("lease", "consume", "stream", "take")

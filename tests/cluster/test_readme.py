@@ -13,7 +13,7 @@ import pytest
 from tests.cluster.up import READY, Up
 from tests.docs.blocks import NOT_RUN, ROOT, of
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.slow
 
 #: The manual says that an undo works in a cluster of `raftq up`, without any setting.
 UNDO = """\

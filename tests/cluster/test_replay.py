@@ -13,7 +13,7 @@ from raftq.common.node_process import RAFTQ
 from raftq.node.local.local_cluster import LocalCluster
 from tests.cluster.conftest import NewCluster
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.slow
 
 
 def enqueue(client: Client, bodies: range) -> None:

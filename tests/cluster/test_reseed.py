@@ -13,7 +13,7 @@ from raftq.storage import damaged_files, reseed_marker
 from tests.cluster.membership_helpers import assert_equal, leader, load_on, voters
 from tests.cluster.up import READY, Up, run
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.slow
 
 
 def test_a_leader_that_finds_damage_copies_the_data_again_in_the_same_process(up: Callable[..., Up]) -> None:

@@ -11,7 +11,7 @@ from raftq.node.local.polling import wait_until
 from tests.cluster.client import ask
 from tests.cluster.load import Known, Load, Lost
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.slow
 
 #: Requests that succeed before each restart.
 BETWEEN = 300

@@ -29,7 +29,7 @@ from tests.cluster.conftest import LASTING_LEADER
 from tests.docs.blocks import ROOT, of
 from tests.support.clusters import Layout
 
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+pytestmark = pytest.mark.extended
 
 NODES = {"n1": "10.0.0.1", "n2": "10.0.0.2", "n3": "10.0.0.3"}
 #: Stand-ins for the commands that reach other machines.

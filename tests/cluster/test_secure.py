@@ -28,7 +28,7 @@ from raftq.node.local.local_credentials import ca_file_path
 from raftq.node.local.polling import wait_until
 from tests.cluster.up import READY, Up, run
 
-pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("lasting_leader"), pytest.mark.long]
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("lasting_leader")]
 
 MESSAGES = 60
 

@@ -24,7 +24,7 @@ from raftq.node.local.polling import wait_until
 from raftq.testing import Server
 from tests.cluster.programs import Start, done, serves
 
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+pytestmark = pytest.mark.extended
 
 PICTURE = Path(__file__).parents[2] / "docs/pictures/dashboard.png"
 #: Another handler in the worker of the shop, which lets no other thread run for four times its lease.
@@ -304,7 +304,6 @@ CREATE FUNCTION gate() RETURNS trigger LANGUAGE plpgsql AS
 WAITING = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'advisory'"
 
 
-@pytest.mark.long
 def test_tasks_run_after_the_database_was_down_and_the_log_stays_short(
     database: temporary_postgres.Database, raftq_server: Server, start: Start, environ: dict[str, str], tmp_path: Path
 ) -> None:

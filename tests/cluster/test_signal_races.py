@@ -13,7 +13,7 @@ import pytest
 from raftq import AsyncClient, Delivery, RaftqError, Worker
 from raftq.chaos.clusters.local import LocalCluster
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.slow
 
 ROUNDS = int(os.environ.get("SIGNAL_ROUNDS", "2"))
 JOBS_PER_ROUND = 60

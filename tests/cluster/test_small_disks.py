@@ -10,16 +10,17 @@ from pathlib import Path
 import pytest
 
 from tests.cluster import outdated_follower, small_disks
+from tests.support.missing import skip_or_fail
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
 def mounts() -> None:
-    """Skip the test where a process may not mount file systems of its own, or fail if POWER_TESTS=required."""
+    """Skip the test where a process may not mount file systems of its own."""
     found = subprocess.run(small_disks.command("mount", "-t", "tmpfs", "none", "/mnt"), capture_output=True, text=True)
     if found.returncode != 0:
-        (pytest.fail if os.environ.get("POWER_TESTS") == "required" else pytest.skip)(found.stderr.strip())
+        skip_or_fail(found.stderr.strip())
 
 
 @pytest.mark.usefixtures("mounts")

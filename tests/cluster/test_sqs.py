@@ -24,7 +24,7 @@ from tests.docs import blocks
 from tests.support.network import host_network
 
 # The programs know one follower: it must not lead by the time the leader is killed.
-pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("lasting_leader")]
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("lasting_leader")]
 
 PROGRAMS = Path(__file__).parents[1] / "api" / "sqs" / "programs"
 #: The last version whose boto3 speaks the query protocol.

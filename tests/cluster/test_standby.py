@@ -11,7 +11,7 @@ from tests.cluster.client import ask
 from tests.cluster.load import Load
 from tests.cluster.up import READY, Up, run
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.slow
 
 
 def test_a_move_to_another_site_and_back_fails_no_request(up: Callable[..., Up]) -> None:

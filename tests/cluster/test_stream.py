@@ -20,7 +20,7 @@ from raftq.client.operations.stream import Stream
 from raftq.node.local.local_cluster import LocalCluster
 from tests.cluster.client import drain, enqueue
 
-pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("lasting_leader"), pytest.mark.long]
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("lasting_leader")]
 
 IN_FLIGHT = 200
 

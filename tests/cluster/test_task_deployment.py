@@ -13,7 +13,7 @@ import pytest
 from raftq import AsyncClient, RaftqError
 from raftq.chaos.clusters.local import LocalCluster
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.slow
 
 COMMON = """
 from dataclasses import dataclass

@@ -16,7 +16,7 @@ from raftq.common.free_ports import free_port
 from raftq.node.exit_codes import Exit
 from tests.cluster.up import READY, Running, Up
 
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+pytestmark = pytest.mark.extended
 
 
 class Trial(Running):

@@ -92,9 +92,8 @@ def terminals(up: Callable[..., Up], tmp_path: Path, monkeypatch: pytest.MonkeyP
         print(program.text)
 
 
-@pytest.mark.cluster
-@pytest.mark.usefixtures("lasting_leader")
 @pytest.mark.extended
+@pytest.mark.usefixtures("lasting_leader")
 def test_the_tutorial_works_as_printed(terminals: Terminals) -> None:
     [tokens] = [block for block in BLOCKS if block.text.startswith("raftq tokens create")]
     names, secrets = re.findall(r"create (\S+)", tokens.text), re.findall(r"rq_\S+", terminals.run(tokens.text))

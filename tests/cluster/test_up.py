@@ -18,7 +18,7 @@ from raftq.node.local.polling import wait_until
 from tests.cluster.client import ask
 from tests.cluster.up import READY, Up, run
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.extended]
+pytestmark = pytest.mark.extended
 
 NO_RESEED = {"RAFTQ_RESEED_DAMAGED": "off"}
 

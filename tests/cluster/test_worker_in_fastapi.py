@@ -18,7 +18,7 @@ from tests.cluster.client import ask
 from tests.cluster.programs import Start, done, serves
 from tests.docs.programs import programs_of
 
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+pytestmark = pytest.mark.extended
 
 PROGRAM, COMMAND = (each.text for each in programs_of("docs/integrations/hosts.md"))
 #: Holds each job until the worker is stopping.

@@ -16,6 +16,8 @@ from raftq.common import defects
 from raftq.common.urls import node_url
 from tests.api.conftest import client, serve  # noqa: F401 - fixtures
 
+pytestmark = pytest.mark.sweep
+
 NODE = """
 import structlog
 from raftq.node import logs

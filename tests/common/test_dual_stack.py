@@ -22,7 +22,7 @@ def loopback_addresses() -> list[str]:
     return ["127.0.0.1", "::1"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_both_ports_of_a_node_serve_both_families_and_the_log_has_plain_addresses() -> None:
     port = free_port_range(1, 1000)
     flags = f"--api-listen=[::]:{port}", f"--peer-listen=[::]:{port + 1000}", f"--peer-address=127.0.0.1:{port + 1000}"

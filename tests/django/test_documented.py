@@ -18,7 +18,7 @@ from raftq.node.local.polling import wait_until
 from raftq.testing import Server
 from tests.docs import blocks
 
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+pytestmark = pytest.mark.extended
 
 BIN = Path(sys.executable).parent
 PAGE = (blocks.ROOT / "docs/integrations/django.md").read_text(encoding="utf-8")

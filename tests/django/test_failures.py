@@ -89,7 +89,7 @@ def test_retry_on_decides_when_a_task_finishes(run, finished, is_temporary, atte
     check_failed(result, finished, LookupError, attempts)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_retry_on_judges_the_original_exception_in_a_process_and_spares_a_timeout(client, monkeypatch):
     monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "tests.django.settings")
     worker = TaskWorker()
@@ -132,7 +132,7 @@ def test_a_task_finishes_at_the_failure_limit_of_its_queue(client, run, finished
     check_failed(result, finished, InvalidOperation, 1)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_task_that_crashes_its_process_finishes(client, finished, monkeypatch):
     monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "tests.django.settings")
     worker = TaskWorker()
@@ -169,7 +169,7 @@ def test_a_function_that_is_no_longer_a_task_finishes(run, finished, monkeypatch
     check_failed(result, finished, Rejected, 1)
 
 
-@pytest.mark.parametrize("blocks", [False, pytest.param(True, marks=pytest.mark.long)])
+@pytest.mark.parametrize("blocks", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_a_running_task_that_is_cancelled_fails(client, run, finished, blocks):
     result = tasks.is_cancelled.enqueue(blocks)
     run("default")

@@ -198,7 +198,7 @@ def test_one_worker_runs_the_tasks_of_several_backends_with_their_options(
         assert office.queue("reports.dead").stats()["ready"] == 1
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_while_the_cluster_of_one_backend_is_down_the_tasks_of_others_run(client: Client) -> None:
     with Server() as other:
         url = other.url

@@ -4,9 +4,13 @@ from __future__ import annotations
 
 import subprocess
 
+import pytest
+
 from raftq.client.client import AsyncClient
 from raftq.client.models import NewMessage
 from tests.docker.composed import Composed
+
+pytestmark = pytest.mark.docker
 
 URLS = {f"n{number}": f"http://127.0.0.1:770{number}" for number in (1, 2, 3)}
 

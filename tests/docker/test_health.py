@@ -14,7 +14,7 @@ from raftq.node.local.polling import wait_until
 from tests.docker.composed import IMAGE
 from tests.docker.helpers import docker
 
-pytestmark = pytest.mark.usefixtures("built")
+pytestmark = [pytest.mark.docker, pytest.mark.usefixtures("built")]
 
 HTTPS_NODE = """cd /tmp && raftq tls dev . --node n1=n1 && exec raftq node --node-id n1 --cluster-id one --insecure \
   --peer-address n1:8701 --api-listen 0.0.0.0:8443 --api-url https://n1:8443 --api-tls-cert n1.crt --api-tls-key n1.key

@@ -22,6 +22,8 @@ from raftq.node.local.polling import wait_until
 from tests.docker.composed import IMAGE
 from tests.docs.blocks import ROOT, of
 
+pytestmark = pytest.mark.docker
+
 HOSTS = ("10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4", "10.9.0.1")
 #: The state of a machine after the package was installed. The image has the user raftq, which a new machine lacks.
 NEW_MACHINE = "userdel raftq && ln -s /opt/raftq/bin/raftq /usr/local/bin/ && touch /booted && exec sleep infinity"

@@ -29,7 +29,11 @@ from tests.docker.helpers import docker, operator_environment
 from tests.drill.shell import Shell
 from tests.drill.steps import NodeStep as Step
 
-pytestmark = [pytest.mark.timeout(1800), pytest.mark.skipif(os.geteuid() != 0, reason="the manual uses sudo")]
+pytestmark = [
+    pytest.mark.docker,
+    pytest.mark.timeout(1800),
+    pytest.mark.skipif(os.geteuid() != 0, reason="the manual uses sudo"),
+]
 
 HOSTS = {"n1": "10.0.0.1", "n2": "10.0.0.2", "n3": "10.0.0.3"}
 _WAIT_SECONDS = 300

@@ -20,7 +20,7 @@ from tests.docs.blocks import ROOT, of
 from tests.drill.shell import Shell
 from tests.drill.steps import ComposeStep as Step
 
-pytestmark = pytest.mark.timeout(1200)
+pytestmark = [pytest.mark.docker, pytest.mark.timeout(1200)]
 
 #: The user's own table stays as it is.
 CRONTAB = 'crontab() { test "$1" = -l || cat > ~/crontab; }\n'

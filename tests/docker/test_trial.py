@@ -13,6 +13,8 @@ from raftq.node.exit_codes import Exit
 from tests.docker.composed import IMAGE, ROOT, Composed
 from tests.docker.helpers import docker
 
+pytestmark = pytest.mark.docker
+
 
 @pytest.mark.usefixtures("built")
 def test_a_trial_serves_published_ports_and_other_containers() -> None:

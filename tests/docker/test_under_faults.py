@@ -16,6 +16,8 @@ from raftq.chaos.clusters.cluster import CLIENTS
 from raftq.chaos.clusters.docker import DockerCluster
 from tests.docker.composed import IMAGE, Composed
 
+pytestmark = pytest.mark.docker
+
 
 @pytest.mark.timeout(240)
 @pytest.mark.skipif(os.geteuid() != 0, reason="the disks of the containers are mounted, which takes root")

@@ -14,6 +14,8 @@ import yaml
 from tests.docker.composed import IMAGE, Composed, compose
 from tests.release.helpers import COMPOSE
 
+pytestmark = pytest.mark.docker
+
 _SHOP = f"{IMAGE}-shop"
 _LOG_SECONDS = 90.0
 _PROGRAM = """

@@ -29,7 +29,7 @@ def test_every_route_is_described_outside_the_table_of_scopes() -> None:
     assert {f"{route.method} {route.pattern}" for route in routes} <= set(re.findall(r"`([A-Z]+ /[^`?]*)", text))
 
 
-@pytest.mark.cluster
+@pytest.mark.slow
 def test_the_commands_settle_a_message(raftq_server: Server) -> None:
     commands = "\n".join(block.text.replace("\\\n", "").strip() for block in BLOCKS if block.language == "sh")
     enqueue, lease, ack, ack_and_lease = re.sub(r"http://127.0.0.1:770\d", raftq_server.url, commands).splitlines()

@@ -12,7 +12,7 @@ import pytest
 import raftq
 
 SITE = os.environ.get("SITE", "")
-pytestmark = pytest.mark.skipif(not SITE, reason="needs the built site: make test SUITE=site")
+pytestmark = [pytest.mark.site, pytest.mark.skipif(not SITE, reason="needs the built site: make test SUITE=site")]
 
 #: What a reader searches for -> the pages that must be among the first three results.
 TERMS = {

@@ -14,7 +14,7 @@ from raftq import Client
 from raftq.testing import Server
 from tests.docs.blocks import ROOT, of
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 FILES = {
     "queues.toml": """

@@ -15,7 +15,7 @@ from raftq.node.local.polling import wait_until
 from raftq.testing import Server
 from tests.docs.blocks import ROOT, of
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 QUEUE, DEAD, PERSON, ADDRESS = "bulletins", "bulletins.dead", "customer-42", "ada@example.org"
 

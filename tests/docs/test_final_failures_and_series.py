@@ -17,7 +17,7 @@ from raftq.node.local.polling import wait_until
 from raftq.testing import Server
 from tests.docs.programs import programs_of
 
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+pytestmark = pytest.mark.extended
 
 QUEUE = "feeds"
 KILL = "os.kill(os.getpid(), 9)"

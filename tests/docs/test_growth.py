@@ -18,7 +18,7 @@ from tests.docs.blocks import ROOT, of
 PROGRAM, MAP = (block.text for block in of(ROOT / "docs/operating/growth.md"))
 
 
-@pytest.mark.cluster
+@pytest.mark.slow
 def test_each_customer_has_one_cluster(raftq_server: Server) -> None:
     with Server() as other:
         urls = [raftq_server.url, other.url]

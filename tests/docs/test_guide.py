@@ -15,7 +15,7 @@ from raftq.testing import Server
 from tests.docs.blocks import PROGRAM_PAGES, ROOT
 from tests.docs.programs import is_continuation, programs_of
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.slow
 
 PROGRAMS = [program for page in PROGRAM_PAGES for program in programs_of(page)]
 #: Heading of a program that is a test file -> the number of its tests.

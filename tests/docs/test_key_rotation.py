@@ -11,7 +11,7 @@ from raftq.node.local.polling import wait_until
 from raftq.testing import Server
 from tests.docs.blocks import ROOT
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 #: Their ciphertext consists of the key alone, so that a backup shows it in binary and in each alignment of base64.
 OLD, NEW = b"\x18" * 3, b"\x51" * 3

@@ -89,7 +89,7 @@ def write_package(examples: list[Example], folder: Path) -> None:
         file.write_text(re.sub(rf"^import ({own})$", rf"from {folder.name} import \1", text, flags=re.MULTILINE))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(900)  # without the cache that `make check` leaves, mypy first analyzes all of raftq
 def test_every_example_passes_mypy_strict(tmp_path: Path) -> None:
     """An error names the page as a folder, and the line in the page."""

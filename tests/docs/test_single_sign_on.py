@@ -26,6 +26,8 @@ from tests.api.token_helpers import ALL, made
 from tests.docs.blocks import ROOT, of
 from tests.hostile.nginx_helpers import nginx
 
+pytestmark = pytest.mark.slow
+
 #: The last block in each language: single sign-on is the last section of the page.
 BLOCKS = {block.language: block.text for block in of(ROOT / "docs/operating/proxies.md")}
 SIGNED_IN = {"Cookie": "_oauth2_proxy=ada"}
@@ -82,7 +84,6 @@ async def browser(tmp_path: Path) -> AsyncIterator[aiohttp.ClientSession]:
     await node.api.stop(1.0)
 
 
-@pytest.mark.long
 async def test_only_the_dashboard_of_a_signed_in_user_can_use_the_token(
     browser: aiohttp.ClientSession, tmp_path: Path
 ) -> None:

@@ -54,7 +54,6 @@ def built(folder: Path, text: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
 
 
-@pytest.mark.long
 @pytest.mark.extended
 @pytest.mark.parametrize("link", ["missing.md", "../../README.md#missing", "#missing"])
 def test_a_broken_link_fails_the_build(link: str, tmp_path: Path) -> None:
@@ -93,7 +92,6 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder / "build" / "site"
 
 
-@pytest.mark.long
 @pytest.mark.extended
 def test_warnings_stand_out_and_code_has_a_copy_button(site: Path) -> None:
     page = (site / "docs/writing-jobs/workers.html").read_text()
@@ -102,7 +100,6 @@ def test_warnings_stand_out_and_code_has_a_copy_button(site: Path) -> None:
     assert "_static/copybutton.js" in page
 
 
-@pytest.mark.long
 @pytest.mark.extended
 def test_install_commands_contain_the_url_of_the_repository(site: Path) -> None:
     page = (site / "docs/writing-jobs/workers.html").read_text()
@@ -112,7 +109,6 @@ def test_install_commands_contain_the_url_of_the_repository(site: Path) -> None:
     assert "Replace" not in page
 
 
-@pytest.mark.long
 @pytest.mark.extended
 def test_pages_load_nothing_from_other_hosts(site: Path) -> None:
     texts = "".join(file.read_text() for kind in ("html", "css", "js") for file in site.rglob(f"*.{kind}"))

@@ -17,11 +17,6 @@ import pytest
 from raftq.node.local.polling import wait_until
 from tests.drill.hosts import PATH, PROGRAMS, Network
 
-MARKS = [
-    pytest.mark.skipif("DRILL_TESTS" not in os.environ, reason="takes minutes, and needs root: make drill"),
-    pytest.mark.timeout(1800),
-]
-
 MAIN_SITE, SECOND_SITE = ("10.0.0.1", "10.0.0.2", "10.0.0.3"), ("10.9.0.1", "10.9.0.2", "10.9.0.3")
 IMPORT_ALL = """
 import importlib, pkgutil, raftq.cli, raftq.node

@@ -10,11 +10,13 @@ import shlex
 import sys
 from datetime import UTC, datetime
 
+import pytest
+
 from raftq.node.local.polling import wait_until
-from tests.drill.conftest import MAIN_SITE, MARKS, SECOND_SITE
+from tests.drill.conftest import MAIN_SITE, SECOND_SITE
 from tests.drill.steps import Step
 
-pytestmark = MARKS
+pytestmark = [pytest.mark.drill, pytest.mark.timeout(1800)]
 
 COMMANDS_MAX = 5
 READ_ALL = """

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
+
 from raftq.node.exit_codes import Exit
 from raftq.node.local.polling import wait_until
-from tests.drill.conftest import MAIN_SITE, MARKS
+from tests.drill.conftest import MAIN_SITE
 from tests.drill.steps import Step
 
-pytestmark = MARKS
+pytestmark = [pytest.mark.drill, pytest.mark.timeout(1800)]
 
 SSH_CONFIG = """
 RemoteCommand tmux attach

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
+
 from raftq.node.local.polling import wait_until
-from tests.drill.conftest import MAIN_SITE, MARKS
+from tests.drill.conftest import MAIN_SITE
 from tests.drill.steps import Step
 
-pytestmark = MARKS
+pytestmark = [pytest.mark.drill, pytest.mark.timeout(1800)]
 
 #: The hosts share the clock of this machine, so the timer's time moves instead.
 ADVANCE_TIMER = """

@@ -13,6 +13,8 @@ from tests.docs.blocks import ROOT
 from tests.drill import shell
 from tests.drill.steps import ComposeStep, KubernetesStep, ManualBlock, NodeStep, Step
 
+pytestmark = pytest.mark.sweep
+
 
 @pytest.mark.parametrize("step", Step, ids=lambda step: step.name)
 def test_the_manual_has_the_commands_that_the_drill_runs(step: Step) -> None:

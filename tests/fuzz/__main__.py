@@ -1,6 +1,6 @@
 """`make fuzz`: fuzz each decoder for a limited time, guided by coverage. Exit code 1 if one failed.
 
-atheris does not exist for every system and Python. Without it, the exit code is 1 only with FUZZ_TESTS=required.
+atheris does not exist for every system and Python. Without it, the exit code is 1 only with MISSING_PROGRAMS=fail.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def main() -> int:
     if importlib.util.find_spec("atheris") is None:
         here = f"{sys.platform}, Python {sys.version.split()[0]}"
         print(f"nothing was fuzzed: atheris is not installed. It may not exist for {here}")
-        return int(os.environ.get("FUZZ_TESTS") == "required")
+        return int(os.environ.get("MISSING_PROGRAMS") == "fail")
     import atheris
 
     # Instrumenting takes longer than a short run, so it is done once, and each harness runs in a forked process.

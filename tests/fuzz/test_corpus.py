@@ -9,6 +9,8 @@ import pytest
 from tests.fuzz.harnesses import HARNESSES
 from tests.fuzz.seeds import CORPUS, seeds
 
+pytestmark = pytest.mark.sweep
+
 _CHANGES = 30
 
 

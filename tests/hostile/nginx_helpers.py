@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-import pytest
+from tests.support.missing import skip_or_fail
 
 #: The part of nginx's configuration that the documents leave to the distribution.
 MAIN = """
@@ -35,7 +35,7 @@ def nginx(site: str, port: int, folder: Path) -> Iterator[None]:
     program = shutil.which("nginx", path=f"{os.environ['PATH']}:/usr/sbin")
     if program is None:
         missing = "nginx is not installed (Debian: apt-get install nginx-light)"
-        (pytest.fail if os.environ.get("NGINX_TESTS") == "required" else pytest.skip)(missing)
+        skip_or_fail(missing)
     user = "user root;" if os.geteuid() == 0 else ""  # its workers must reach the folder of this test
     configuration = folder / "nginx.conf"
     configuration.write_text(MAIN.format(user=user, folder=folder, site=site))

@@ -10,7 +10,7 @@ import pytest
 from tests.hostile.campaign import FAMILIES, GUARDED, Tally, attacked, run
 from tests.hostile.target import Target
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.extended]
+pytestmark = pytest.mark.extended
 
 
 @pytest.fixture(scope="module")

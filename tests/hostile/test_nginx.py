@@ -22,8 +22,6 @@ from tests.api.fake_node import LocalNode
 from tests.docs import blocks
 from tests.hostile.nginx_helpers import nginx
 
-pytestmark = pytest.mark.extended
-
 #: Requests that an address may send at once: `burst` in the documents.
 BURST = 400
 
@@ -144,7 +142,7 @@ async def test_queue_urls_lead_to_the_proxy(
             assert f"<QueueUrl>{proxy}/000000000000/jobs</QueueUrl>" in await answer.text()
 
 
-@pytest.mark.long
+@pytest.mark.extended
 async def test_the_proxy_refuses_an_address_that_floods_it(proxy: str, session: aiohttp.ClientSession) -> None:
     statuses: Counter[int] = Counter()
 

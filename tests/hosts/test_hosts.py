@@ -16,8 +16,9 @@ import pytest
 
 from raftq import Client
 from raftq.node.local.polling import wait_until
+from tests.support.missing import skip_or_fail
 
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+pytestmark = pytest.mark.extended
 
 #: Only ends a test that hangs.
 SECONDS = 120
@@ -63,7 +64,7 @@ def host(raftq_server, tmp_path, name):
     @contextmanager
     def running(needed, command):
         if not (shutil.which(needed) or importlib.util.find_spec(needed)):
-            (pytest.fail if os.environ.get("HOST_TESTS") == "required" else pytest.skip)(f"{needed} is missing")
+            skip_or_fail(f"{needed} is missing")
         # Variables of the caller could make Sentry or OpenTelemetry send to a real service.
         environment = {name: os.environ[name] for name in ("PATH", "DEFECTS_OF_RAFTQ") if name in os.environ}
         environment |= {"RAFTQ_URL": raftq_server.url, "PYTHONPATH": str(Path(__file__).parent), "HOME": str(tmp_path)}

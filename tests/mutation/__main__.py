@@ -87,12 +87,11 @@ class Campaign:
 
 
 @click.command()
-@click.argument("marks")
 @click.option("--seed", default=1)
 @click.option("--size", default=200, help="The number of mutants in the sample.")
 @click.option("--only", default="", help="Run only the mutants of the sample whose FILE:LINE matches this pattern.")
 @click.option("--areas", default=",".join(AREAS), help="The areas from which the sample is drawn.")
-def main(marks: str, seed: int, size: int, only: str, areas: str) -> None:
+def main(seed: int, size: int, only: str, areas: str) -> None:
     if not set(areas.split(",")) <= set(AREAS):
         raise click.UsageError(f"choose areas from {','.join(AREAS)}")
     mutants = []
@@ -107,7 +106,7 @@ def main(marks: str, seed: int, size: int, only: str, areas: str) -> None:
     tests = sorted({f"tests/{path}" for mutant in sample for path in AREAS[mutant.area].tests})
     Path(COVERAGE_FILE).unlink(missing_ok=True)
     with tempfile.TemporaryDirectory() as tempfile.tempdir:  # a killed test leaves its files behind
-        options = ["-qq", "--tb=line", "--assert=plain", "-p", "no:cacheprovider", "-m", marks]
+        options = ["-qq", "--tb=line", "--assert=plain", "-p", "no:cacheprovider", "--tier=quick,sweep"]
         sys.exit(pytest.main([*options, *tests], plugins=[Campaign(sample)]))
 
 

@@ -1,6 +1,10 @@
 from pathlib import Path
 
+import pytest
+
 from tests.mutation.areas import AREAS
+
+pytestmark = pytest.mark.sweep
 
 ROOT = Path(__file__).parents[2]
 

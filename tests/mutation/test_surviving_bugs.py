@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
 from kombu import Queue
 from msgspec.structs import replace
 
@@ -13,6 +14,8 @@ from raftq.client.worker.processes import pool
 from tests.celery.conftest import node, site  # noqa: F401 - fixtures
 from tests.client.worker.memory_worker import drain, with_memory_node
 from tests.client.worker.virtual_time import until
+
+pytestmark = pytest.mark.sweep
 
 
 @with_memory_node

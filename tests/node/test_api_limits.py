@@ -38,7 +38,7 @@ def metric(settings: Settings, name: str) -> float:
     return system_stats.metric(http_probe.request("GET", f"{settings.url}/metrics").text, name)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_node_with_few_files_serves_on_when_it_is_full(start: Start, settings: Settings) -> None:
     few = functools.partial(resource.setrlimit, resource.RLIMIT_NOFILE, (256, FILES))
     node = start(settings.but(head_seconds_max="600").flags, preexec_fn=few)  # the crowd says nothing, and stays
@@ -85,7 +85,7 @@ def answered(settings: Settings, request: bytes) -> bytes:
     return wait_until(answer, 90, "an answer")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_settings_of_the_limits_apply(start: Start, settings: Settings) -> None:
     given = settings.but(head_seconds_max="0.2", fields_max="20", target_bytes_max="600", idle_seconds_max="0.2")
     node = start(given.flags)
@@ -108,7 +108,7 @@ def test_connections_leave_open_files_for_other_uses(files_max: int, connections
     assert startup_checks.connection_limit(load(NEEDED, {}), files_max) == connections
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_node_leases_many_messages_with_the_sizes_of_its_settings(start: Start, settings: Settings) -> None:
     node = start(settings.but(body_bytes_max="100KiB").flags)
     node.wait_ready()

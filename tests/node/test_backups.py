@@ -116,7 +116,7 @@ def test_the_remains_of_a_crash_are_deleted(tmp_path: Path) -> None:
     assert files(tmp_path) == ["outgoing.snapshot"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_node_that_waits_to_be_added_makes_no_backup(start: Callable[..., Node], settings: Settings) -> None:
     """Its empty backup would replace the last good one, if it is the first of the URLs."""
     node = start([*settings.flags, "--join", "--members=n2=127.0.0.1:1"])

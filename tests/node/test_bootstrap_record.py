@@ -43,7 +43,7 @@ def test_an_unreadable_record_stops_the_start(tmp_path):
         bootstrap_record.restrict(config_with(tmp_path), "uuid", is_empty=True)
 
 
-@pytest.mark.long  # starts four processes
+@pytest.mark.slow  # starts four processes
 def test_a_node_waits_after_the_loss_of_its_disk_and_can_still_be_restored(settings, start, tmp_path):
     record, file, backup = tmp_path / "bootstrap-record", tmp_path / "raftq.toml", tmp_path / "backup"
     record.touch()

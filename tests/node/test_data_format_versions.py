@@ -31,6 +31,8 @@ from tests.node.conftest import Node, Settings
 from tests.storage.formats import views
 from tests.storage.helpers import MADE
 
+pytestmark = pytest.mark.slow
+
 Start = Callable[..., Node]
 
 
@@ -42,7 +44,6 @@ def made(request: pytest.FixtureRequest, settings: Settings) -> Path:
     return kept
 
 
-@pytest.mark.long
 def test_a_node_works_on_data_of_an_older_format(start: Start, settings: Settings, made: Path) -> None:
     known = views.read_expected(made)["views"]
     node = start(settings.flags)
@@ -105,7 +106,6 @@ def put(data: Path, table: bytes, key: bytes, value: bytes) -> None:
         txn.put(key, add_checksum(key, value), db=raw.open_db(table, txn, create=False))
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("made", [MADE[0], MADE[-1]], ids=["oldest", "newest"], indirect=True)
 @pytest.mark.parametrize("change", [newer_format, newer_tables, newer_command, newer_entry])
 def test_a_node_refuses_data_of_a_newer_format(
@@ -121,7 +121,6 @@ def test_a_node_refuses_data_of_a_newer_format(
         assert not [line for line in lines if "exception" in line]
 
 
-@pytest.mark.long
 def test_a_backup_of_an_older_format_is_restored(start: Start, settings: Settings, made: Path, tmp_path: Path) -> None:
     restored = settings.but(data=str(tmp_path / "restored"), cluster_id="c2")
     assert restore(made / views.BACKUP, restored) == (0, "")
@@ -132,7 +131,6 @@ def test_a_backup_of_an_older_format_is_restored(start: Start, settings: Setting
     assert node.end()[0] == Exit.STOPPED
 
 
-@pytest.mark.long
 def test_a_backup_of_a_newer_format_is_refused(settings: Settings, tmp_path: Path) -> None:
     newer = tmp_path / "newer"
     found = (MADE[-1] / views.BACKUP).read_bytes()

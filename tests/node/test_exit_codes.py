@@ -30,8 +30,6 @@ from raftq.storage.database import FORMAT_VERSION, u64
 from tests.node.conftest import Node, Settings
 from tests.support.bodies import incompressible
 
-pytestmark = pytest.mark.extended
-
 Start = Callable[..., Node]
 
 
@@ -46,7 +44,7 @@ def test_a_wrong_setting(start: Start, settings: Settings) -> None:
     assert_ends(start(settings.but(heartbeat_ms="often").flags), Exit.CONFIG, "--heartbeat-ms", "often")
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_a_standard_input_that_no_parent_closes(settings: Settings) -> None:
     command = [*RAFTQ, "node", *settings.flags, "--until-stdin-closes"]
     ended = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
@@ -54,13 +52,13 @@ def test_a_standard_input_that_no_parent_closes(settings: Settings) -> None:
     assert "leave out --until-stdin-closes" in ended.stderr
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_a_data_folder_that_is_a_file(start: Start, settings: Settings) -> None:
     Path(settings["data"]).write_text("not a folder")
     assert_ends(start(settings.flags), Exit.CONFIG, settings["data"])
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_the_folder_of_a_whole_cluster(start: Start, settings: Settings) -> None:
     """A node would start there without the cluster's data."""
     folder = Path(settings["data"])
@@ -70,7 +68,7 @@ def test_the_folder_of_a_whole_cluster(start: Start, settings: Settings) -> None
     assert not (folder / "data.mdb").exists()
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("setting", ["api-listen", "peer-listen"])
 def test_a_port_that_is_taken(start: Start, settings: Settings, setting: str) -> None:
     host, port = settings[setting].split(":")
@@ -78,7 +76,7 @@ def test_a_port_that_is_taken(start: Start, settings: Settings, setting: str) ->
         assert_ends(start(settings.flags), Exit.PORT_TAKEN, settings[setting], setting.replace("-", "_"))
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_an_address_of_another_machine(start: Start, settings: Settings) -> None:
     elsewhere = settings.but(api_listen="203.0.113.1:7701")
     assert_ends(start([*elsewhere.flags, "--insecure"]), Exit.CONFIG, "cannot listen on 203.0.113.1:7701")
@@ -92,7 +90,7 @@ def run_once(start: Start, settings: Settings) -> None:
     assert code == Exit.STOPPED
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_a_node_that_is_told_to_stop_while_it_starts(start: Start, settings: Settings) -> None:
     node = start(settings.flags)
     wait_until(lambda: (Path(settings["data"]) / "data.mdb").exists(), 60, "the node to open its data")
@@ -132,7 +130,7 @@ def test_process_1_leaves_sigterm_to_the_handler_of_its_command() -> None:
     assert (ended.returncode, ended.stdout) == (0, "handled\n")
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_data_of_another_cluster_or_node(start: Start, settings: Settings) -> None:
     run_once(start, settings)
     assert_ends(start(settings.but(cluster_id="c2").flags), Exit.FOREIGN_DATA, "c1", "c2")
@@ -140,14 +138,14 @@ def test_data_of_another_cluster_or_node(start: Start, settings: Settings) -> No
     run_once(start, settings)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_a_folder_in_use(start: Start, settings: Settings) -> None:
     start(settings.flags).wait_ready()
     other = settings.but(api_listen="127.0.0.1:0", peer_listen="127.0.0.1:0")
     assert_ends(start(other.flags), Exit.FOLDER_IN_USE, settings["data"])
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("file", "value", "said"),
     [
@@ -165,7 +163,7 @@ def test_damaged_data(start: Start, settings: Settings, file: str, value: bytes,
     assert damage_record.read(Path(settings["data"]))
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_a_record_hidden_by_a_flipped_bit_is_reported_as_damage(start: Start, settings: Settings) -> None:
     """Without the check of the tables, the node would report a broken invariant at each start."""
     running = start(settings.flags)
@@ -187,7 +185,7 @@ def test_a_record_hidden_by_a_flipped_bit_is_reported_as_damage(start: Start, se
     assert "'tables'" in lines[-1], lines
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("read", ["queues/jobs/messages", "cluster/snapshot", "cluster/digest"])
 def test_a_damaged_message_ends_the_node_that_reads_it(start: Start, settings: Settings, read: str) -> None:
     running = start(settings.flags)
@@ -209,7 +207,7 @@ def test_a_damaged_message_ends_the_node_that_reads_it(start: Start, settings: S
     assert_ends(start(settings.flags), Exit.DAMAGED, "was found damaged", "'tables' is damaged")
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_data_of_another_program(start: Start, settings: Settings) -> None:
     folder = Path(settings["data"])
     folder.mkdir()
@@ -225,7 +223,7 @@ def can_mount() -> bool:
     )
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.skipif(not can_mount(), reason="this user may not mount a small file system")
 @pytest.mark.parametrize("room", ["4k", "16k"])
 def test_a_full_disk(settings: Settings, tmp_path: Path, room: str) -> None:
@@ -240,7 +238,7 @@ def test_a_full_disk(settings: Settings, tmp_path: Path, room: str) -> None:
     assert f"the disk of {settings['data']} is full: make room there" in ended.stderr
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.skipif(sys.platform != "linux", reason="prlimit is of Linux")
 def test_a_commit_that_fails_ends_a_serving_node(start: Start, settings: Settings) -> None:
     """The test lowers the file size limit of a running node to little more than the size of its data.
@@ -266,7 +264,7 @@ def test_a_commit_that_fails_ends_a_serving_node(start: Start, settings: Setting
     assert http_probe.request("GET", f"{settings.url}/q/jobs").text == '"kept"'
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_a_file_size_limit_at_the_start(start: Start, settings: Settings) -> None:
     limit = functools.partial(resource.setrlimit, resource.RLIMIT_FSIZE, (8192, 8192))
     assert_ends(start(settings.flags, preexec_fn=limit), Exit.COMMIT_FAILED, settings["data"])
@@ -285,7 +283,7 @@ def test_a_library_that_is_not_installed(settings: Settings) -> None:
     assert "with the extra [server]" in ended.stderr
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.plants_defects
 def test_an_unexpected_error_is_one_line_too(settings: Settings, environ: dict[str, str]) -> None:
     code = "import raftq.node.identity as i; i.record_start = None; from raftq.cli.main import main; main()"
@@ -295,7 +293,7 @@ def test_an_unexpected_error_is_one_line_too(settings: Settings, environ: dict[s
     assert "TypeError" in json.loads(ended.stderr)["exception"]
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_a_node_that_gets_no_memory(settings: Settings, environ: dict[str, str]) -> None:
     code = """
 import raftq.node.identity as identity

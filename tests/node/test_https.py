@@ -22,7 +22,7 @@ from raftq.node.local.local_credentials import new_secret
 from raftq.node.local.polling import wait_until
 from tests.node.conftest import Node, Settings
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 Start = Callable[..., Node]
 

@@ -23,7 +23,7 @@ except AttributeError:
 """
 
 
-@pytest.mark.essential
+@pytest.mark.quick
 def test_a_node_imports_at_its_start_only_what_most_nodes_need() -> None:
     """Each node on a machine has its own copy of all modules in memory."""
     ended = subprocess.run([sys.executable, "-P", "-c", PROGRAM], capture_output=True, text=True, check=True)

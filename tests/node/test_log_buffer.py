@@ -66,7 +66,7 @@ def test_lines_for_a_reader_that_has_exited_are_counted(pipe):
     wait_until(lambda: log_buffer.dropped_total() == (1, 1), 60, "the count")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("is_read", [True, False])
 def test_an_exit_writes_the_buffer_but_does_not_wait_forever(is_read):
     program = f"""

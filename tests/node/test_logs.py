@@ -84,7 +84,7 @@ def test_control_characters_in_values_are_escaped(capsys: pytest.CaptureFixture[
     assert not set(plain) & set("\0\r\x9b\x85\u2028\u202e\ud800")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_node_that_waits_to_be_added_says_so(start: Callable[..., Node], settings: Settings) -> None:
     node = start([*settings.flags, "--join", "--members=n2=127.0.0.1:1"])
     told = f"raftq cluster add n1 --peer-address {settings['peer-listen']}"

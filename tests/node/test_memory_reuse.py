@@ -6,6 +6,8 @@ import sys
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 #: Prints the page faults for 100 messages of 250 KiB that are copied ten times, and the bytes that remain resident
 #: after a burst of 200 MiB.
 PROGRAM = """
@@ -27,7 +29,6 @@ print(resident() - resident_before)
 """
 
 
-@pytest.mark.long
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="other allocators have their own rules")
 def test_the_memory_of_large_messages_is_reused_and_that_of_a_burst_is_returned() -> None:
     ended = subprocess.run([sys.executable, "-P", "-c", PROGRAM], capture_output=True, text=True, check=True)

@@ -30,7 +30,7 @@ OF_EVENTS = {"raftq_quarantined", "raftq_signal_store_ratio"} | {
 }
 
 
-@pytest.mark.essential
+@pytest.mark.quick
 def test_a_node_has_all_documented_metrics(start: Callable[..., Node], settings: Settings) -> None:
     node = start(settings.flags)
     node.wait_ready()

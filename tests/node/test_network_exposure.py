@@ -92,7 +92,7 @@ def opened(settings: Settings) -> Settings:
     return settings.but(api_listen=f"0.0.0.0:{port}", api_url=settings.url)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_process_on_every_interface_refuses_with_one_line(start: Start, settings: Settings, tmp_path: Path) -> None:
     code, lines = start(opened(settings).flags).end()
     assert (code, len(lines)) == (Exit.CONFIG, 1)
@@ -103,7 +103,7 @@ def test_a_process_on_every_interface_refuses_with_one_line(start: Start, settin
     assert (code, len(lines), "no tokens" in lines[0]) == (Exit.CONFIG, 1, True)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_an_insecure_node_starts_with_a_warning(start: Start, settings: Settings) -> None:
     node = start([*opened(settings).flags, "--insecure"])
     node.wait_ready()
@@ -114,7 +114,7 @@ def test_an_insecure_node_starts_with_a_warning(start: Start, settings: Settings
     assert any("insecure: api_listen" in line for line in lines)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_node_with_a_secret_and_tokens_starts(start: Start, settings: Settings, tmp_path: Path) -> None:
     text, kept = first_token.generate()
     secret_file.write(tmp_path / "secret", new_secret())
@@ -133,7 +133,7 @@ def test_a_node_with_a_secret_and_tokens_starts(start: Start, settings: Settings
     assert node.end()[0] == Exit.STOPPED
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("setting", "content", "mode", "words"),
     [

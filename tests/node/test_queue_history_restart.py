@@ -11,6 +11,8 @@ from raftq.client.sync import Client
 from raftq.node.local.polling import wait_until
 from tests.node.conftest import Node, Settings
 
+pytestmark = pytest.mark.slow
+
 
 def enqueued(url: str) -> int | None:
     """Return how many messages the history of all queues counts. None: it has not begun."""
@@ -19,7 +21,6 @@ def enqueued(url: str) -> int | None:
     return sum(known) if known else None
 
 
-@pytest.mark.long
 def test_the_history_survives_the_restart_of_a_node(settings: Settings, start: Callable[..., Node]) -> None:
     node = start(settings.flags)
     node.wait_ready()

@@ -53,7 +53,7 @@ def test_released_segments_are_read_whole_with_and_without_their_summaries(relea
     assert kinds == TYPES.keys()
 
 
-@pytest.mark.long  # starts a node
+@pytest.mark.slow  # starts a node
 def test_a_node_searches_replays_and_undoes_from_a_released_archive(released: Path) -> None:
     recorded = msgspec.json.decode((released / "responses.json").read_bytes(), type=Recorded)
     raftq = [sys.executable, "-P", "-c", AT, str(recorded.at)]

@@ -16,6 +16,8 @@ from tests.node.helpers import AT, FORMATS, check
 from tests.storage.formats import views
 from tests.storage.formats.real_node import Recorded, running, secure
 
+pytestmark = pytest.mark.slow
+
 RECORDED = sorted(file.parent for file in FORMATS.glob("*/answers.json"))
 
 
@@ -31,7 +33,6 @@ def read(released: Path) -> tuple[list[str], Recorded]:
     return [sys.executable, "-P", "-c", AT, str(recorded.at)], recorded
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("end", ["closed", "killed"])
 def test_a_node_answers_on_released_data_as_the_released_one(released: Path, end: str, tmp_path: Path) -> None:
     raftq, recorded = read(released)
@@ -40,7 +41,6 @@ def test_a_node_answers_on_released_data_as_the_released_one(released: Path, end
         check(port, recorded.requests)
 
 
-@pytest.mark.long
 def test_released_tokens_keep_their_rights_and_keys(released: Path, tmp_path: Path) -> None:
     raftq, recorded = read(released)
     views.copy(released / "closed", tmp_path / "n1")
@@ -48,7 +48,6 @@ def test_released_tokens_keep_their_rights_and_keys(released: Path, tmp_path: Pa
         check(port, recorded.with_tokens)
 
 
-@pytest.mark.long
 def test_a_restored_backup_has_every_message(released: Path, tmp_path: Path) -> None:
     raftq, recorded = read(released)
     data, cluster = tmp_path / "n1", "--cluster-id=c2"

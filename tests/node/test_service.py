@@ -36,7 +36,7 @@ for page, name in [(dashboard_page, "main.js"), *((docs_page, name) for name in 
 """
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_running_node_imports_only_from_the_standard_library():
     output = subprocess.check_output([sys.executable, "-P", "-c", LIST_MODULES], text=True)
     files = dict(line.split(" ", 1) for line in output.splitlines())
@@ -49,7 +49,7 @@ def test_a_running_node_imports_only_from_the_standard_library():
     assert {name for name in late - files.keys() if name.split(".")[0] not in sys.stdlib_module_names} == NEVER_LATE
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_running_node_opens_no_file_to_serve_its_pages():
     subprocess.run([sys.executable, "-P", "-c", SERVE_WITHOUT_FILES], check=True)
 

@@ -13,6 +13,8 @@ import pytest
 from tests.storage.formats import real_node, views
 from tests.storage.formats.real_node import Request, ask, running
 
+pytestmark = pytest.mark.slow
+
 STOPPED = Path(real_node.__file__).parent / "stopped"
 #: The bodies in each queue, without that of the one message that was deleted.
 BODIES = {
@@ -21,7 +23,6 @@ BODIES = {
 }
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("story", BODIES)
 def test_a_node_that_an_exception_has_stopped_starts_and_delivers_every_message(story: str, tmp_path: Path) -> None:
     views.copy_killed(STOPPED / story, tmp_path / "n1")

@@ -11,7 +11,7 @@ import pytest
 
 from tests.outbox.search.databases import DATABASES
 
-pytestmark = [pytest.mark.cluster, pytest.mark.xdist_group("django-relay"), pytest.mark.usefixtures("raftq_server")]
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("django-relay"), pytest.mark.usefixtures("raftq_server")]
 
 
 @pytest.fixture(scope="module", params=["postgresql", pytest.param("mysql", marks=pytest.mark.extended)])

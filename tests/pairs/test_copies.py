@@ -20,7 +20,7 @@ from tests.pairs.program import NEVER_SECONDS
 from tests.pairs.scenario import opened
 from tests.pairs.tables import OPTION, PLAIN
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 def lease(scenario, queue):

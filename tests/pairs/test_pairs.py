@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from contextlib import closing
 from itertools import combinations, islice
 
@@ -10,8 +9,9 @@ import pytest
 
 from raftq.bench import temporary_postgres
 from tests.pairs import plan, runner
+from tests.support.missing import skip_or_fail
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 #: A failing scenario may wait for a deadline, so the test does not look for more.
 FAILURES_MAX = 3
@@ -32,7 +32,7 @@ def sample_of(scenarios):
 @pytest.mark.parametrize("part", ["sample", pytest.param("rest", marks=pytest.mark.extended)])
 def test_a_message_arrives_as_it_was_sent_with_every_pair_of_features(part: str) -> None:
     if why := temporary_postgres.why_unavailable():
-        (pytest.fail if os.environ.get("POSTGRES_TESTS") == "required" else pytest.skip)(why)
+        skip_or_fail(why)
     scenarios, _ = plan.cover(2, seed=1)
     covered = {frozenset(pair) for rows in scenarios for pair in combinations(rows.items(), 2)}
     assert set(plan.wanted(2)) - covered == set(), "other exclusions leave no scenario for these pairs"

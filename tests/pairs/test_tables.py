@@ -76,7 +76,7 @@ def commands(group: click.Group = raftq, path: str = "raftq") -> Iterator[tuple[
             yield command, f"{path} {name}"
 
 
-@pytest.mark.long  # imports all commands
+@pytest.mark.slow  # imports all commands
 def test_every_sending_method_has_a_row() -> None:
     shortest_names = dict(sorted(commands(), key=lambda each: -len(each[1])))  # some commands have two names
     found = {*python_methods(), *aws_operations(), *(WRAPPERS.get(name, name) for name in shortest_names.values())}

@@ -15,7 +15,10 @@ from tests.cluster.client import ask
 from tests.cluster.load import Load
 from tests.released.upgrade_helpers import NODES, ROOT, Installation, Nodes
 
-pytestmark = pytest.mark.skipif("ARM64_PYTHON" not in os.environ, reason="make test SUITE=platforms")
+pytestmark = [
+    pytest.mark.platforms,
+    pytest.mark.skipif("ARM64_PYTHON" not in os.environ, reason="make test SUITE=platforms"),
+]
 
 SLOW_ELECTIONS = "--election-ms-min=4000", "--election-ms-max=8000", "--heartbeat-ms=400"
 SECONDS = 600

@@ -10,7 +10,10 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.skipif("ARM64_PYTHON" not in os.environ, reason="make test SUITE=platforms")
+pytestmark = [
+    pytest.mark.platforms,
+    pytest.mark.skipif("ARM64_PYTHON" not in os.environ, reason="make test SUITE=platforms"),
+]
 
 PROJECT = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text())["project"]
 PYTHONS = [line.split()[-1] for line in PROJECT["classifiers"] if ":: Python :: 3." in line]

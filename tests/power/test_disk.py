@@ -11,6 +11,8 @@ from hypothesis import strategies as st
 
 from tests.power.disk import SECTOR, Disk, File, Folder
 
+pytestmark = pytest.mark.sweep
+
 
 def cut(disk: Disk, survives: float = 0.0, seed: int = 1) -> Disk:
     return disk.cut(survives, random.Random(seed))

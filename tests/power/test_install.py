@@ -14,7 +14,7 @@ from tests.power.helpers import NEW, OLD
 from tests.power.mount import Mount
 from tests.storage.data_folders import SmallSegments
 
-pytestmark = [pytest.mark.power, pytest.mark.usefixtures("power")]
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("power")]
 
 
 #: Installs a snapshot in the second folder when a line arrives. It is made in the first.
@@ -38,7 +38,6 @@ environment.close()
 """
 
 
-@pytest.mark.long
 def test_a_power_cut_at_any_moment_of_an_install(tmp_path: Path) -> None:
     top = str(Path(__file__).parents[2])
     with Mount(tmp_path / "disk") as mount:

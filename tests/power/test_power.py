@@ -15,7 +15,7 @@ from tests.power import stock_queue
 from tests.power.mount import Mount, sync
 from tests.power.rounds import TOO_LITTLE, rounds, syncing, until_found
 
-pytestmark = [pytest.mark.cluster, pytest.mark.power, pytest.mark.usefixtures("power"), pytest.mark.long]
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("power")]
 
 ROUNDS = 4
 

@@ -43,6 +43,8 @@ from raftq.queues.features.replace_keys import FirstEnqueue
 from tests.queues.command_weights_helpers import GROUPED, PLAIN, enqueue, part, work
 from tests.queues.conftest import QUEUE, Driver
 
+pytestmark = pytest.mark.sweep
+
 MANY = 50
 TOPIC = "default/news"
 FAIR = DefineQueueWithOptions(QUEUE, QueueSettings(), options={"fair": 1})

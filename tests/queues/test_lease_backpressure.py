@@ -53,7 +53,7 @@ def test_leases_of_large_messages_wait_until_those_before_them_are_applied(drive
     assert len(leader.entered(2)) == 1
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_leases_of_small_messages_share_an_entry_however_long_the_queue_is(driver: Driver) -> None:
     for _ in range(100):
         driver.enqueue(*[bytes(600)] * 100)

@@ -140,7 +140,7 @@ from tests.queues.model.timer_turn_rules import TimerTurnRules
 from tests.queues.model.topic_rules import TopicRules
 from tests.queues.model.visible_state import earliest, held_by_workers, holders, pages, token_record
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 EXAMPLES = int(os.environ.get("RAFTQ_MODEL_EXAMPLES", "150"))
 

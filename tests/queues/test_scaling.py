@@ -19,6 +19,8 @@ from raftq.queues.commands import (
 from tests.queues.conftest import QUEUE
 from tests.queues.scaling_helpers import KINDS, STEPS, Scene, expiring
 
+pytestmark = pytest.mark.sweep
+
 
 def calls(action: Callable[[], Any]) -> int:
     count = 0

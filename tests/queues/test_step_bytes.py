@@ -24,6 +24,8 @@ from tests.queues.conftest import QUEUE
 from tests.queues.scaling_helpers import KINDS, OTHER, STEPS, Scene
 from tests.queues.swarm import limits
 
+pytestmark = pytest.mark.sweep
+
 DIVISOR = int(os.environ.get("RAFTQ_BYTES_DIVISOR", "32"))
 BODY = bytes((1 << 20) // DIVISOR)
 COUNT = 80

@@ -18,7 +18,7 @@ from tests.cluster.up import READY, Up
 from tests.release.build import Environment, build, installed, missing, shipped, sources, use
 from tests.release.lock import ROOT
 
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+pytestmark = pytest.mark.extended
 
 #: The subpackages of `raftq` in the wheel.
 PACKAGES = {

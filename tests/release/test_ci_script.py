@@ -76,6 +76,7 @@ def test_an_unknown_stage_is_refused_with_the_list_of_stages(run):
     assert calls == []
 
 
-def test_hosted_ci_runs_each_required_stage():
-    workflow = yaml.safe_load((ROOT / ".github/workflows/ci.yml").read_text())
-    assert workflow["jobs"]["ci"]["strategy"]["matrix"]["stage"] == list(defined("required"))
+@pytest.mark.parametrize(("name", "job", "part"), [("ci", "ci", "required"), ("nightly", "extended", "extended")])
+def test_a_workflow_runs_each_stage(name, job, part):
+    workflow = yaml.safe_load((ROOT / f".github/workflows/{name}.yml").read_text())
+    assert workflow["jobs"][job]["strategy"]["matrix"]["stage"] == list(defined(part))

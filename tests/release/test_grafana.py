@@ -24,8 +24,7 @@ from raftq.common.free_ports import free_port
 from tests.cluster.conftest import LASTING_LEADER
 from tests.release.lock import ROOT
 from tests.support.clusters import cluster_on_free_ports
-
-pytestmark = pytest.mark.extended
+from tests.support.missing import skip_or_fail
 
 TASKS = """
 from raftq import Worker
@@ -94,11 +93,11 @@ def wait_for_panels(port, client, cluster, expected):
         time.sleep(0.2)
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.timeout(400)
 def test_each_panel_has_data_before_and_after_a_change_of_leader(tmp_path):
     if shutil.which("prometheus") is None:
-        (pytest.fail if os.environ.get("PROMTOOL_TESTS") == "required" else pytest.skip)("prometheus is not installed")
+        skip_or_fail("prometheus is not installed")
     (tmp_path / "tasks.py").write_text(TASKS)
     with closing(sqlite3.connect(tmp_path / "shop.db")) as database:
         database.executescript(";".join(outbox.statements("sqlite")))

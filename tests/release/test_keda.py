@@ -16,6 +16,8 @@ from raftq.node.local import http_probe
 from raftq.testing import Server
 from tests.release.lock import ROOT
 
+pytestmark = pytest.mark.extended
+
 GOPATH = Path("/usr/share/gocode")
 PROGRAM = """package main
 import ("fmt"; "os"; "github.com/tidwall/gjson")
@@ -23,8 +25,6 @@ func main() { fmt.Print(gjson.Get(os.Args[1], os.Args[2]).Raw) }
 """
 
 
-@pytest.mark.long
-@pytest.mark.extended
 @pytest.mark.skipif(
     not (shutil.which("go") and (GOPATH / "src/github.com/tidwall/gjson").exists()),
     reason="Debian: apt-get install golang-go golang-github-tidwall-gjson-dev",

@@ -24,8 +24,6 @@ from raftq.node.settings import config_sources
 from tests.docs.blocks import ROOT, of
 from tests.drill.steps import KubernetesStep as Step
 
-pytestmark = pytest.mark.extended
-
 FOLDER = ROOT / "deploy" / "kubernetes"
 COMMANDS = [block.text for block in of(ROOT / "docs/operating/kubernetes.md")]
 START = Step.CREATE_SECRET.script + Step.START.script
@@ -201,7 +199,7 @@ def test_prometheus_finds_the_nodes_and_the_alerts_their_jobs(tmp_path):
     assert yaml.safe_load(rules)["spec"] == alerts
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize("scheme", ["http", "https"])
 def test_three_nodes_with_these_settings_serve_any_client_at_any_node(container, tmp_path, scheme):
     (tmp_path / "cluster").mkdir()

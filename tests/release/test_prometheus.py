@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 import subprocess
 from pathlib import Path
@@ -12,8 +11,7 @@ import yaml
 
 from raftq.api.diagnosis.cause_types import TEMPLATES
 from tests.release.lock import ROOT
-
-pytestmark = pytest.mark.extended
+from tests.support.missing import skip_or_fail
 
 SHIPPED = ROOT / "deploy" / "prometheus"
 ALERTS_TEST = Path(__file__).with_name("alerts.yml")
@@ -22,7 +20,7 @@ ALERTS_TEST = Path(__file__).with_name("alerts.yml")
 def promtool(*arguments: str | Path) -> None:
     if shutil.which("promtool") is None:
         missing = "promtool is not installed (Debian: apt-get install prometheus)"
-        (pytest.fail if os.environ.get("PROMTOOL_TESTS") == "required" else pytest.skip)(missing)
+        skip_or_fail(missing)
     done = subprocess.run(["promtool", *arguments], capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
 
@@ -35,7 +33,7 @@ def test_prometheus_accepts_the_configuration_and_its_rules(tmp_path: Path) -> N
     promtool("check", "config", folder / "prometheus.yml")
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_each_alert_fires_exactly_when_it_should() -> None:
     promtool("test", "rules", ALERTS_TEST)
 
@@ -88,7 +86,7 @@ def run_tests(folder: Path, tests: list[dict[str, object]]) -> None:
     promtool("test", "rules", folder / "test.yml")
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_each_cause_at_the_level_stuck_fires_an_alert(tmp_path: Path) -> None:
     """A rule can raise the level of any type of cause, so all types are tried. Every node can be scraped."""
     any_alert = 'group(ALERTS{alertstate="firing"})'

@@ -1,6 +1,5 @@
 """The unit that `raftq setup` writes is valid, and fits what a node does when it exits."""
 
-import os
 import shutil
 import subprocess
 from configparser import ConfigParser
@@ -11,6 +10,7 @@ from raftq.cli.setup import nightly_backup
 from raftq.cli.setup.node_folder import UNIT_TEXT, adapt_unit
 from raftq.node.exit_codes import Exit, needs_operator
 from raftq.node.settings import config_sources
+from tests.support.missing import skip_or_fail
 
 #: Exit codes of commands only: a node never ends with them.
 COMMANDS_ONLY = range(Exit.UNAVAILABLE, max(Exit) + 1)
@@ -25,8 +25,8 @@ def unit():
 
 @pytest.mark.parametrize("folder", ["venv", "my 100% venv"])
 def test_systemd_accepts_the_units(tmp_path, folder):
-    if shutil.which("systemd-analyze") is None and os.environ.get("SYSTEMD_TESTS") != "required":
-        pytest.skip("systemd-analyze is not installed (Debian: apt-get install systemd)")
+    if shutil.which("systemd-analyze") is None:
+        skip_or_fail("systemd-analyze is not installed (Debian: apt-get install systemd)")
     program = tmp_path / folder / "raftq"
     program.parent.mkdir()
     program.touch(0o755)

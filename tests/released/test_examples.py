@@ -25,7 +25,7 @@ from raftq.node.local.polling import wait_until
 from raftq.testing import Server
 from tests.cluster.client import ask
 
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+pytestmark = pytest.mark.extended
 
 HERE = Path(__file__).parent
 Start = Callable[..., subprocess.Popen[str]]
@@ -146,7 +146,6 @@ def test_celery_application(start: Start) -> None:
     assert "6 words: to be or not to be\n" in worker.stdout
 
 
-@pytest.mark.long
 @pytest.mark.skipif(temporary_postgres.why_unavailable() is not None, reason="needs PostgreSQL")
 def test_outbox(start: Start) -> None:
     with temporary_postgres.running() as (url, *_), psycopg.connect(url, autocommit=True) as database:

@@ -22,7 +22,7 @@ import pytest
 from raftq.testing import Recorder
 from tests.released.upgrade_helpers import RELEASES, ROOT
 
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+pytestmark = pytest.mark.extended
 
 COMMIT = RELEASES["0.12.0"]
 #: Without the release's source, `import raftq` can find only today's.

@@ -19,7 +19,7 @@ from raftq import Client
 from raftq.node.local.polling import wait_until
 from raftq.testing import Server
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.slow
 
 PROGRAMS = Path(__file__).parent / "programs"
 #: Program -> patterns of its lines. Ids and the texts of errors may change.

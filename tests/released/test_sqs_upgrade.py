@@ -15,7 +15,7 @@ from raftq import Client
 from raftq.node.local.polling import wait_until
 from tests.released.upgrade_helpers import NODES, ROOT, Installation, nodes, old  # noqa: F401 - fixtures
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 class Call:

@@ -11,7 +11,7 @@ import pytest
 from raftq import Client, Unauthorized
 from tests.released.upgrade_helpers import NEWEST, NODES, ROOT, Installation, Nodes, old  # noqa: F401 - a fixture
 
-pytestmark = [pytest.mark.long, pytest.mark.extended]
+pytestmark = pytest.mark.extended
 
 GRANTS = [{"scope": scope, "names": "*"} for scope in ("produce", "admin")]
 #: Enqueues 0, 1, 2, ... on streams, and fills and deletes another queue, until its input closes. Prints the count.

@@ -27,7 +27,7 @@ from tests.released.upgrade_helpers import (  # noqa: F401 - fixtures
     old,
 )
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 #: Enqueues 0, 1, 2, ... and reads the cluster until its input closes. Prints the number of messages.
 LOAD = """

@@ -29,7 +29,7 @@ Message = dict[str, Any]
 
 #: Seeds of random faults: only the first is in `make test`. RAFTQ_SEEDS sets how many there are.
 SEEDS = [
-    pytest.param(seed, marks=[pytest.mark.long] if seed else [])
+    pytest.param(seed, marks=[pytest.mark.slow] if seed else [])
     for seed in range(int(os.environ.get("RAFTQ_SEEDS", "12")))
 ]
 

@@ -109,7 +109,7 @@ def test_the_log_is_kept_only_once_for_a_member_whose_copy_never_ends() -> None:
         assert leader.pinned() == []
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_copy_is_not_repeated_if_the_leader_changes_while_the_member_loads_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -117,7 +117,7 @@ def test_a_node_that_missed_the_acceptance_does_not_undo_it() -> None:
     assert (time_of(clock), clock.jump.ms) == (wall_ms(hands), 0)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_the_jump_survives_an_election_and_a_restart_until_an_operator_accepts_it(tmp_path: Path) -> None:
     ahead = 0
 

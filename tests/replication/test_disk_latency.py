@@ -103,7 +103,7 @@ async def test_a_leader_whose_disk_is_slow_during_a_copy_keeps_leading(tmp_path,
             assert len(attempts) == 1
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_replicas_exchange_their_latencies_and_the_slow_leader_hands_over(tmp_path, monkeypatch):
     monkeypatch.setattr(DiskLatency, "update", lambda *_: None)
     monkeypatch.setattr("raftq.replication.disk_latency._RETRY_SECONDS", 0.0)

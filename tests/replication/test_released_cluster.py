@@ -25,6 +25,8 @@ from tests.storage.formats import views
 from tests.storage.formats.real_cluster import peer_address
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.sweep
+
 FORMATS = Path(__file__).parents[1] / "storage" / "formats"
 
 

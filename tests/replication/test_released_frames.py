@@ -40,6 +40,8 @@ from raftq.replication.verification_results import Verification
 from tests.replication.helpers import FRAMES, WIRES, payload, released, said
 from tests.storage.formats import views
 
+pytestmark = pytest.mark.sweep
+
 #: The folder of each released version below `frames/`, and how its nodes decode frames.
 FOLDERS = ["", *list(versions.RELEASES)[1:]]
 OPENINGS = ["hello", "hello-answer", "hello-bulk", "refusal", *(f"{folder}/hello-work" for folder in FOLDERS[1:])]

@@ -396,7 +396,7 @@ async def test_a_lease_expires_through_the_log(tmp_path: Path) -> None:
         assert again.reply.lease_id > first.reply.lease_id
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_the_log_is_cut_only_below_what_all_nodes_have(tmp_path: Path) -> None:
     async with replicas(tmp_path) as cluster:
         leader = await cluster.leader()

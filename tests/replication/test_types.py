@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 
 #: A comment gives the code of the error that mypy must report for its line. All other lines must pass.
@@ -40,7 +42,6 @@ def register(registry: Registry, node: Node) -> None:
 """
 
 
-@pytest.mark.long
 @pytest.mark.timeout(900)  # without the cache that `make check` leaves, mypy first analyzes the whole engine
 def test_mypy_refuses_a_misspelled_attribute_a_misspelled_field_and_a_missing_field(tmp_path):
     program = tmp_path / "typos.py"

@@ -275,7 +275,7 @@ def test_a_damaged_named_value_is_named(folder: Path) -> None:
         Environment(folder)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_flipped_bits_never_return_wrong_data(folder: Path, tmp_path: Path) -> None:
     """Flip bits in all pages of the tables, including their headers, but not in LMDB's two meta pages and free list."""
     log = folder / "log.1"

@@ -117,7 +117,7 @@ def test_a_released_backup_is_loaded(old: Old, tmp_path: Path) -> None:
     assert (head.index, head.digest) == (old.expected["index"], old.expected["digest"])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_state_machine_continues_with_released_data(old: Old) -> None:
     """After the switch to the latest version, everything ready is leased and settled, dead letters are redriven, and
     the rest expires.

@@ -16,6 +16,8 @@ from raftq.storage.checkpoint import Checkpoint, write
 from raftq.storage.database import Database, u64
 from tests.storage.data_folders import content
 
+pytestmark = pytest.mark.sweep
+
 #: Less than this is always free, so free pages are given back.
 EVERYTHING = 1 << 60
 MIB = 1 << 20

@@ -26,7 +26,7 @@ from raftq.storage.log_reader import LogReader
 from tests import state_machines
 from tests.power.disk import File
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 SEED = 7
 

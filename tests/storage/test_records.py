@@ -51,7 +51,7 @@ def test_values_of_all_sizes_are_read_as_written(database: Database) -> None:
     assert parts(database) == 0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_large_values_use_scattered_free_pages(database: Database) -> None:
     """Two queues that fill slowly take turns with their pages, so one that is purged leaves single free pages."""
     for number in range(1_000):

@@ -37,7 +37,7 @@ from raftq.storage.write_overlay import Overlay
 from tests.storage.data_folders import append, content, save
 from tests.storage.helpers import CLUSTER, OWN, Items, make
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 ITEMS: Items = [(b"key%03d" % i, b"value %d " % i * 3) for i in range(20)]

@@ -259,6 +259,6 @@ class OverlayIsADict(RuleBasedStateMachine):
         self.folder.cleanup()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_overlay_equals_a_dict() -> None:
     state_machines.run(OverlayIsADict, examples=60, steps=60)

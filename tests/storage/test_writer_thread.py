@@ -229,7 +229,7 @@ def kill_while_writing(folder: Path, lines: int) -> int:
     return int(rest[-1]) if rest else 0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_acknowledged_data_survives_kills(tmp_path: Path) -> None:
     moments = random.Random(7)
     for _ in range(8):

@@ -1,10 +1,9 @@
-"""Marks for the tests that need a network of real packets. They skip without one, or fail if PACKET_TESTS=required."""
-
-import os
+"""The mark of the tests that need a network of real packets."""
 
 import pytest
 
 from raftq.chaos.clusters.packets.network import why_unavailable
+from tests.support.missing import is_all_required
 
-_reason = None if os.environ.get("PACKET_TESTS") == "required" else why_unavailable()
-PACKET_MARKS = [pytest.mark.extended, pytest.mark.cluster, pytest.mark.skipif(bool(_reason), reason=_reason or "")]
+_reason = None if is_all_required() else why_unavailable()
+NEEDS_PACKETS = pytest.mark.skipif(bool(_reason), reason=_reason or "")

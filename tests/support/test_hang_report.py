@@ -6,6 +6,8 @@ import pytest
 
 from tests.support import hang_report
 
+pytestmark = pytest.mark.sweep
+
 
 @pytest.mark.parametrize("timeout", [600, 1800])
 def test_stacks_are_printed_only_shortly_before_the_own_timeout_of_a_test(timeout, request, monkeypatch):

@@ -1,6 +1,10 @@
 import re
 from pathlib import Path
 
+import pytest
+
+pytestmark = pytest.mark.sweep
+
 
 def test_no_file_imports_from_a_test_file():
     """Shared code belongs in a `helpers.py` of its folder, or in `tests/support/`."""

@@ -5,7 +5,10 @@ import pytest
 
 from tests.support import network
 
-pytestmark = pytest.mark.skipif(not network.is_isolated(), reason="a network namespace needs root on Linux")
+pytestmark = [
+    pytest.mark.sweep,
+    pytest.mark.skipif(not network.is_isolated(), reason="a network namespace needs root on Linux"),
+]
 
 
 def namespace_of_a_program():

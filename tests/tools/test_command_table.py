@@ -4,8 +4,12 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from tools.command_table import MARK, PAGE, commands_table
 from tools.docs_tables import replace_table
+
+pytestmark = pytest.mark.sweep
 
 
 def test_the_table_of_commands_is_up_to_date() -> None:

@@ -8,6 +8,8 @@ import pytest
 
 from tools.docs_tables import TABLES, render, replace_table
 
+pytestmark = pytest.mark.sweep
+
 DOCS = Path(__file__).parents[2] / "docs"
 
 

@@ -6,6 +6,8 @@ import pytest
 
 from tools.folded_statements import ACCUMULATED, NESTED, PACKED, findings, main
 
+pytestmark = pytest.mark.sweep
+
 
 @pytest.mark.parametrize(
     ("source", "message"),

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
+
 from raftq.client.client import AsyncClient
 from raftq.client.sync import Client
 from tools import sync_client_generator as generator
+
+pytestmark = pytest.mark.sweep
 
 
 def test_the_generated_file_is_up_to_date() -> None:

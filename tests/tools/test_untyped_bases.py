@@ -6,6 +6,10 @@ import re
 import tomllib
 from pathlib import Path
 
+import pytest
+
+pytestmark = pytest.mark.sweep
+
 ROOT = Path(__file__).parents[2]
 #: These only declare fields for Django, or are exceptions without attributes.
 WITHOUT_LOGIC = {"Migration", "NoRoute", "OutboxMessage", "OutboxTask", "RaftqConfig", "RaftqTask", "Unsent"}

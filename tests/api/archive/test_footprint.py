@@ -23,7 +23,7 @@ from tests.api.repairs.replays_helpers import UNDO
 BODIES = [{"order": number, "address": "12 Example Street, Springfield"} for number in range(100)]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_full_files_keep_only_a_filter_in_memory(tmp_path, monkeypatch):
     monkeypatch.setattr(store, "_SEGMENT_CHUNKS_MAX", 500)
 

@@ -26,6 +26,8 @@ from tests.api.archive.helpers import flip
 from tests.power.disk import File
 from tests.support.bodies import incompressible
 
+pytestmark = pytest.mark.sweep
+
 ALL = list(range(6))[::-1]
 
 
@@ -264,7 +266,7 @@ async def test_an_ack_of_too_many_bytes_makes_a_gap_instead_of_reading_them(
     assert (read.call_count, await cluster.bodies(), len((await cluster.page())["gaps"])) == (1, ["after"], 1)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.plants_defects
 async def test_a_block_that_the_recorder_cannot_find_fails_no_ack(cluster: Cluster) -> None:
     await cluster.start()

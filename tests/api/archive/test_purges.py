@@ -21,6 +21,8 @@ from raftq.replication.state_machine import Meta
 from tests.api.archive.conftest import BUDGET, Cluster
 from tests.api.archive.purges_helpers import JOBS, PATH, fill, rebuilt, states
 
+pytestmark = pytest.mark.sweep
+
 
 def comparable(copy: QueueCopy | None) -> Any:
     assert copy is not None

@@ -16,6 +16,8 @@ from tests.api.routes.messages.helpers import LEASE, proposed
 from tests.api.token_helpers import header
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.sweep
+
 WORKERS = 8
 TOKENS = [token_format.new() for _ in range(WORKERS)]
 SETTINGS = [

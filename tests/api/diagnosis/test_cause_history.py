@@ -67,7 +67,7 @@ async def test_a_cause_that_comes_and_goes_is_one_row() -> None:
     assert seen(known) == [("mails", 0, 58, 30), ("mails", 90, None, 1)]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_many_queues_with_the_same_cause_hide_nothing() -> None:
     disk = cause(1, "n2", "disk", kind="node", namespace=None)
     known = CauseHistory(LocalNode())

@@ -17,14 +17,13 @@ def _is_cheap_example(seed: int, event: str) -> bool:
     return plan.event == event and not others and not plan.blind_spot and plan.rate < 0.5
 
 
-@pytest.mark.parametrize("event", [*INCIDENTS, *(pytest.param(event, marks=pytest.mark.long) for event in HEALTHY)])
+@pytest.mark.parametrize("event", [*INCIDENTS, *(pytest.param(event, marks=pytest.mark.slow) for event in HEALTHY)])
 async def test_only_an_incident_is_reported(event: str) -> None:
     seed = next(seed for seed in count() if _is_cheap_example(seed, event))
     [result] = await Run(seed).results()
     assert (result.cause is not None) == (event in INCIDENTS), result
 
 
-@pytest.mark.long
 @pytest.mark.extended
 @pytest.mark.timeout(1800)
 async def test_95_percent_of_the_incidents_and_2_percent_of_the_healthy_services_are_reported() -> None:
@@ -35,7 +34,7 @@ async def test_95_percent_of_the_incidents_and_2_percent_of_the_healthy_services
     assert sum(healthy) <= 0.02 * len(healthy)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("event", QUIET_EVENTS)
 async def test_a_quiet_incident_is_reported_and_its_healthy_twin_is_not(event: str) -> None:
     runs = map(QuietRun, count(QUIET_EVENTS.index(event), len(QUIET_EVENTS)))
@@ -43,7 +42,6 @@ async def test_a_quiet_incident_is_reported_and_its_healthy_twin_is_not(event: s
     assert await run.is_reported() == (event in QUIET_INCIDENTS), run.causes
 
 
-@pytest.mark.long
 @pytest.mark.extended
 @pytest.mark.timeout(1800)
 async def test_90_percent_of_the_quiet_incidents_and_2_percent_of_their_twins_are_reported() -> None:
@@ -54,13 +52,12 @@ async def test_90_percent_of_the_quiet_incidents_and_2_percent_of_their_twins_ar
     assert sum(twins) <= 0.02 * len(twins)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("event", STANDSTILL_EVENTS)
 async def test_a_standstill_stays_reported_and_its_healthy_twin_is_not(event: str) -> None:
     assert await StandstillRun(STANDSTILL_EVENTS.index(event)).error() is None
 
 
-@pytest.mark.long
 @pytest.mark.extended
 @pytest.mark.timeout(1800)
 async def test_all_standstills_and_2_percent_of_their_twins_are_reported() -> None:

@@ -11,6 +11,8 @@ from raftq.api.diagnosis.past_work import average_job_ms
 from tests.api.conftest import Client
 from tests.api.diagnosis.helpers import causes_by_type, post, redacted
 
+pytestmark = pytest.mark.sweep
+
 JOBS = "/v1/queues/jobs"
 
 

@@ -163,7 +163,7 @@ async def test_all_queues_together_keep_their_history_however_many_change(
     assert (found["ready"][-4:], found["enqueued"][-3:]) == ([8, 16, 24, 24], [8, 8, 0])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_the_history_of_many_queues_takes_bounded_memory(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(stats_history, "_QUEUES_MAX", 5)
     of = client.node.api.shared.history

@@ -80,7 +80,7 @@ async def as_aiohttp_reads(data: bytes) -> list[tuple[RawRequestMessage, StreamR
     return messages
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @settings(max_examples=400)
 @given(
     st.sampled_from([b"GET", b"POST", b"HEAD", b"BREW", b"get"]),

@@ -82,7 +82,7 @@ def test_every_route_is_documented(route: Route) -> None:
     assert route.method.lower() in DOCUMENT["paths"][route.pattern]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_document_is_valid() -> None:
     errors = [error.message for error in OpenAPIV31SpecValidator(DOCUMENT).iter_errors()]
     assert not errors

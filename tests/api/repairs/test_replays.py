@@ -32,6 +32,8 @@ from tests.api.repairs.replays_helpers import (  # noqa: F401 - fixtures
 )
 from tests.api.token_helpers import bearer
 
+pytestmark = pytest.mark.sweep
+
 
 async def test_a_replay_makes_new_messages_of_the_acked_ones(cluster: Cluster, library: AsyncClient) -> None:
     await library.define_queue("jobs", {"delay_seconds": 60})

@@ -22,6 +22,8 @@ from tests.api.streams.stream_handler_helpers import put, settle, take
 from tests.api.token_helpers import ALL, bearer, guarded, header, made
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.sweep
+
 FORWARDED = {"Raftq-Forwarded": "n1"}
 each_route = pytest.mark.parametrize("route", ROUTES, ids=lambda route: f"{route.method} {route.pattern}")
 

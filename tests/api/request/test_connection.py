@@ -445,7 +445,7 @@ async def test_a_client_that_does_not_read_its_websocket_is_cut(serve: Serve) ->
 # Pipelining
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_responses_that_are_not_read_do_not_pile_up(client: Client) -> None:
     await client("PUT", "/v1/queues/jobs", {})
     await client.enqueue(*["x" * 1000] * 50)

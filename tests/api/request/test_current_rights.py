@@ -25,6 +25,8 @@ from tests.api.streams.stream_handler_helpers import put, take
 from tests.api.token_helpers import ALL, bearer, guarded, header, made
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.sweep
+
 #: The WebSockets have tests of their own, and a backup checks its token for each chunk.
 STREAMED = ("/v1/stream", "/v1/events", "/v1/cluster/snapshot")
 WITH_TOKEN = [route for route in ROUTES if route.needs is not Permission.NOTHING and route.pattern not in STREAMED]

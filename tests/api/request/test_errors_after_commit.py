@@ -13,6 +13,8 @@ from tests.api.archive.conftest import Cluster, cluster  # noqa: F401 - a fixtur
 from tests.api.conftest import Client
 from tests.api.request.route_helpers import BODIES, FROM_ARCHIVE, OF_CLUSTER, prepare
 
+pytestmark = pytest.mark.sweep
+
 EACH_ERROR = pytest.mark.parametrize(
     "error", [NotLeader(None), Stopping(), Overloaded()], ids=lambda error: type(error).__name__
 )

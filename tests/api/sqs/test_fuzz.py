@@ -15,6 +15,8 @@ from raftq.api.sqs.endpoint import OPERATIONS, SNS_OPERATIONS
 from tests.api.sqs.conftest import Served
 from tests.api.sqs.helpers import FORM
 
+pytestmark = pytest.mark.slow
+
 ARN = "arn:aws:sqs:us-east-1:000000000000:jobs"
 TOPIC = "arn:aws:sns:us-east-1:000000000000:news"
 TEXTS = st.sampled_from(
@@ -77,7 +79,6 @@ def ready(served: Served) -> Served:
     return served
 
 
-@pytest.mark.long
 @quick
 @given(request=requests(OPERATIONS))
 def test_any_json_is_answered(ready: Served, request: tuple[str, dict[str, Any]]) -> None:
@@ -86,7 +87,6 @@ def test_any_json_is_answered(ready: Served, request: tuple[str, dict[str, Any]]
     assert answer.status in (200, 400), (request, answer.data)
 
 
-@pytest.mark.long
 @quick
 @given(request=requests(OPERATIONS | SNS_OPERATIONS))
 def test_any_form_is_answered(ready: Served, request: tuple[str, dict[str, Any]]) -> None:

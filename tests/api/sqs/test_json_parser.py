@@ -9,6 +9,8 @@ import pytest
 from raftq.api.sqs import json_parser, shapes
 from raftq.api.state.loop_throttle import run_at_once
 
+pytestmark = pytest.mark.sweep
+
 
 @pytest.mark.parametrize("indent", [None, 1])
 def test_steps_do_not_change_the_result(indent):

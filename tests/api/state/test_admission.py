@@ -132,7 +132,7 @@ async def test_a_body_that_stops_in_the_middle_gives_its_bytes_back(serve: Serve
     assert client.node.api.shared.admission.held_bytes.used == 0
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_responses_that_nobody_reads_count_as_well(serve: Serve, connect: Open) -> None:
     client = await serve(Limits(held_bytes=15 * MIB))
     for _ in range(3):
@@ -178,7 +178,7 @@ async def test_leases_count_with_the_next_messages_before_they_are_proposed(serv
     assert [message["deliveries"] for message in await client.lease(max=7)] == [1] * 7
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_parallel_leases_of_large_messages_count_although_each_asks_for_many(serve: Serve) -> None:
     client = await serve(Limits(held_bytes=32 * MIB))
     replica = client.node.replica

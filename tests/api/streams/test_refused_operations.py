@@ -11,6 +11,8 @@ from raftq.queues import commands
 from tests.api.streams.stream_handler_helpers import opener, put
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.sweep
+
 QUEUES = {"jobs": {}, "few": {"max_messages": 12}, "small": {"max_bytes": 300}, "missing": None}
 
 

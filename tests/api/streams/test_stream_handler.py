@@ -213,7 +213,7 @@ _FIELDS = st.sampled_from(["op", "id", "queue", "body", "messages", "receipts", 
 _VERBS = st.sampled_from(["enqueue", "lease", "ack", "reject", "subscribe", "credit", "unsubscribe"])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @given(st.lists(st.dictionaries(_FIELDS, _JUNK | _VERBS, max_size=6), max_size=4))
 def test_each_operation_of_a_frame_is_decoded_or_refused(operations: list[dict[str, Any]]) -> None:
     for form in FORMATS.values():

@@ -15,7 +15,7 @@ from tests.celery.search import plan
 from tests.celery.search.scenario import Scenario
 from tests.celery.search.services import RaftqBroker, RedisBroker
 
-pytestmark = [pytest.mark.cluster, pytest.mark.extended, pytest.mark.timeout(1500)]
+pytestmark = [pytest.mark.extended, pytest.mark.real_node, pytest.mark.timeout(1500)]
 
 FIRST = int(os.environ.get("CELERY_FIRST", "1"))
 SEEDS = range(FIRST, FIRST + int(os.environ.get("CELERY_SEEDS", "1")))

@@ -18,9 +18,9 @@ from raftq.chaos.run import run
 from raftq.client.client import AsyncClient
 from raftq.client.connection.request_retries import Patience
 from raftq.client.errors import NotApplied
-from tests.support.packets import PACKET_MARKS
+from tests.support.packets import NEEDS_PACKETS
 
-pytestmark = PACKET_MARKS
+pytestmark = [pytest.mark.extended, NEEDS_PACKETS]
 PATIENT = Patience(timeout_seconds=120)
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from raftq.chaos.clusters.packets.router import Link, Router, address
 
-pytestmark = [pytest.mark.long, pytest.mark.extended]
+pytestmark = pytest.mark.extended
 
 
 def send(link, count, *, size=1000, direct=False):

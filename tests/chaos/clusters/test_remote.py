@@ -21,6 +21,8 @@ from raftq.common.node_process import RAFTQ
 from raftq.node.local.local_cluster import PEER_PORT_OFFSET
 from tests.cluster.up import READY, Up
 
+pytestmark = pytest.mark.sweep
+
 NODES = ("n1", "n2", "n3")
 NAMES = ("kill", "stop", "start", "pause", "resume", "cut", "reconnect")
 
@@ -100,7 +102,6 @@ def test_a_fault_without_its_commands_is_refused(tmp_path: Path) -> None:
     assert cluster.why_unsupported("disks") == "no option has a command for that"
 
 
-@pytest.mark.cluster
 @pytest.mark.extended
 async def test_a_running_cluster_is_killed_and_paused_by_commands(tmp_path: Path) -> None:
     data = tmp_path / "data"

@@ -11,6 +11,8 @@ import pytest
 from raftq.chaos.clusters.tcp_proxy import PortProxy, ProxyNetwork
 from raftq.common.free_ports import free_port
 
+pytestmark = pytest.mark.sweep
+
 
 async def _echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     while data := await reader.read(100):

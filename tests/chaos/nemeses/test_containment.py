@@ -12,7 +12,7 @@ from raftq.chaos.plan import Plan
 from raftq.chaos.run import run
 from raftq.storage import damaged_files
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 NODES = ("n1", "n2", "n3")
 

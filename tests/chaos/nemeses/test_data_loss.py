@@ -11,6 +11,8 @@ from raftq.chaos.nemeses import data_loss as damage
 from raftq.storage.environment import Environment
 from raftq.storage.errors import EnvironmentDamaged
 
+pytestmark = pytest.mark.sweep
+
 
 def test_a_truncated_folder_is_refused_also_after_a_commit_was_cut_off(tmp_path):
     Environment(tmp_path).close()

@@ -44,7 +44,7 @@ from raftq.replication.replica import Committed, DiskReserve, NotLeader, Outcome
 from raftq.replication.state_machine import Meta
 from tests.chaos.simulation.fakes import WALL_MS, FakeNode
 
-pytestmark = [pytest.mark.long, pytest.mark.extended]
+pytestmark = pytest.mark.extended
 
 NODES = ("n1", "n2", "n3")
 

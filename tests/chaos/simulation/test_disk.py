@@ -17,6 +17,8 @@ from raftq.storage.database import u64
 from raftq.storage.errors import StorageFailed
 from raftq.storage.log_format import Record
 
+pytestmark = pytest.mark.sweep
+
 
 class Machine(Process):
     """Writes a value to the log or to the tables."""

@@ -11,6 +11,8 @@ import pytest
 
 from raftq.chaos.simulation.event_loop import Clock, Crashed, NodeLoop, Scheduler
 
+pytestmark = pytest.mark.sweep
+
 
 class World:
     def __init__(self, seed: int = 1) -> None:

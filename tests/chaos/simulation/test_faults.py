@@ -25,6 +25,8 @@ from raftq.chaos.simulation.nemesis import Nemesis
 from raftq.replication.raft.progress import Flow
 from raftq.replication.replica_config import ReplicaConfig
 
+pytestmark = pytest.mark.sweep
+
 NAMES = ["n1", "n2", "n3", "n4", "n5"]
 LOSSES = {"wipe", "old_copy", "exchange"}
 

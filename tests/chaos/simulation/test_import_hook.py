@@ -10,6 +10,8 @@ import pytest
 
 from raftq.chaos.simulation import coverage, import_hook
 
+pytestmark = pytest.mark.sweep
+
 SOURCE = '''"""An example."""
 
 from __future__ import annotations

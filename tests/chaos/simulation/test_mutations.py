@@ -15,6 +15,8 @@ from raftq.chaos.simulation.mutation_runner import Trial, TrialResult
 from raftq.chaos.simulation.mutations import MUTATIONS, Edit, Mutation, Swap, transformers
 from raftq.chaos.simulation.run_results import Failure, Options, Result
 
+pytestmark = pytest.mark.sweep
+
 #: Mutations that are found within a few simulated seconds.
 QUICK = (
     "skip-the-commit",
@@ -55,7 +57,6 @@ def test_a_mutation_is_refused_unless_its_piece_is_there_once(monkeypatch: pytes
         change(source)
 
 
-@pytest.mark.long
 @pytest.mark.extended
 def test_the_simulator_finds_mutations() -> None:
     wanted = [row for row in mutation_runner.mutation_trials() if row.name in QUICK]

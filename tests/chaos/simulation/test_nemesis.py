@@ -13,6 +13,8 @@ from raftq.chaos.simulation.simulation import Simulation
 from raftq.replication.disk_space import min_free_bytes
 from raftq.storage.log_format import Record
 
+pytestmark = pytest.mark.sweep
+
 
 @pytest.fixture
 def run(tmp_path: Path) -> Iterator[Simulation]:

@@ -15,6 +15,8 @@ from raftq.replication.network.links import Links
 from raftq.replication.network.peers import Peers
 from raftq.replication.network.wire import PROTOCOL, Hello, Refusal
 
+pytestmark = pytest.mark.sweep
+
 
 class Machine(Process):
     """An address with one process after another, and the events of its peers."""

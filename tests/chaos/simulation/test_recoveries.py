@@ -9,10 +9,9 @@ import pytest
 from raftq.cli.backups import stranded_messages
 from tests.chaos.simulation import recoveries
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.extended
 
 
-@pytest.mark.extended  # `.ci/run` checks the first seed with `make simulate`
 def test_the_recovered_and_the_stranded_messages_cover_all_that_were_confirmed() -> None:
     counts = Counter()
     for seed in range(2):
@@ -22,7 +21,6 @@ def test_the_recovered_and_the_stranded_messages_cover_all_that_were_confirmed()
     assert min(counts["recovered voter"], counts["recovered standby"], counts["stranded"]) > 0
 
 
-@pytest.mark.extended
 def test_a_cutoff_that_trusts_the_last_entry_of_a_deposed_leader_is_found(monkeypatch) -> None:
     monkeypatch.setattr(stranded_messages, "first_missing_ms", stranded_messages.after_log_ms)
     failures = (recoveries.run(seed).failure for seed in range(40))

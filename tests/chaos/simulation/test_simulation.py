@@ -23,7 +23,7 @@ from raftq.chaos.simulation.minimise import minimise
 from raftq.chaos.simulation.run_results import Failure, Options, Result
 from raftq.cli.testing.simulate import simulate
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 SHORT = Options(seconds=12.0, operations=250)
 
@@ -90,7 +90,6 @@ def test_a_defect_or_damage_is_contained(weather: str, seed: int, event: str) ->
     assert result.faults[event]
 
 
-@pytest.mark.long
 def test_a_cluster_of_one_node_survives_every_procedure() -> None:
     results = [simulation.run(seed, Options(weather="procedures", nodes=1)) for seed in (2, 6)]
     assert [result.failure for result in results] == [None, None]

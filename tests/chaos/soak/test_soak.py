@@ -10,6 +10,8 @@ import pytest
 
 from tests.chaos.soak import caps
 
+pytestmark = pytest.mark.sweep
+
 ROOT = Path(__file__).parents[3]
 linux_only = pytest.mark.skipif(sys.platform != "linux", reason="the census reads /proc")
 
@@ -43,7 +45,6 @@ def exceeded(lines: list[str]) -> set[str]:
 
 
 @linux_only
-@pytest.mark.cluster
 @pytest.mark.extended
 def test_nodes_workers_and_producer_are_level_under_churn():
     run = run_python("-m", "tests.chaos.soak", "--rounds", "24")

@@ -271,7 +271,7 @@ def call_with_interruption(call, position, interrupt):
         sys.settrace(earlier)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("wait_seconds", [0.1, 0], ids=["prompt", "adopted"])
 @pytest.mark.parametrize("step", [11, pytest.param(1, marks=pytest.mark.extended)])
 @pytest.mark.parametrize("action", ["Ctrl-C", "alarm", "enqueue", "close"])

@@ -126,7 +126,7 @@ def test_a_call_at_exit_does_not_wait_forever_for_a_daemon_thread():
     daemon.join()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_destructor_at_exit_gets_an_error_that_names_the_cure(node):
     program = """
 import os, sys

@@ -150,12 +150,12 @@ client = Client(sys.argv[1])
 """
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_program_that_does_not_close_its_client_ends_cleanly(node: Node) -> None:
     assert await run(BEGIN + "print(client.stats()['queues'])", node.url) == (0, "0\n", "")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_ctrl_c_ends_a_call_at_once(node: Node, client: AsyncClient) -> None:
     async def interrupt(process: Any) -> None:
         while not any(one.waiting for one in await client.consumers("jobs")):
@@ -177,7 +177,7 @@ except KeyboardInterrupt:
     assert ended == (0, "waiting\ninterrupted\n", "")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_ctrl_c_before_the_wait_ends_a_call(node: Node) -> None:
     """If the signal comes just before the main thread begins to wait, it does not wake the thread."""
     program = (
@@ -200,7 +200,7 @@ except KeyboardInterrupt:
         assert await run(program, node.url) == (0, "waiting\ninterrupted\n", "")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("used", [False, True])
 @pytest.mark.parametrize("registered", ["before raftq is imported", "after"])
 async def test_an_exit_handler_can_use_a_client(node: Node, client: AsyncClient, used: bool, registered: str) -> None:
@@ -213,7 +213,7 @@ async def test_an_exit_handler_can_use_a_client(node: Node, client: AsyncClient,
     assert (await client.stats("jobs"))["ready"] == 1 + used
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_other_greenlets_run_while_one_waits_for_a_client(node: Node) -> None:
     """They do not seem to run in an event loop, where Django refuses to use its database."""
     pytest.importorskip("gevent")
@@ -249,13 +249,13 @@ def fork():
 """
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="this system does not fork")
 async def test_an_unused_client_works_after_a_fork(node: Node) -> None:
     assert await run(f"{BEGIN}{FORKED}\nfork()\nchild()", node.url) == (0, "0\n0\n", "")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="this system does not fork")
 async def test_a_used_client_reconnects_after_a_fork_and_leaves_its_parent_alone(
     node: Node, client: AsyncClient
@@ -268,7 +268,7 @@ async def test_a_used_client_reconnects_after_a_fork_and_leaves_its_parent_alone
     assert (totals["delivered"], totals["acked"], totals["released"]) == (2, 2, 0)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="this system does not fork")
 async def test_a_forked_child_exits_cleanly_in_a_program_that_uses_uvloop(node: Node) -> None:
     program = """
@@ -303,7 +303,7 @@ def start_polling_parent(url: str) -> subprocess.Popen[bytes]:
     return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="this system does not fork")
 async def test_the_connections_of_a_dead_parent_do_not_live_on_in_its_child(node: Node, client: AsyncClient) -> None:
     await client.define_queue("jobs", {})
@@ -331,7 +331,7 @@ def in_child(work):
 """
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="this system does not fork")
 async def test_a_child_of_multiprocessing_releases_its_messages_at_its_exit(node: Node, client: AsyncClient) -> None:
     await client.enqueue("jobs", [NewMessage(body=number) for number in range(3)])
@@ -349,7 +349,7 @@ in_child(handle_one)
     assert (await client.stats("jobs"))["ready"] == 2
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="this system does not fork")
 async def test_a_child_works_if_it_was_forked_during_the_first_call_of_another_thread(node: Node) -> None:
     program = """

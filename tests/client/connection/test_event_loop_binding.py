@@ -53,7 +53,7 @@ async def test_a_client_works_in_one_event_loop_after_another(node, monkeypatch)
     assert await in_a_thread(program) == [0, 1, 2]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_connections_close_with_their_event_loop(node):
     """Python prints no warning at the end of a program that does not close its client."""
     program = f"""
@@ -203,7 +203,7 @@ async def test_an_unexpected_error_ends_the_iteration(monkeypatch):
         await asyncio.wait_for(client.queue("jobs").enqueue(1), 90)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="this system does not fork")
 async def test_a_used_client_is_refused_after_a_fork(node):
     program = f"""

@@ -26,7 +26,7 @@ for _ in range(3):
 """
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_forked_processes_make_different_ids():
     assert len(set(subprocess.check_output([sys.executable, "-c", FORKS]).split())) == 2 * (1 + 2 + 4)
 

@@ -97,7 +97,7 @@ async def stored_text(node):
     )
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @seed(1)
 @settings(max_examples=60)
 @given(VALUES)

@@ -174,7 +174,7 @@ async def test_a_timeout_says_where_the_handler_was_waiting(client: AsyncClient)
     assert [functions(origin.traceback) for origin in await origins(client)] == [["hang"]]
 
 
-@pytest.mark.long  # starts a handler process
+@pytest.mark.slow  # starts a handler process
 async def test_a_process_reports_its_frames_and_learns_of_a_failed_job(client: AsyncClient, load: Load) -> None:  # noqa: F811
     program = load("""
 def inner() -> None:

@@ -18,6 +18,8 @@ from tests.client.fake_nodes import Fault, client_of
 from tests.client.files.conftest import LIMITS, Mover
 from tests.client.files.crash_injection import Crash, Crasher
 
+pytestmark = pytest.mark.slow
+
 
 def lines_of(random: random.Random, name: str) -> bytes:
     lines = []
@@ -27,7 +29,6 @@ def lines_of(random: random.Random, name: str) -> bytes:
     return b"".join(line + b"\n" for line in lines)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", range(2))
 async def test_no_line_is_lost_or_doubled(mover: Mover, seed: int) -> None:
     rng = random.Random(seed)

@@ -16,7 +16,7 @@ from raftq.client.files.source_file import Limits, SourceFile
 from tests.client.files.conftest import CONTENT, LIMITS, LINES, SHORT, Mover, crashed
 from tests.client.files.crash_injection import Crash, Crasher
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize(

@@ -21,6 +21,8 @@ from tests.client.fake_nodes import running
 from tests.client.files.conftest import crashed
 from tests.client.files.crash_injection import Crash
 
+pytestmark = pytest.mark.sweep
+
 LINES = b"".join(b"%d\n" % number for number in range(10))
 
 

@@ -20,7 +20,7 @@ from tests.client.fake_nodes import client_of
 from tests.client.files.conftest import CONTENT, LINES, SHORT, SHORT_LINES, Mover, crashed
 from tests.client.files.crash_injection import Crash, Crasher
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 #: More than any lease of these tests.
 LEASE_PASSES = 61.0

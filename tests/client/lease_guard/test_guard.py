@@ -186,7 +186,7 @@ def test_a_program_without_an_interpreter_has_no_guard(monkeypatch: pytest.Monke
     assert guard_module.start(lambda: ClusterAccess([], {}, None)) is None
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_work_that_blocks_the_program_keeps_its_lease(raftq_server: Server) -> None:
     async with AsyncClient(raftq_server.url) as client:
         jobs = client.queue("jobs")

@@ -21,6 +21,8 @@ from tests.client.blocking.direct_enqueue_helpers import http_response
 from tests.client.paths.network_helpers import Clock, Network
 from tests.client.paths.sender_helpers import SENDERS, CallingThread, LoneEnqueue, Stream
 
+pytestmark = pytest.mark.sweep
+
 #: The longest timer is the pause of the fast path, which is shortened to this. Node lookups come every 30 seconds.
 LONGEST_TIMER_SECONDS = 35
 INTERVAL_SECONDS = 5

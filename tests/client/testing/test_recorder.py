@@ -420,7 +420,7 @@ def test_an_exit_in_a_handler_is_a_failure(recorder: Recorder, is_async: bool) -
     assert bodies(recorder.enqueued("dead")) == [7]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("keyword", ["def", "async def"])
 def test_a_process_that_a_handler_has_forked_does_not_retry_the_job(keyword: str) -> None:
     program = f"""
@@ -483,7 +483,7 @@ def start_workflows(url: str) -> tuple[Worker, list[Any]]:
     return worker, calls
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_following_failures_calls_the_same_handlers_as_a_worker_with_a_node(node: Node) -> None:
     with Recorder() as recorder:
         worker, recorded = await asyncio.to_thread(start_workflows, NOWHERE)

@@ -20,6 +20,8 @@ from raftq.testing import Recorder
 from tests.client.memory_node import URL, MemoryNode
 from tests.client.worker import virtual_time
 
+pytestmark = pytest.mark.sweep
+
 #: Most of these are refused, and some only in certain states or calls.
 ODD_MESSAGES = [
     {"group": ""},
@@ -161,7 +163,7 @@ async def compare(seed: int) -> None:
         assert await outcomes(accepted, recorder) == [each for each in real if each != "refused"], recorder.refusals
 
 
-MORE_SEEDS = [pytest.param(seed, marks=[pytest.mark.long, pytest.mark.extended]) for seed in range(6, 100)]
+MORE_SEEDS = [pytest.param(seed, marks=pytest.mark.extended) for seed in range(6, 100)]
 
 
 @pytest.mark.parametrize("seed", [*range(6), *MORE_SEEDS])
@@ -275,7 +277,7 @@ def test_passes(raftq_recorder):
 """
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_passing_test_shows_its_refusals_without_the_packages_of_a_node(tmp_path: Path) -> None:
     packages = "cramjam cronsim cryptography lmdb prometheus_client pysyncobj structlog uvloop xxhash"
     for package in packages.split():

@@ -8,8 +8,9 @@ import pytest
 
 from raftq.testing import Server
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.long
+
 def test_a_server_is_entered_only_after_readyz_has_succeeded(monkeypatch) -> None:
     statuses, getresponse = [], HTTPConnection.getresponse
 

@@ -13,7 +13,7 @@ import pytest
 from raftq import AsyncClient, Client, NewMessage, NotFound, OutcomeUnknown, Patience
 from raftq.testing import Server
 
-pytestmark = [pytest.mark.cluster, pytest.mark.extended]
+pytestmark = pytest.mark.extended
 
 
 async def test_a_server_works_and_is_deleted_afterwards() -> None:

@@ -41,6 +41,8 @@ from raftq.client.worker import checkpoints
 from raftq.client.worker.arguments.checkpoint_results import ResultType
 from tests.client.fake_nodes import Node
 
+pytestmark = pytest.mark.sweep
+
 QUEUE, DEAD = "orders", "dead"
 
 
@@ -442,7 +444,7 @@ async def job() -> None:
 """
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_type_checkers_know_the_arguments_and_the_result_of_a_checkpoint(tmp_path: Path) -> None:
     program = tmp_path / "program.py"
     program.write_text(TYPED)

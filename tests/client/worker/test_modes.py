@@ -16,7 +16,7 @@ from tests.client.worker.modes import MODES, QUEUE
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.parametrize(
-    "mode", [pytest.param(mode, marks=[pytest.mark.long] if mode == "process" else []) for mode in MODES]
+    "mode", [pytest.param(mode, marks=[pytest.mark.slow] if mode == "process" else []) for mode in MODES]
 )
 
 #: The body, the number of its jobs with retries=1, and the reason of its dead letter. The others are acked.

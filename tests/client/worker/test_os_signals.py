@@ -26,7 +26,7 @@ def handlers() -> Iterator[None]:
         signal.signal(number, handler)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("process", [True, False])
 async def test_a_child_that_a_handler_has_forked_ends_at_sigterm_and_the_worker_goes_on(
     client: AsyncClient, node: Node, tmp_path: Path, process: bool
@@ -52,7 +52,7 @@ if __name__ == "__main__":
     assert (code, sorted(said.splitlines())) == (0, ["ended 1", "ended 2"])  # processes work at the same time
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("number", os_signals.NUMBERS)
 async def test_after_a_signal_the_program_goes_on_behind_its_worker(
     client: AsyncClient, node: Node, tmp_path: Path, number: signal.Signals

@@ -20,7 +20,7 @@ from raftq.bench import temporary_postgres
 from raftq.client.worker.threads import django_connections
 from tests.django.combinations.conditions import CONDITIONS, REQUIRED, covering_combinations
 
-pytestmark = [pytest.mark.long, pytest.mark.xdist_group("django-combinations")]
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("django-combinations")]
 
 MANAGE = Path(__file__).with_name("project") / "manage.py"
 COMBINATIONS = [

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import re
 
 import pytest
@@ -13,10 +12,7 @@ from tests.docs.blocks import ROOT
 from tests.drill.kubernetes.lab import NEW, OLD
 from tests.drill.steps import KubernetesStep as Step
 
-pytestmark = [
-    pytest.mark.skipif("KUBERNETES_TESTS" not in os.environ, reason="needs root: make drill-kubernetes"),
-    pytest.mark.timeout(2400),
-]
+pytestmark = [pytest.mark.drill, pytest.mark.timeout(2400)]
 
 #: Lets the pending pod start, and limits the traffic to its new network interface.
 UNCORDON_WITH_SLOW_LINK = """

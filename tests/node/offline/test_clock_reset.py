@@ -148,7 +148,7 @@ def test_ids_never_repeat_and_fences_increase_in_all_later_restores(backup: Driv
         assert list(values) == sorted(set(values))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_every_kind_of_timer_moves_with_its_record() -> None:
     moved = set()
     for seed in range(60):

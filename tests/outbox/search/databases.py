@@ -13,18 +13,18 @@ from pathlib import Path
 
 import psycopg
 import pymysql
-import pytest
 
 from raftq.bench import temporary_postgres
 from raftq.node.local.polling import wait_until
 from tests.outbox.search.proxies import SocketProxy
+from tests.support.missing import skip_or_fail
 
 TASKS, MESSAGES = "raftq_outboxtask", "raftq_outbox_messages"
 
 
 def require(why_unavailable):
     if why_unavailable:
-        (pytest.fail if os.environ.get("POSTGRES_TESTS") == "required" else pytest.skip)(why_unavailable)
+        skip_or_fail(why_unavailable)
 
 
 class Database:

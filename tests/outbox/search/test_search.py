@@ -14,7 +14,7 @@ from tests.outbox.search.databases import DATABASES
 from tests.outbox.search.scenario import Scenario
 from tests.released.upgrade_helpers import NEWEST, old  # noqa: F401 - a fixture
 
-pytestmark = pytest.mark.cluster
+pytestmark = pytest.mark.slow
 
 FIRST = int(os.environ.get("OUTBOX_FIRST", "1"))
 SEEDS = range(FIRST, FIRST + int(os.environ.get("OUTBOX_SEEDS", "1")))

@@ -97,7 +97,7 @@ def test_fences_differ_between_restores_that_do_not_know_the_time(driver: Driver
     assert restored(driver, 1_000).lease().lease_id < restored(driver, 2_000).lease().lease_id
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_sequence_numbers_of_sqs_grow_and_have_20_digits_after_any_number_of_restores(driver: Driver) -> None:
     ids = send(driver)
     driver.wall_ms = 1 << 60

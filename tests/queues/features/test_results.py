@@ -379,7 +379,7 @@ def test_large_results_need_room_like_messages() -> None:
     assert [Transact("default", [one]).needs_disk_space() for one in (small, large)] == [False, True]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_old_dead_letters_are_rarely_looked_at(driver: Driver) -> None:
     """A short-lived result must not cost a step every minute for each dead letter."""
     set_up(driver, QueueSettings(dead_letter_queue=DEAD, max_failures=1), result_ms=1_000)

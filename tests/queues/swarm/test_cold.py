@@ -9,6 +9,8 @@ from raftq.storage.write_overlay import Overlay
 from tests.queues.swarm import cold
 from tests.queues.swarm.run import Run
 
+pytestmark = pytest.mark.extended
+
 
 def check(seed: int) -> None:
     run = Run(seed, is_cold=True)
@@ -16,14 +18,12 @@ def check(seed: int) -> None:
     cold.replay(seed, run.limits, run.replicas.entries)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_restart_after_every_entry_changes_no_result() -> None:
     for seed in range(3):
         check(seed)
 
 
-@pytest.mark.long
-@pytest.mark.extended
 def test_state_that_lives_in_memory_for_one_entry_is_found(monkeypatch) -> None:
     monkeypatch.setattr(IdSkips, "request", lambda self: setattr(self, "pending", True))
     with pytest.raises(AssertionError) as found:
@@ -31,8 +31,6 @@ def test_state_that_lives_in_memory_for_one_entry_is_found(monkeypatch) -> None:
     assert "make swarm COLD=1" in found.value.__notes__[0]
 
 
-@pytest.mark.long
-@pytest.mark.extended
 def test_a_checkpoint_that_writes_a_stray_record_is_found(monkeypatch) -> None:
     begin_flush = Overlay.begin_flush
     monkeypatch.setattr(Overlay, "begin_flush", lambda self: begin_flush(self) | {b"\xff": b"stray"})

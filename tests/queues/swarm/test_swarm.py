@@ -19,7 +19,7 @@ _FIRST_EXTENDED_SEED = 40
 _COVERING_SEEDS = 10, 34, 6, 31, 15, 5, 7, 41, 72
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "first",
     [
@@ -32,7 +32,6 @@ def test_random_commands_with_small_limits_keep_the_invariants(first: int) -> No
         Run(seed).check()
 
 
-@pytest.mark.long
 @pytest.mark.extended
 def test_every_command_is_generated_and_accepted() -> None:
     missing = set(commands.COMMANDS)
@@ -66,7 +65,7 @@ def test_a_shrunk_limit_applies_where_it_was_imported_and_is_restored() -> None:
     assert (before, before) == (fair_queues.MAIN_LIST_MAX, fair_queue_audit.MAIN_LIST_MAX)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_seed_always_gives_the_same_run() -> None:
     first, second = Run(1), Run(1)
     first.check()
@@ -74,6 +73,6 @@ def test_a_seed_always_gives_the_same_run() -> None:
     assert first.replicas.log == second.replicas.log
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_drain_consumes_a_follow_up_that_its_last_step_has_postponed() -> None:
     Run(960392995).check()

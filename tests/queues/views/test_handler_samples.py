@@ -10,6 +10,8 @@ from raftq.queues.message_format import pack, pack_message
 from raftq.queues.views.handler_samples import HandlerReads
 from tests.queues.conftest import QUEUE
 
+pytestmark = pytest.mark.sweep
+
 
 def job(name, body=b"1", group=b""):
     return pack_message(body, attributes=b'{"kind":"%s"}' % name.encode(), group=group)

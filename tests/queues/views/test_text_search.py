@@ -7,6 +7,8 @@ from hypothesis import strategies as st
 from raftq.api.request.search_text import search_forms
 from raftq.queues.views import text_search
 
+pytestmark = pytest.mark.sweep
+
 
 def finds(text, stored):
     return text_search.TextSearch(tuple(search_forms(text))).is_in(stored.encode())

@@ -16,7 +16,7 @@ from pysyncobj.transport import Transport
 from raftq.replication.raft.journal import NO_OP
 from tests.replication.explorer.scripted_cluster import LOGS, ScriptedCluster, all_appends, append, vote_request
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 class Oracle(Transport):

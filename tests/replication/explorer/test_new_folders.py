@@ -11,6 +11,8 @@ from tests.replication.explorer.admission import Approvals, Identity
 from tests.replication.explorer.scripted_cluster import ScriptedCluster, append, vote_request
 from tests.replication.explorer.worlds import WORLDS
 
+pytestmark = pytest.mark.sweep
+
 earlier_uuids = pytest.mark.parametrize("uuid", ["lost", None])
 
 

@@ -11,6 +11,8 @@ import pytest
 from raftq.chaos.simulation.mutations import edit_transformers
 from tests.replication.explorer.planted_bugs import BUGS
 
+pytestmark = pytest.mark.sweep
+
 
 @pytest.mark.parametrize("name", BUGS)
 def test_a_bug_can_be_planted_and_its_test_exists(name):

@@ -15,6 +15,8 @@ from raftq.storage.database import u64
 from tests.replication.explorer.engine import install, snapshot_of
 from tests.replication.explorer.scripted_cluster import LOGS, ScriptedCluster, all_appends, append, vote_request
 
+pytestmark = pytest.mark.sweep
+
 
 def in_role(role):
     cluster = ScriptedCluster(logs=dict.fromkeys("abc", "1"))

@@ -16,7 +16,7 @@ from tests.replication.explorer.cluster import Cluster, Violation
 from tests.replication.explorer.search import search
 from tests.replication.explorer.worlds import WORLDS
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 STATES = 3_000
 

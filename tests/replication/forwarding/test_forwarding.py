@@ -174,7 +174,7 @@ async def test_an_unreadable_command_never_enters_the_log(tmp_path):
         assert await drain(leader) == [b"1"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_each_command_through_followers_ends_once_when_leaders_die(tmp_path):
     """Every acknowledged message is stored once, and no refused message is stored."""
     async with replicas(tmp_path, 3) as cluster:
@@ -415,7 +415,7 @@ async def test_the_outcome_is_unknown_if_a_follower_gets_neither_the_reply_nor_t
             await follower.propose(lease())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_an_older_leader_takes_no_commands_and_is_soon_replaced(tmp_path):
     async with replicas(tmp_path, 3, machine_version=4) as cluster:
         await cluster.kill("n2")

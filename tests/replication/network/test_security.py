@@ -30,7 +30,7 @@ from tests.replication.replicas import replicas
 from tests.replication.snapshots.helpers import SHORT, same, write_until_cut
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 SECRET: Final = bytes(range(SECRET_BYTES_MIN))
 OTHER: Final = bytes(SECRET_BYTES_MIN)

@@ -363,6 +363,6 @@ class JournalIsAList(RuleBasedStateMachine):
         self.folder.cleanup()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_journal_equals_a_list() -> None:
     state_machines.run(JournalIsAList, examples=25, steps=50)

@@ -306,7 +306,7 @@ class Unrest(Faults):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-@pytest.mark.long
+@pytest.mark.slow
 def test_random_changes_of_members_under_random_faults(network: Maker, seed: int) -> None:
     """Then the faults end, and all members agree on the log and on the members."""
     cluster = network([3, 5, 2][seed % 3], seed=1000 + seed, flow=Flow(lag_bytes=1))

@@ -804,7 +804,7 @@ def test_a_snapshot_below_the_commit_index_is_never_installed(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-@pytest.mark.long
+@pytest.mark.slow
 def test_random_faults_keep_the_log_safe_and_the_cluster_alive(tmp_path: Path, seed: int) -> None:
     """Messages are reordered, repeated and lost. Nodes are cut off, paused and crashed, one or all, around their
     commits. Commits take long, leadership is transferred, logs are cut, and reads are checked. Then the faults

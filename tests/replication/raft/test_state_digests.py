@@ -29,7 +29,7 @@ def hashing(monkeypatch: pytest.MonkeyPatch) -> Iterator[threading.Event]:
     may_hash.set()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_nodes_go_on_when_digests_are_requested_faster_than_computed(
     tmp_path: Path, hashing: threading.Event
 ) -> None:

@@ -33,6 +33,8 @@ from raftq.storage.errors import EnvironmentDamaged, StorageFull
 from raftq.storage.snapshot import SnapshotError, SnapshotHead
 from tests.storage.data_folders import append, save
 
+pytestmark = pytest.mark.sweep
+
 CLUSTER = "cluster"
 CHUNK = 2_000
 #: Half of it must be free for a snapshot, and a quarter always.

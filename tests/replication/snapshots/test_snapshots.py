@@ -82,7 +82,7 @@ async def test_a_follower_goes_on_after_a_snapshot_that_came_while_a_digest_was_
         await digest
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_leader_keeps_the_log_after_a_snapshot_that_it_sends(tmp_path: Path) -> None:
     """Otherwise the snapshot would be useless on arrival."""
     async with replicas(tmp_path, **SHORT) as cluster:

@@ -83,7 +83,7 @@ async def test_a_backup_that_finds_corruption_stops_the_node_only_after_the_othe
         assert leader.status().verification.last.nodes == {"n1": "equal", "n2": "equal", "n3": "damaged"}
 
 
-@pytest.mark.long  # waits for several health checks
+@pytest.mark.slow  # waits for several health checks
 async def test_a_corrupt_voter_keeps_its_vote_until_it_has_room_for_a_reseed(tmp_path):
     async with replicas(tmp_path, verify_interval=0) as cluster:
         leader = await enqueue_everywhere(cluster)

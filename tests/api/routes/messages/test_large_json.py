@@ -15,12 +15,14 @@ from raftq.api.state.loop_throttle import run_at_once
 from raftq.queues import message_format
 from tests.api.routes.messages.helpers import SCALARS, VALUES
 
+pytestmark = pytest.mark.sweep
+
 
 def converted(text: bytes) -> bytes:
     return run_at_once(large_json.convert(text))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @given(VALUES, st.integers(2, 50), st.sampled_from([None, 1]), st.booleans())
 def test_steps_of_any_size_convert_a_value_like_one(value: Any, step: int, indent: int | None, escaped: bool) -> None:
     text = json.dumps(value, indent=indent, ensure_ascii=escaped).encode()

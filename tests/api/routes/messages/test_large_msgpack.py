@@ -23,7 +23,7 @@ def converted(value: Any, step: int) -> bytes:
         return run_at_once(large_msgpack.to_json(msgspec.msgpack.encode(value)))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @given(VALUES | st.dictionaries(KEYS, SCALARS | st.binary(), min_size=1), st.integers(1, 50))
 def test_steps_of_any_size_convert_a_value_like_one(value: Any, step: int) -> None:
     assert converted(value, step) == msgspec.json.encode(value)

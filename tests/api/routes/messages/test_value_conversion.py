@@ -19,6 +19,8 @@ from raftq.queues.message_format import pack_message
 from tests.api.conftest import Client
 from tests.api.streams.stream_handler_helpers import JSON, MSGPACK, opener, put, settle
 
+pytestmark = pytest.mark.sweep
+
 PADDING = "x" * (STEP_BYTES + 1)
 DEEP = msgspec.json.decode("[" * (DEPTH_MAX + 1) + "]" * (DEPTH_MAX + 1))
 VALUES = [{"pages": 3}, "", 0, None, [], "é" * 100]

@@ -51,7 +51,7 @@ def test_permissions_of_queues_stay_those_of_sqs(sqs: Any) -> None:
     sqs.remove_permission(QueueUrl=queue, Label="ours")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_subscriptions_of_all_topics_are_listed_in_pages(sqs: Any, sns: Any) -> None:
     queue = sqs.create_queue(QueueName="jobs")["QueueUrl"]
     arn = sqs.get_queue_attributes(QueueUrl=queue, AttributeNames=["QueueArn"])["Attributes"]["QueueArn"]

@@ -12,6 +12,8 @@ from raftq.queues.commands import Enqueue, EnqueuePart
 from tests.queues.conftest import blob
 from tests.replication.replicas import QUEUE, enqueue, replicas
 
+pytestmark = pytest.mark.sweep
+
 
 @pytest.mark.parametrize(
     "command",

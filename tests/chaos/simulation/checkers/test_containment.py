@@ -20,6 +20,8 @@ from raftq.replication.raft.journal import CONFIGURATION
 from raftq.replication.raft.membership import Configuration
 from tests.chaos.simulation.fakes import Attempts, FakeNode, entry, put
 
+pytestmark = pytest.mark.sweep
+
 VOID = entry(Void(2, "queue default/q", "KeyError", "a place"))
 
 

@@ -17,6 +17,8 @@ from raftq.replication.raft.journal import NO_OP
 from raftq.storage.memory_transaction import MemoryTxn
 from tests.chaos.simulation.fakes import Attempts, FakeNode, entry, put
 
+pytestmark = pytest.mark.sweep
+
 A = entry(put("a"))
 TOLD = Enqueued(1, [(0, 1, 1)])
 

@@ -24,6 +24,8 @@ from raftq.replication.state_machine import Meta
 from raftq.storage.memory_transaction import MemoryTxn
 from tests.chaos.simulation.fakes import Attempts, entry, put
 
+pytestmark = pytest.mark.sweep
+
 Q = "default/q"
 
 

@@ -10,6 +10,8 @@ from raftq.queues import commands
 from raftq.replication.raft.journal import NO_OP
 from tests.chaos.simulation.fakes import FakeNode, entry, put
 
+pytestmark = pytest.mark.sweep
+
 A, B = entry(put("a")), entry(put("b"))
 
 

@@ -13,6 +13,8 @@ from raftq.replication.commands import TakeDigest
 from raftq.replication.raft.membership import Member
 from tests.chaos.simulation.fakes import FakeNode, entry
 
+pytestmark = pytest.mark.sweep
+
 A = entry(TakeDigest())
 
 

@@ -14,6 +14,8 @@ from raftq.replication.raft.journal import CONFIGURATION, NO_OP
 from raftq.replication.raft.membership import Configuration
 from tests.chaos.simulation.fakes import FakeNode
 
+pytestmark = pytest.mark.sweep
+
 THREE = membership.bootstrap({"n1": "n1", "n2": "n2", "n3": "n3"})
 TWO = THREE.without("n3")
 ONE = TWO.without("n2")

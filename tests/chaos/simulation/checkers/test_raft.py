@@ -14,6 +14,8 @@ from raftq.chaos.simulation.history import History, Violation
 from raftq.replication.raft.journal import NO_OP
 from tests.chaos.simulation.fakes import FakeNode, entry, put
 
+pytestmark = pytest.mark.sweep
+
 A, B, C = (entry(put(body)) for body in "abc")
 
 

@@ -21,6 +21,8 @@ from tests.chaos.simulation.fakes import FakeNode, entry, put
 from tests.queues.conftest import Driver
 from tests.storage.data_folders import save
 
+pytestmark = pytest.mark.sweep
+
 Q = "default/q"
 
 

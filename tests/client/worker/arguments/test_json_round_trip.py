@@ -32,6 +32,8 @@ from tests.client.worker import pydantic_features
 from tests.client.worker.arguments.helpers import Salted
 from tests.client.worker.pydantic_features import FIELDS, FRAGILE_FIELDS, MODELS
 
+pytestmark = pytest.mark.sweep
+
 
 class Color(enum.Enum):
     RED = "red"
@@ -217,7 +219,7 @@ class RoundTrips:
         self.ids[index] = (await self.first.enqueue(index, then=then)).id
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_values_arrive_intact_and_only_those_that_cannot_are_refused(node: Node, codec: Any) -> None:
     async with AsyncClient(node.url, codec=codec) as client:
         worker, trips = Worker(client, dead_letter_queue="dead", concurrency=50), []

@@ -211,7 +211,7 @@ def test_a_recorder_calls_the_handler_of_each_kind() -> None:
     assert got == [Refund(1, "late"), Charge(2)]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_kinds_may_run_in_processes(node: Node, tmp_path: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     program = """
 import os

@@ -348,7 +348,7 @@ async def test_a_list_starts_at_max_leased_and_pausing_releases_it(node: Node, c
 
 
 @pytest.mark.parametrize(
-    ("prefix", "process"), [("async ", False), ("", False), pytest.param("", True, marks=pytest.mark.long)]
+    ("prefix", "process"), [("async ", False), ("", False), pytest.param("", True, marks=pytest.mark.slow)]
 )
 async def test_each_message_gets_its_own_result_or_failure(
     node: Node,

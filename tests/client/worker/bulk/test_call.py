@@ -175,7 +175,7 @@ async def test_no_message_gets_the_result_of_another(client):
     assert await dead_bodies(client) == [1, 2]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_process_waits_for_futures_and_warns_once_of_a_caught_timeout(client, load, caplog):  # noqa: F811
     worker = load("""
 import time
@@ -277,7 +277,7 @@ def test_a_failure_must_be_an_exception():
         BulkResult().fail(1, "bad row")
 
 
-@pytest.mark.parametrize("process", [False, pytest.param(True, marks=pytest.mark.long)])
+@pytest.mark.parametrize("process", [False, pytest.param(True, marks=pytest.mark.slow)])
 async def test_named_results_reach_their_messages_with_their_type(node, client, load, process):  # noqa: F811
     program = load(f"""
 from raftq import BulkResult

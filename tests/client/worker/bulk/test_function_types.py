@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 TYPED = """
 from dataclasses import dataclass
 from typing import assert_type
@@ -97,7 +99,6 @@ def is_done(client: Client, handler: HandlerFunction[[int], None]) -> bool:
 """
 
 
-@pytest.mark.long
 def test_type_checkers_know_the_body_and_the_result_of_one_message(tmp_path: Path) -> None:
     program = tmp_path / "program.py"
     program.write_text(TYPED)

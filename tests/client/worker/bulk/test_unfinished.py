@@ -21,6 +21,8 @@ from tests.client.worker.helpers import QUEUE, enqueued
 from tests.client.worker.memory_worker import dead_bodies, drain, with_memory_node
 from tests.client.worker.processes.pool_helpers import load  # noqa: F401 - a fixture
 
+pytestmark = pytest.mark.sweep
+
 
 class RandomProgram:
     """A handler of a random style, whose service has a quota between pauses. Rows from 100 on are bad."""
@@ -160,7 +162,7 @@ def test_a_failure_that_may_belong_to_a_concurrent_call_neither_acks_nor_blames(
     assert (errors_of(first, result), errors_of(second, None)) == ([None, ValueError], [None, Unfinished])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_handler_in_a_process_gets_its_unnamed_messages_again(node, client, load):  # noqa: F811
     program = load("""
 from raftq import BulkResult, PauseQueue

@@ -27,6 +27,8 @@ from raftq.client.worker.enqueuing import await_guard
 from tests.client.fake_nodes import running
 from tests.client.worker.helpers import QUEUE, enqueued
 
+pytestmark = pytest.mark.sweep
+
 
 @pytest.fixture
 def url():

@@ -137,7 +137,7 @@ async def test_handlers_of_a_worker_with_an_async_client_enqueue_from_other_thre
         _ = worker.client
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="this system does not fork")
 @pytest.mark.parametrize("kind", ["def", "async def"])
 async def test_a_process_that_a_handler_forks_can_enqueue_but_not_settle(
@@ -419,7 +419,7 @@ async def main() -> None:
 """
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_type_checkers_know_what_a_handler_takes(tmp_path: Path) -> None:
     program = tmp_path / "program.py"
     program.write_text(TYPED)

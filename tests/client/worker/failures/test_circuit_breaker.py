@@ -107,7 +107,7 @@ def test_chains_and_batches_wait_for_the_end_of_an_outage_in_a_recorder() -> Non
     assert (sorted(notes), recorder.enqueued("dead")) == (["batch", "next"], [])
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_recorder_raises_errors_or_follows_a_long_breaker_until_it_expires() -> None:
     worker = Worker("http://127.0.0.1:1", retries=3, dead_letter_queue="dead", circuit_breaker_seconds=31_000)
 

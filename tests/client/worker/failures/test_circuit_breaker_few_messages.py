@@ -11,6 +11,8 @@ from tests.client.worker.helpers import QUEUE, at_work, enqueued
 from tests.client.worker.memory_worker import dead_bodies, drain, with_memory_node
 from tests.client.worker.virtual_time import now
 
+pytestmark = pytest.mark.sweep
+
 
 def worker_with(client, fails, is_bulk=False, seconds=60):
     worker = Worker(client, retries=1, dead_letter_queue="dead", circuit_breaker_seconds=seconds)

@@ -15,7 +15,7 @@ from tests.client.worker.helpers import QUEUE, at_work, enqueued
 from tests.client.worker.memory_worker import dead_bodies, with_memory_node
 from tests.client.worker.virtual_time import MemoryClient, now
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 @in_virtual_time

@@ -12,6 +12,8 @@ from tests.client.worker.helpers import QUEUE, at_work, enqueued
 from tests.client.worker.memory_worker import dead_bodies, drain, with_memory_node
 from tests.support.waiting import until as eventually
 
+pytestmark = pytest.mark.sweep
+
 OPTIONS = {"retries": 1, "dead_letter_queue": "dead", "circuit_breaker_seconds": 3600}
 
 

@@ -29,8 +29,8 @@ from tests.client.worker.memory_worker import drain, with_memory_node
         "coroutine",
         "thread",
         "bulk",
-        pytest.param("process", marks=pytest.mark.long),
-        pytest.param("bulk process", marks=pytest.mark.long),
+        pytest.param("process", marks=pytest.mark.slow),
+        pytest.param("bulk process", marks=pytest.mark.slow),
     ],
 )
 async def test_an_error_keeps_its_class_text_and_traceback(client, handler, monkeypatch):

@@ -21,8 +21,8 @@ HANDLERS = pytest.mark.parametrize(
         "coroutine",
         "thread",
         "bulk",
-        pytest.param("process", marks=pytest.mark.long),
-        pytest.param("bulk process", marks=pytest.mark.long),
+        pytest.param("process", marks=pytest.mark.slow),
+        pytest.param("bulk process", marks=pytest.mark.slow),
     ],
 )
 
@@ -49,7 +49,7 @@ async def test_only_listed_exceptions_are_retried_in_each_kind_of_handler(client
     assert all(letter.traceback.endswith(error_program.traceback_end(name)) for name, letter in letters.items())
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_retry_on_judges_the_original_exception_of_a_process_unless_a_middleware_replaces_it(client, monkeypatch):
     everywhere = {"throttled": 1, "caused": 1, "grouped": 1, "unlisted": 0}
     retries = {"single": everywhere | {"translated": 1, "copied": 0}, "bulk": everywhere, "slow": {"timed out": 1}}

@@ -148,7 +148,7 @@ async def test_a_worker_stops_while_on_start_ignores_it(client: AsyncClient) -> 
     free.set()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 async def test_a_program_ends_although_the_coroutine_never_does(
     client: AsyncClient, node: Node, tmp_path: Path
 ) -> None:

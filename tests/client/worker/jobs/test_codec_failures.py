@@ -13,6 +13,8 @@ from tests.client.worker import virtual_time
 from tests.client.worker.helpers import QUEUE
 from tests.client.worker.memory_worker import drain
 
+pytestmark = pytest.mark.sweep
+
 
 class Store:
     def __init__(self, down_seconds):

@@ -233,7 +233,7 @@ async def test_an_error_in_the_cleanup_after_a_shutdown_uses_no_retry(client, is
     assert await totals(client, "rejected", "released") == [0, 1]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 async def test_a_program_that_outlives_the_timeout_of_its_job_is_reported(program, caplog):
     await program.enqueue("starts a program")

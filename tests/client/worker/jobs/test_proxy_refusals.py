@@ -15,6 +15,8 @@ from tests.client.worker.helpers import QUEUE, enqueued
 from tests.client.worker.memory_worker import dead_bodies, drain, with_memory_node
 from tests.client.worker.virtual_time import now
 
+pytestmark = pytest.mark.sweep
+
 
 def refuse(client, status, condition, seconds, page=b"<html>"):
     """Let a proxy answer the requests that meet the condition, for this long after the first."""

@@ -31,7 +31,7 @@ from tests.client.worker.memory_worker import drain
 from tests.pairs.program import Cipher
 from tests.support.waiting import until
 
-IN_PROCESSES = [pytest.param(mode, marks=pytest.mark.long) for mode in ("process", "process with its own log")]
+IN_PROCESSES = [pytest.param(mode, marks=pytest.mark.slow) for mode in ("process", "process with its own log")]
 MODES = ["coroutine", "thread", *IN_PROCESSES]
 
 

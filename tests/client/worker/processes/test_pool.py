@@ -24,10 +24,9 @@ from tests.client.worker.helpers import QUEUE, at_work, enqueued
 from tests.client.worker.processes.pool_helpers import Load, load, reasons  # noqa: F401 - fixtures
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
-@pytest.mark.long  # starts a handler process
 async def test_a_transaction_in_a_process_uses_the_codec_of_each_handler(client: AsyncClient, load: Load) -> None:
     program = load("""
 class Reversed:

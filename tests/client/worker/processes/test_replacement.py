@@ -21,7 +21,7 @@ from tests.client.worker.helpers import at_work
 from tests.client.worker.modes import QUEUE
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 FORMS = pytest.mark.parametrize("form", [{}, {"size": 10}], ids=["handler", "bulk handler"])
 

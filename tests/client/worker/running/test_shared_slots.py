@@ -12,6 +12,8 @@ from raftq import NewMessage, Worker
 from tests.client.worker.helpers import QUEUE, at_work, enqueued
 from tests.client.worker.memory_worker import with_memory_node
 
+pytestmark = pytest.mark.sweep
+
 RATES = {
     "rate": {"rate_limit": 1, "rate_seconds": 6},
     "group rate": {"group_rate_limit": 1, "rate_seconds": 6, "max_leased_per_group": 1},

@@ -38,7 +38,7 @@ def test_the_values_of_pendulum_arrive_as_their_base_classes():
     assert found[1:] == [date(2026, 10, 25), time(2, 30), timedelta(days=7, hours=-3, microseconds=5)]
 
 
-@pytest.mark.long  # freezegun searches all modules
+@pytest.mark.slow  # freezegun searches all modules
 def test_a_task_takes_datetimes_in_frozen_time_and_afterwards():
     @Worker().task
     def remind(at: datetime, day: dt.date | None, reminder: Reminder): ...

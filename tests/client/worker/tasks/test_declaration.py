@@ -188,7 +188,7 @@ async def view() -> None:
 """
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.timeout(900)  # without the cache that `make check` leaves, mypy first analyzes all of raftq
 def test_type_checkers_know_the_arguments_and_the_result(tmp_path, pytestconfig):
     (program := tmp_path / "typed_tasks.py").write_text(TYPED)

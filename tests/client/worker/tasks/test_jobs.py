@@ -244,7 +244,7 @@ def test_an_aenqueue_that_is_never_awaited_is_logged(caplog):
     assert "write `await shop.job.aenqueue(...)`" in caplog.text
 
 
-@pytest.mark.cluster
+@pytest.mark.slow
 def test_enqueue_in_the_workers_own_loop_stores_the_job_and_warns_once(raftq_server, caplog):
     worker, seen = Worker(), []
 

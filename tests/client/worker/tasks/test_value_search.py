@@ -23,7 +23,7 @@ from tests.client.worker.tasks.generated_releases import generate
 QUEUE = "raftq.tasks"
 QUICK_SEEDS = 12
 SEEDS = [
-    pytest.param(seed, marks=[pytest.mark.long, pytest.mark.extended] * (seed >= QUICK_SEEDS))
+    pytest.param(seed, marks=[pytest.mark.extended] * (seed >= QUICK_SEEDS))
     for seed in range(int(os.environ.get("VALUE_SEEDS", "200")))
 ]
 #: The hazards for which a changed value may be delivered with a warning.

@@ -277,7 +277,7 @@ def with_lists(value):
     return [*map(with_lists, value)] if isinstance(value, list | tuple) else value
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(calls())
 def test_an_enqueue_raises_and_sends_nothing_or_the_function_gets_the_direct_call(call):

@@ -12,10 +12,9 @@ from tests.client.fake_nodes import Node
 from tests.client.worker.helpers import ended
 from tests.client.worker.processes.pool_helpers import reasons
 
-pytestmark = pytest.mark.skipif(not hasattr(os, "fork"), reason="this system does not fork")
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(not hasattr(os, "fork"), reason="this system does not fork")]
 
 
-@pytest.mark.long  # starts a worker process
 @pytest.mark.parametrize("process", [True, False])
 async def test_a_forked_process_exits_when_it_leaves_the_handler(
     client: AsyncClient, node: Node, tmp_path: Path, process: bool
@@ -47,7 +46,6 @@ if __name__ == "__main__":
     assert await reasons(client) == {body: f"rejected: {code}" for body, code in exit_codes.items()}
 
 
-@pytest.mark.long  # starts a handler process
 async def test_forks_of_a_handler_process_can_log_large_records_at_the_same_time(
     client: AsyncClient, node: Node, tmp_path: Path
 ) -> None:

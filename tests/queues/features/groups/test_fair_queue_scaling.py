@@ -27,6 +27,8 @@ from raftq.storage.write_overlay import Overlay
 from tests.queues.conftest import QUEUE
 from tests.storage.data_folders import save
 
+pytestmark = pytest.mark.slow
+
 AT_ONCE = 1_000
 
 
@@ -89,7 +91,6 @@ def operations_of_leases(folder: Path, count: int, group_of: Callable[[int], byt
     return found
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("few", "many", "group_of"),
     [

@@ -78,7 +78,7 @@ def test_groups_take_turns_also_within_one_lease(driver: Driver, at_once: int, l
     assert not any(driver.keys(table) for table in (SUBQUEUE, SUBQUEUE_ENTRY, ROTATION, TURNS, FAIR_SCHEDULE))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_leases_of_any_size_serve_the_groups_in_the_same_order(driver: Driver, seed: int) -> None:
     """The shortest program with turns says whose message is next."""
@@ -277,7 +277,7 @@ def test_older_versions_and_partitioned_queues_cannot_be_fair() -> None:
     assert driver.do(DefineQueueWithOptions(QUEUE, QueueSettings(), partitions=2, options=FAIR)).reason == "invalid"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_lease_does_not_look_at_the_messages_that_wait(driver: Driver) -> None:
     set_up(driver)
     for first in range(0, 3_000, 1_000):

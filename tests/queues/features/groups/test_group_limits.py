@@ -434,7 +434,7 @@ class Twins(Driver):
         return replies
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @given(
     steps=st.lists(
         st.tuples(
@@ -570,7 +570,7 @@ STEPS = st.lists(
 )
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @given(steps=STEPS)
 @settings(max_examples=60, deadline=None)
 def test_at_a_limit_of_1_acks_come_in_the_order_of_enqueue(steps: list[tuple[str, int]]) -> None:
@@ -622,7 +622,7 @@ def test_at_a_limit_of_1_acks_come_in_the_order_of_enqueue(steps: list[tuple[str
     assert nothing_is_kept(driver)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @given(steps=STEPS)
 @settings(max_examples=60, deadline=None)
 def test_leases_of_whole_groups_overtake_nothing(steps: list[tuple[str, int]]) -> None:

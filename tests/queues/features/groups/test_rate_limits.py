@@ -76,7 +76,7 @@ def test_a_window_has_at_most_as_many_leased_messages_as_the_rate(driver: Driver
     assert count(driver) == 6
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_many_small_leases_take_few_bytes_and_keep_the_rate(driver: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(table_audit, "check", lambda _txn: None)  # it reads all messages after each lease
     set_up(driver, rate=1_000, rate_ms=1_000)
@@ -293,7 +293,7 @@ def test_a_group_rate_needs_the_limit_that_makes_group_keys_count(driver: Driver
     assert isinstance(set_up(driver, QueueSettings(), group_rate=None), QueueDefinedWithOptions)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_any_window_keeps_the_rates_after_any_commands_and_restarts(seed: int) -> None:
     """The other machine restarts after each command. Both must have the same tables."""

@@ -172,7 +172,7 @@ def meets(condition: Any, attributes: dict[str, Any]) -> bool:
     return not isinstance(value, str | bool) and all(compare[sign](value, bound) for sign, bound in bounds)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @given(
     st.lists(CONDITIONS, min_size=1, max_size=6), st.one_of(st.just({}), st.builds(lambda value: {"a": value}, VALUES))
 )
@@ -224,7 +224,7 @@ def takes_body(fields: Any, body: Any) -> bool:
     return filters.parse(msgspec.json.encode({"$body": fields})).matches(b"", msgspec.json.encode(body))
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @given(st.lists(ALL_CONDITIONS, min_size=1, max_size=3), st.lists(SCALARS, min_size=9, max_size=15))
 @settings(max_examples=200, deadline=None)
 def test_each_object_of_a_long_array_matches_as_it_does_alone(conditions: list[Any], values: list[Any]) -> None:

@@ -211,7 +211,7 @@ def test_the_refusal_lists_the_weights(driver: Driver, monkeypatch: pytest.Monke
     )
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_number_of_subscriptions_is_limited(driver: Driver) -> None:
     driver.do(DefineTopic(TOPIC))
     for at in range(64):
@@ -343,7 +343,7 @@ def test_a_publish_counts_as_adding_messages() -> None:
     assert Publish(TOPIC, [EnqueuePart(0, None, blob(b"x"))]).needs_disk_space()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_subscriptions_without_a_queue_make_room_for_others(driver: Driver) -> None:
     """A program may create, subscribe and delete a queue at each start, for years."""
     driver.do(DefineTopic(TOPIC))
