@@ -34,8 +34,6 @@ class InternalRequests:
 
     def __init__(self, ctx: RequestContext) -> None:
         self._ctx = ctx
-        #: Whether `define_queue` has created its queue, instead of changing a queue that somebody else has created.
-        self.has_created_queue = False
 
     async def _call(self, handler: Handler, scope: Scope | None, parameters: list[str], body: Any = None) -> Any:
         return msgspec.msgpack.decode((await self._send(handler, scope, parameters, body)).body)
@@ -70,9 +68,9 @@ class InternalRequests:
         self._ctx.changed = True
         return dict(response)
 
-    async def define_queue(self, queue: str, settings: Mapping[str, Any], /) -> None:
+    async def _create_queue(self, queue: str, settings: Mapping[str, Any], /) -> bool:
         response = await self._send(queues.define, "admin", [queue], settings)
-        self.has_created_queue = response.status == HTTPStatus.CREATED
+        return response.status == HTTPStatus.CREATED
 
     async def change_queue(self, queue: str, settings: Mapping[str, Any], /) -> None:
         await self._call(queues.change, "admin", [queue], settings)

@@ -125,7 +125,7 @@ class CopyReport(msgspec.Struct):
 class Requests(Protocol):
     """The methods of the client library that define a queue."""
 
-    async def define_queue(self, queue: str, settings: Mapping[str, Any], /) -> object: ...
+    async def _create_queue(self, queue: str, settings: Mapping[str, Any], /) -> bool: ...
     async def change_queue(self, queue: str, settings: Mapping[str, Any], /) -> object: ...
     async def set_archive_mode(self, queue: str, mode: ArchiveMode, /) -> object: ...
     async def pause(self, queue: str, /, *, seconds: float | None = None) -> object: ...
@@ -167,15 +167,20 @@ class DefinitionCopier:
         needed = {"max_messages": count, "max_bytes": info.bytes + count * SENDER_BYTES}
         return {name: settings[name] for name, need in needed.items() if (settings[name] or need) < need}
 
-    async def create(self, now_ms: float) -> None:
-        """Define the target like the source. Call `set_deferred_limits` after the messages are copied."""
+    async def create(self, now_ms: float) -> bool:
+        """Define the target like the source. Return False if another program may have created it just before.
+
+        Call `set_deferred_limits` after the messages are copied.
+        """
         deferred = self._deferred_limits()
         # Unset settings are left out, because older nodes refuse the names that they do not know.
         initial = {name: value for name, value in self.settings().items() if value is not None and name not in deferred}
-        await self._requests.define_queue(self._target, self._without_default_failures(initial))
+        has_created = await self._requests._create_queue(self._target, self._without_default_failures(initial))
+
         if self._source.archive_mode != "on":
             await self._requests.set_archive_mode(self._target, self._source.archive_mode)
         await self._copy_pause(now_ms)
+        return has_created
 
     def _without_default_failures(self, settings: dict[str, Any]) -> dict[str, Any]:
         """To name the default of `max_failures` would keep workers from raising it."""

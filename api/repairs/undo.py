@@ -476,11 +476,11 @@ class _Step:
 
         A later step cannot tell who has created the queue. So after an interruption here, the undo does not own it.
         """
-        await definition.create(self._ctx.node.replica.wall_ms())
+        has_created = await definition.create(self._ctx.node.replica.wall_ms())
 
         await up_to_date_view(self._ctx)
         target = Target(self._ctx, self._to_key)
-        run.created_index = target.created_index if self._requests.has_created_queue else None
+        run.created_index = target.created_index if has_created else None
         run.has_signals = False
         if not run.may_have_enqueued:  # otherwise the old mark must show the next step that those copies are gone
             run.target = target.mark

@@ -74,7 +74,7 @@ async def test_an_undo_holds_no_id_in_a_queue_that_a_producer_creates_just_befor
 
     async def create_second(*arguments):
         await site.send("eu")
-        await create(*arguments)
+        return await create(*arguments)
 
     monkeypatch.setattr(queue_copy.DefinitionCopier, "create", create_second)
     await check_that_the_id_is_off_and_counted(site)
