@@ -15,7 +15,7 @@ import pytest
 
 from raftq.client.client import AsyncClient
 from raftq.client.connection.request_retries import Patience
-from raftq.client.connection.transport import Exchange, Lost, Response
+from raftq.client.connection.transport import AiohttpTransport, Exchange, Lost, Response
 from raftq.client.errors import NotFound, OutcomeUnknown, Refused, Unavailable
 from raftq.replication.replica import ChangeRefused
 from tests.api.fake_node import LocalBackup
@@ -195,6 +195,24 @@ async def test_a_backup_gives_up_on_a_silent_node_at_its_timeout(node: Node, tmp
     async with AsyncClient(node.url, patience=Patience(timeout_seconds=0.05), transport=transport) as client:
         with pytest.raises(Unavailable, match="does not answer"):
             await client.backup(tmp_path / "b")
+
+
+async def test_a_backup_asks_again_if_a_tls_handshake_gets_no_response(tmp_path: Path) -> None:
+    connections: asyncio.Queue[asyncio.StreamWriter] = asyncio.Queue()
+    paused_node = await asyncio.start_server(lambda _reader, writer: connections.put_nowait(writer), "127.0.0.1", 0)
+    url = f"https://127.0.0.1:{paused_node.sockets[0].getsockname()[1]}"
+    transport = AiohttpTransport(connect_seconds=0.01)
+
+    async with paused_node, AsyncClient(url, patience=Patience(timeout_seconds=600), transport=transport) as client:
+        backup = asyncio.create_task(client.backup(tmp_path / "b"))
+        while connections.qsize() < 4 and not backup.done():
+            await asyncio.wait([backup], timeout=0.01)
+        is_waiting = backup.cancel()
+
+        await asyncio.wait([backup])
+        while not connections.empty():
+            connections.get_nowait().close()
+    assert is_waiting, backup.exception()
 
 
 async def test_a_refused_backup_does_not_wait_for_a_silent_node(node: Node, tmp_path: Path) -> None:
