@@ -34,6 +34,8 @@ NO_IDENTITY = "none"
 #: Much longer than an election, during which a rehearsed recovery must not take the clients of production.
 LEADERLESS_SECONDS = 30.0
 _PAUSE_SECONDS = 1.0
+#: Lets the retries of a refused request go first. If one succeeds, no probe is needed.
+_FIRST_PAUSE_SECONDS = 0.1
 #: A load balancer may have nodes of both clusters, so a stranger's address gets this many probes at once.
 _PROBES_PER_ADDRESS = 8
 
@@ -170,6 +172,7 @@ class Succession:
     async def _decide(self) -> None:
         """Probe in rounds, until the client's cluster shows a leader, or the client has left it."""
         now = asyncio.get_running_loop().time
+        await asyncio.sleep(_FIRST_PAUSE_SECONDS)
         while self._candidate is not None:
             self._has_responded = False
             await self._probe_while_undecided(self._discovery.nodes())

@@ -1,6 +1,7 @@
 """A lease belongs to the cluster that gave it, and a consumer leases no more than its link has carried."""
 
 import asyncio
+from itertools import cycle
 
 import pytest
 from hypothesis import given
@@ -103,6 +104,21 @@ async def test_equal_receipts_of_two_clusters_give_celery_two_delivery_tags():
 
         assert old.receipt == new.receipt
         assert old._lease_key != new._lease_key
+
+
+@pytest.mark.parametrize("strangers", [1, 2, 3, 4])
+async def test_a_round_robin_over_two_clusters_leads_to_the_right_one(strangers):
+    address = Address()
+    other = await address.start_cluster()
+    address.node = await address.start_cluster()
+    async with AsyncClient(URL, transport=address) as client:
+        await client.cluster()
+        turns = cycle([address.node, *[other] * strangers])
+        address.send = lambda exchange: next(turns).send(exchange)
+        for number in range(10):
+            await client.enqueue("jobs", [NewMessage(body=number)])
+
+    assert (await address.admin.stats("jobs"))["ready"] == 11
 
 
 @given(st.lists(st.integers(0, 2), max_size=20))
