@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
-from email.utils import parsedate_to_datetime
 from functools import partial
 from typing import Any
 
@@ -141,6 +140,8 @@ def _to_seconds(value: PauseLength) -> float:
         for parse in (float, units.seconds):
             with suppress(ValueError):
                 return float(parse(value))
+        from email.utils import parsedate_to_datetime  # slow to import
+
         value = parsedate_to_datetime(value)
         value = value if value.tzinfo else value.replace(tzinfo=UTC)  # HTTP dates are in UTC, even without a zone
     if isinstance(value, datetime):

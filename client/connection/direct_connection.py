@@ -1,4 +1,4 @@
-"""The connection of lone enqueues, on which both the event loop and a blocking caller can send.
+"""A connection without aiohttp, on which both the event loop and a blocking caller can send.
 
 asyncio's transports work only in their loop's thread. So this is a non-blocking socket, with TLS in memory buffers as
 in asyncio. Only the holder of `DirectConnection.lock` uses the socket, and nobody waits for that lock.
@@ -19,13 +19,19 @@ import time
 import weakref
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 from urllib.parse import urlsplit
 
+import aiohappyeyeballs
+
 from raftq.client.connection import plain_http
+from raftq.client.connection.open_sockets import OpenSockets
 from raftq.client.connection.traffic import SilenceTimeout, Traffic
+from raftq.common.tls_trust import TrustStore
 
 _READ_BYTES: Final = 16 * 1024
+#: For the rest of a response. So large a buffer would be slow to allocate for a small one.
+_FURTHER_READ_BYTES: Final = 256 * 1024
 
 
 class _Tls:
@@ -107,6 +113,10 @@ class DirectConnection(plain_http.ResponseReader):
         return time.monotonic() >= self.expires_at
 
     @property
+    def is_closed(self) -> bool:
+        return self._socket.fileno() == -1
+
+    @property
     def idle_seconds(self) -> float:
         return plain_http.IDLE_SECONDS_MAX - (self.expires_at - time.monotonic())
 
@@ -114,6 +124,19 @@ class DirectConnection(plain_http.ResponseReader):
     def awaits_response(self) -> bool:
         """Whether the whole request was sent, and the connection has not ended."""
         return not self._unsent and self._error is None
+
+    def lock_if_usable(self, trust: TrustStore) -> bool:
+        """Return whether the caller now holds the lock, and may send a request."""
+        if not self.lock.acquire(blocking=False):
+            return False
+
+        is_trusted = self.context is None or trust.is_current(self.context)
+        if is_trusted and not self.is_expired and self.is_quiet():
+            self.renew()
+            return True
+        self.expire()  # only the event loop may close a socket that it polls
+        self.lock.release()
+        return False
 
     def is_quiet(self) -> bool:
         """Return False if the idle connection has ended, or has received something, such as a proxy's 408."""
@@ -138,7 +161,7 @@ class DirectConnection(plain_http.ResponseReader):
 
     def read_available(self) -> None:
         try:
-            self._on_data(self._socket.recv(_READ_BYTES))
+            self._on_data(self._socket.recv(_FURTHER_READ_BYTES if self.buffer else _READ_BYTES))
         except OSError as error:
             self._store_error(error)
 
@@ -239,3 +262,20 @@ class DirectConnection(plain_http.ResponseReader):
         if self._polling_loop is not None:
             self._polling_loop.remove_reader(self._descriptor)
             self._polling_loop = None
+
+
+async def open_connection(
+    host: str, addresses: Any, context: ssl.SSLContext | None, sockets: OpenSockets
+) -> DirectConnection:
+    """Return a locked connection to one of the `addresses`, which are from `getaddrinfo`. Raises OSError."""
+    connected = await aiohappyeyeballs.start_connection(
+        addresses, happy_eyeballs_delay=plain_http.HAPPY_EYEBALLS_SECONDS, socket_factory=sockets.create
+    )
+
+    connection = DirectConnection(context, connected)
+    try:
+        await connection.set_up(host)
+    except BaseException:
+        connection.close()
+        raise
+    return connection

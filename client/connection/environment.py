@@ -10,9 +10,9 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple, Protocol
-from urllib.request import proxy_bypass_environment  # type: ignore[attr-defined]
 from weakref import WeakSet
 
+from raftq.client.connection.event_loop_binding import delaying_forks
 from raftq.client.log import Log
 from raftq.common import units
 from raftq.common.urls import DEFAULT_URL, node_urls
@@ -92,6 +92,9 @@ def proxy_variable(url: str) -> str | None:
     names = [name for stem in ("https", "http", "all") for name in (f"{stem}_proxy", f"{stem.upper()}_PROXY")]
     if not (found := [name for name in names if os.environ.get(name)]):
         return None
+    with delaying_forks():
+        from urllib.request import proxy_bypass_environment  # type: ignore[attr-defined] # slow to import
+
     scheme, _, rest = url.partition("://")
     if proxy_bypass_environment(rest.partition("/")[0]):  # NO_PROXY has this host
         return None

@@ -19,7 +19,6 @@ import os
 import signal
 import subprocess
 import sys
-import tempfile
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
@@ -118,8 +117,12 @@ def shared_file(size_bytes: int = MEMORY_BYTES) -> IO[bytes]:
 
     It is in RAM where possible, since the disk may be read-only. Raises OSError.
     """
-    in_memory = hasattr(os, "memfd_create")  # missing on macOS, and in Python builds for old Linux versions
-    file = os.fdopen(os.memfd_create("raftq"), "w+b") if in_memory else tempfile.TemporaryFile()  # noqa: SIM115
+    if hasattr(os, "memfd_create"):  # missing on macOS, and in Python builds for old Linux versions
+        file: IO[bytes] = os.fdopen(os.memfd_create("raftq"), "w+b")
+    else:
+        import tempfile  # slow to import
+
+        file = tempfile.TemporaryFile()  # noqa: SIM115
     file.write(bytes(size_bytes))  # allocate now, so that a full disk fails here and not on a later memory access
     file.flush()
     return file

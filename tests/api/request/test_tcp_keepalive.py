@@ -9,7 +9,9 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from raftq import AsyncClient
-from raftq.client.connection.plain_http import PlainHttp
+from raftq.client.connection.direct_pool import DirectPool
+from raftq.client.connection.open_sockets import OpenSockets
+from raftq.common.tls_trust import TrustStore
 from raftq.replication.network import addresses
 from tests.api.conftest import Client
 from tests.replication.peer_nodes import Cluster, mark
@@ -27,12 +29,12 @@ def idle_seconds(port: int | None) -> list[int]:
 
 
 async def test_connections_of_clients_are_probed(client: Client) -> None:
-    url, plain = urlsplit(client.node.url), PlainHttp()
-    await plain.send(await plain.connect(url, None), "GET", url._replace(path="/healthz"), {}, None)
+    url, plain = urlsplit(client.node.url), DirectPool(OpenSockets(), TrustStore(None))
+    (await plain.take(url, None, 120)).release()
     async with AsyncClient(client.node.url) as pooled:
         await pooled.queue("jobs").enqueue(1)
         found = idle_seconds(url.port)
-    await plain.close()
+    plain.close()
     assert (len(found) >= 4, set(found)) == (True, {15})
 
 

@@ -18,6 +18,7 @@ import pytest
 
 from raftq.client.blocking import background_loop
 from raftq.client.blocking.background_loop import BackgroundLoop
+from raftq.client.connection.event_loop_binding import delaying_forks
 from raftq.client.errors import OutcomeUnknown
 
 
@@ -243,3 +244,16 @@ def test_a_client_can_be_dropped_while_its_loop_closes(monkeypatch: pytest.Monke
     monkeypatch.setattr(BackgroundLoop, "_is_running", True)  # the loop closed just after this check
     loop.stop_soon(nothing)
     assert not loop._calls
+
+
+def test_a_slow_import_in_the_clients_thread_fails_no_call_unless_it_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(background_loop, "_SET_UP_SECONDS_MAX", 3 * background_loop.WAKE_SECONDS)
+    loop = BackgroundLoop(background_loop.WAKE_SECONDS, at_exit=nothing)
+    monkeypatch.setattr(loop, "_start_if_needed", lambda: None)
+    call = background_loop._Call(Mock())
+
+    with delaying_forks():
+        for _ in range(3):
+            loop._check_responsive(call)
+        with pytest.raises(OutcomeUnknown, match="thread has been blocked"):
+            loop._check_responsive(call)

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import gzip
+import socket
 import sys
+import threading
 from contextlib import asynccontextmanager
 
 import pytest
 
+from raftq.client.connection import resolver
 from raftq.client.connection.transport import AiohttpTransport, Exchange, Lost, NotSent
 
 OK = b"HTTP/1.1 200 OK\r\ncontent-type: a/b\r\nContent-Length: 2\r\n\r\nok"
@@ -17,7 +21,7 @@ OK = b"HTTP/1.1 200 OK\r\ncontent-type: a/b\r\nContent-Length: 2\r\n\r\nok"
 async def transport(monkeypatch):
     monkeypatch.delitem(sys.modules, "aiohttp", raising=False)
     yield (transport := AiohttpTransport(connect_seconds=120, defers_import=True))
-    assert transport._open_session is None
+    assert transport._open_session.session is None
     await transport.close()
 
 
@@ -50,6 +54,7 @@ async def server(*responses):
     "response",
     [
         OK,
+        OK.replace(b"2\r\n\r\nok", b"22\r\nContent-Encoding: gzip\r\n\r\n" + gzip.compress(b"ok", mtime=0)),
         b"HTTP/1.1 100 Continue\r\n\r\n" + OK,
         b"HTTP/1.1 200 OK\r\nContent-Type: a/b\r\nTransfer-Encoding: chunked\r\n\r\n"
         b"1\r\no\r\n1;x\r\nk\r\n0\r\nA: b\r\n\r\n",
@@ -62,7 +67,7 @@ async def test_requests_share_a_connection(transport, response):
             assert (status, headers.get("Content-Type"), body) == (200, "a/b", b"ok")
     [[first, _]] = connections
     assert first.startswith(b"POST /v1/a?b=%7B+c HTTP/1.1\r\nHost: 127.0.0.1:")
-    assert first.endswith(b"\r\nAccept: a/b\r\nContent-Length: 4\r\n\r\nbody")
+    assert first.endswith(b"\r\nAccept: a/b\r\nAccept-Encoding: gzip\r\nContent-Length: 4\r\n\r\nbody")
 
 
 @pytest.mark.parametrize("response", [OK.replace(b"OK", b"OK\r\nConnection: close"), b"HTTP/1.0 200 OK\r\n\r\nok"])
@@ -73,7 +78,14 @@ async def test_a_connection_that_the_server_ends_is_not_used_again(transport, re
 
 
 @pytest.mark.parametrize(
-    "response", [b"", OK[:-1], b"nonsense\r\n\r\n", b"HTTP/1.1 200 OK\r\nContent-Length: x\r\n\r\n"]
+    "response",
+    [
+        b"",
+        OK[:-1],
+        b"nonsense\r\n\r\n",
+        b"HTTP/1.1 200 OK\r\nContent-Length: x\r\n\r\n",
+        OK.replace(b"OK", b"OK\r\nContent-Encoding: gzip"),
+    ],
 )
 async def test_an_incomplete_response_is_lost(transport, response):
     async with server(response) as (exchange, _):
@@ -102,3 +114,67 @@ async def test_a_refused_connection_has_sent_nothing(transport):
 async def test_a_proxys_farewell_on_an_idle_connection_is_not_the_next_response(transport):
     async with server(OK + b"HTTP/1.1 408 Request Timeout\r\nContent-Length: 0\r\n\r\n") as (exchange, _):
         assert [(await transport.send(exchange)).status for _ in range(2)] == [200, 200]
+
+
+class NameServer:
+    """Resolves every name to `hosts`, once `responds` is set."""
+
+    def __init__(self, monkeypatch):
+        self.hosts = ["127.0.0.1"]
+        self.lookups = 0
+        self.responds = threading.Event()
+        self.responds.set()
+        monkeypatch.setattr(socket, "getaddrinfo", self._look_up)
+
+    def _look_up(self, host, port, *_, **__):
+        self.lookups += 1
+        self.responds.wait(120)
+        if not self.hosts:
+            raise socket.gaierror(socket.EAI_NONAME, "unknown name")
+        return [(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", (each, port)) for each in self.hosts]
+
+
+async def test_requests_share_a_slow_lookup_which_outlasts_their_timeouts(transport, monkeypatch):
+    async with server(OK) as (exchange, _):
+        names = NameServer(monkeypatch)
+        names.responds.clear()
+        exchange = exchange._replace(url=exchange.url.replace("127.0.0.1", "localhost"))
+        for _ in range(3):
+            with pytest.raises(NotSent):
+                await transport.send(exchange._replace(timeout_seconds=0.01))
+        names.responds.set()
+        assert (await transport.send(exchange)).body == b"ok"
+    assert names.lookups == 1
+
+
+async def test_a_lookup_does_not_count_as_time_to_connect(transport, monkeypatch):
+    monkeypatch.setattr(transport, "_connect_timeout", lambda exchange: 0)
+    names = NameServer(monkeypatch)
+    names.hosts = []
+    names.responds.clear()
+    asyncio.get_running_loop().call_later(0.05, names.responds.set)
+    with pytest.raises(NotSent, match="unknown name"):
+        await transport.send(Exchange("GET", "http://localhost:1/", {}, None, 120))
+
+
+async def test_the_addresses_of_a_name_take_turns_and_a_failed_lookup_is_not_cached(monkeypatch):
+    monkeypatch.setattr(resolver, "CACHE_SECONDS", 3600)
+    names = NameServer(monkeypatch)
+    cache = resolver.AddressCache()
+    names.hosts = []
+    with pytest.raises(socket.gaierror):
+        await cache.get("localhost", 1)
+
+    names.hosts = ["127.0.0.1", "127.0.0.2"]
+    assert [(await cache.get("localhost", 1))[0][4][0] for _ in range(4)] == 2 * names.hosts
+    assert names.lookups == 2
+
+
+async def test_a_changed_address_is_found_when_the_cache_expires(monkeypatch):
+    monkeypatch.setattr(resolver, "CACHE_SECONDS", 0)
+    names = NameServer(monkeypatch)
+    cache = resolver.AddressCache()
+    await cache.get("localhost", 1)
+    names.hosts = ["127.0.0.2"]
+    await asyncio.sleep(0.001)
+    assert (await cache.get("localhost", 1))[0][4][0] == "127.0.0.2"

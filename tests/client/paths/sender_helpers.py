@@ -2,16 +2,16 @@
 
 import asyncio
 import json
-import sys
 from contextlib import ExitStack, suppress
 
 from raftq import Client, Enqueue, NewMessage, OutcomeUnknown, Unavailable
 from raftq.celery.broker import Broker
 from raftq.celery.settings import Settings
+from raftq.client.connection import transport
 from raftq.client.connection.direct_attempt import DirectAttempt
 
-#: Only aiohttp sends this header.
-_OF_AIOHTTP = b"Accept-Encoding"
+#: Only aiohttp sends this.
+_OF_AIOHTTP = b"Accept-Encoding: gzip, deflate"
 
 
 class Sender:
@@ -54,6 +54,14 @@ class CallingThread(Sender):
         return bool(self._attempts)
 
 
+class WithoutAiohttp(CallingThread):
+    """A web process that has not imported aiohttp. Its first enqueue and its probes go through `DirectPool`."""
+
+    def __init__(self, seeds, monkeypatch):
+        monkeypatch.setattr(transport, "_has_aiohttp", lambda: False)
+        super().__init__(seeds, monkeypatch)
+
+
 class LoneEnqueue(Sender):
     def send(self, number):
         self.client.enqueue("jobs", [NewMessage(body=number)])
@@ -68,6 +76,15 @@ class Pool(Sender):
 
     def has_sent(self, write):
         return _OF_AIOHTTP in write
+
+
+class DirectPool(Pool):
+    def __init__(self, seeds, monkeypatch):
+        monkeypatch.setattr(transport, "_has_aiohttp", lambda: False)
+        super().__init__(seeds, monkeypatch)
+
+    def has_sent(self, write):
+        return b"Accept-Encoding: gzip\r\n" in write
 
 
 class Stream(Sender):
@@ -101,7 +118,7 @@ class CeleryProducer(Sender):
     """A process that has not imported aiohttp, as Airflow's."""
 
     def __init__(self, seeds, monkeypatch):
-        monkeypatch.delitem(sys.modules, "aiohttp")
+        monkeypatch.setattr(transport, "_has_aiohttp", lambda: False)
         self._broker = Broker(Settings(",".join(seeds), None, None, None))
         self.thread = self._broker._thread
 
@@ -126,8 +143,10 @@ class CeleryProducer(Sender):
 
 SENDERS = {
     "calling thread": CallingThread,
+    "without aiohttp": WithoutAiohttp,
     "lone enqueue": LoneEnqueue,
     "pool": Pool,
+    "direct pool": DirectPool,
     "stream": Stream,
     "celery": CeleryProducer,
 }

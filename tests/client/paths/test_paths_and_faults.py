@@ -19,7 +19,15 @@ from raftq.client.connection.transport import AiohttpTransport
 from raftq.replication.network.wire import Recovery
 from tests.client.blocking.direct_enqueue_helpers import http_response
 from tests.client.paths.network_helpers import Clock, Network
-from tests.client.paths.sender_helpers import SENDERS, CallingThread, LoneEnqueue, Stream
+from tests.client.paths.sender_helpers import (
+    SENDERS,
+    CallingThread,
+    CeleryProducer,
+    DirectPool,
+    LoneEnqueue,
+    Stream,
+    WithoutAiohttp,
+)
 
 pytestmark = pytest.mark.sweep
 
@@ -284,7 +292,10 @@ DIVERTED = {
     },
     # aiohttp sends after an unreadable response.
     LoneEnqueue: {response_is_not_http},
+    CeleryProducer: {response_is_not_http},
+    DirectPool: {response_is_not_http},
 }
+DIVERTED[WithoutAiohttp] = DIVERTED[CallingThread]
 
 
 class Cell:
@@ -450,7 +461,7 @@ def test_a_new_producer_does_not_wait_for_the_rest_of_a_recovered_cluster(start_
     assert cell.stored_at(cell.network.stranger) == [0]
 
 
-@pytest.mark.parametrize("start_cell", ["pool"], indirect=True)
+@pytest.mark.parametrize("start_cell", ["pool", "direct pool"], indirect=True)
 def test_a_write_without_an_id_is_not_repeated_after_the_refusal_of_a_proxy(start_cell):
     def proxy_loses_its_node(link):
         cell.network.leader.greeting = http_response(404, b"<html>", CLOSE)
@@ -490,7 +501,7 @@ def test_a_write_whose_bytes_keep_moving_is_not_repeated(start_cell, fault, padd
 
 
 @on_linux
-@pytest.mark.parametrize("start_cell", ["calling thread", "lone enqueue", "pool"], indirect=True)
+@pytest.mark.parametrize("start_cell", ["calling thread", "lone enqueue", "pool", "direct pool"], indirect=True)
 def test_a_call_ends_at_its_timeout_although_its_bytes_keep_moving(start_cell):
     cell = start_cell()
     cell.warm_up()

@@ -396,14 +396,12 @@ async def test_a_thread_does_not_wait_forever_for_the_blocked_loop_of_its_worker
 
 
 def test_a_signal_handler_enqueues_while_the_first_enqueue_creates_its_client(jobs, monkeypatch):
-    import_aiohttp = transport._import_aiohttp
-
-    def interrupted():
+    def interrupted(ca_file):
         monkeypatch.undo()
         signal.raise_signal(signal.SIGUSR1)
-        import_aiohttp()
+        return transport.TrustStore(ca_file)
 
-    monkeypatch.setattr(transport, "_import_aiohttp", interrupted)
+    monkeypatch.setattr(transport, "TrustStore", interrupted)
     previous = signal.signal(signal.SIGUSR1, lambda *_: jobs.plain.enqueue(2))
     try:
         jobs.plain.enqueue(1)
@@ -413,16 +411,16 @@ def test_a_signal_handler_enqueues_while_the_first_enqueue_creates_its_client(jo
 
 
 def test_a_signal_handler_enqueues_while_the_program_creates_another_client(jobs, url, monkeypatch):
-    import_aiohttp = transport._import_aiohttp
+    trust_store = transport.TrustStore
 
-    def interrupted():
-        monkeypatch.setattr(transport, "_import_aiohttp", import_aiohttp)
+    def interrupted(ca_file):
+        monkeypatch.setattr(transport, "TrustStore", trust_store)
         signal.raise_signal(signal.SIGUSR1)
-        import_aiohttp()
+        return trust_store(ca_file)
 
     monkeypatch.setenv("RAFTQ_URL", url)
     unused = Client()
-    monkeypatch.setattr(transport, "_import_aiohttp", interrupted)
+    monkeypatch.setattr(transport, "TrustStore", interrupted)
     previous = signal.signal(signal.SIGUSR1, lambda *_: unused.queue("plain").enqueue(1))
     try:
         Client(url).close()
@@ -432,9 +430,34 @@ def test_a_signal_handler_enqueues_while_the_program_creates_another_client(jobs
     assert jobs.ready() == 1
 
 
-def test_a_call_that_interrupts_the_import_of_aiohttp_is_refused_at_once(jobs, monkeypatch):
+def test_a_blocking_call_that_interrupts_the_import_of_aiohttp_does_without_it(jobs, monkeypatch):
     monkeypatch.setattr(sys.modules["aiohttp"].__spec__, "_initializing", True, raising=False)
-    with pytest.raises(RuntimeError, match="write `import aiohttp` at the top"):
-        jobs.plain.enqueue(1)
-    monkeypatch.undo()
     assert jobs.plain.enqueue(1).id
+    with pytest.raises(RuntimeError, match="write `import aiohttp` at the top"):
+        transport.AiohttpTransport()
+
+
+def test_a_blocking_producer_never_imports_aiohttp_and_yet_sends_from_its_own_thread(url):
+    program = f"""
+import sys
+from raftq import Worker
+task = Worker({url!r}).task(name="task")(lambda number: None)
+for number in range(5):
+    task.enqueue(number)
+transport = task._definition.client._separate_client()._wrapped._transport
+assert transport._open_session.enqueues._nodes and "aiohttp" not in sys.modules
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)
+
+
+@pytest.mark.parametrize("tracer", [None, "ddtrace", "newrelic"])
+def test_a_tracer_that_waits_for_the_import_of_aiohttp_and_a_consumer_get_it(monkeypatch, tracer):
+    imports = []
+    monkeypatch.setattr(transport, "import_aiohttp", lambda: imports.append("client"))
+    monkeypatch.setattr("raftq.client.blocking.sync_base.import_aiohttp", lambda: imports.append("consumer"))
+    if tracer is not None:
+        monkeypatch.setitem(sys.modules, tracer, sys)
+
+    with Client("http://127.0.0.1:1") as client:
+        client.queue("jobs").consume()
+    assert imports == (["consumer"] if tracer is None else ["client", "consumer"])
