@@ -208,6 +208,8 @@ class DefinitionCopier:
             fixed |= {option.setting for option in OPTIONS.values() if option.partition_refusal}
         if any(current[name] not in (defaults[name], old[name]) for name in _RATE_SETTINGS):
             fixed |= set(_RATE_SETTINGS)
+        if existing.ready + existing.delayed + existing.leased:
+            fixed.add("retention_seconds")  # it would apply to those messages too, and could remove them at once
         changes = {
             name: value
             for name, value in old.items()

@@ -56,7 +56,7 @@ class UndoRequest(RunRequest, kw_only=True):
     at_ms: _Number | None = None
     #: Also enqueue parts of batches, and steps whose failure message was sent, as plain messages.
     with_parts: bool = False
-    #: Restore into this queue instead, which is created with the old settings. Needs `admin` and `produce` on it.
+    #: Restore into this queue instead. It gets the old settings where it has none. Needs `admin` and `produce` on it.
     to: Name | None = None
 
 

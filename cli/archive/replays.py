@@ -149,7 +149,7 @@ def _end_of_earlier_run(queue: str, start: datetime | None, options: dict[str, A
 )
 @click.option("--purge", "purge_id", type=Number(0), help="Undo the purge with this id.")
 @click.option("--with-parts", is_flag=True, help="Also enqueue parts of batches and failed chains, as plain messages.")
-@queue_option("--to", help="Restore into this queue instead, which is created with the old settings.")
+@queue_option("--to", help="Restore into this queue instead. It gets the old settings where it has none.")
 @_run_options
 def undelete(queue: str, yes: bool, dry_run: bool, **options: Any) -> None:
     """Undo the last purge or deletion of a queue, from the archive.

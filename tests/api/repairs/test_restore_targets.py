@@ -33,3 +33,20 @@ async def test_a_restore_holds_no_id_in_a_queue_that_another_program_creates_jus
     assert report["messages"] == 1
     assert own.duplicate == (creator == "restore")
     assert ("dedup_id" in report["left_out"]) == (creator != "restore")
+
+
+async def test_a_restore_whose_target_is_deleted_meanwhile_says_how_to_continue(site, monkeypatch):
+    await site.send()
+    site.back_up()
+    begin = restore_target.begin
+
+    async def begin_and_lose_the_queue(client, *arguments, **options):
+        state = await begin(client, *arguments, **options)
+        await client.delete_queue("eu")
+        return state
+
+    monkeypatch.setattr(restore_target, "begin", begin_and_lose_the_queue)
+    ended = await site.repair("restore", "--as", "eu")
+
+    assert ended.code == 33
+    assert "eu was purged or deleted during the restore: repeat it, with --add" in ended.error

@@ -153,3 +153,21 @@ async def test_an_undo_after_a_restore_names_the_copies_that_have_left(site):
     assert (report["enqueued"], report["skipped"], count(report, "repeated")) == (0, 5, 3)
     assert report["left_out"]["gone"]["details"] == ids[:2]
     assert "Missing: 2 messages (copied by an earlier" in (await site.repair("undo of a deletion")).out
+
+
+@pytest.mark.parametrize("target", ["jobs", "eu"])
+@pytest.mark.parametrize("has_messages", [False, True])
+async def test_an_undo_gives_no_retention_to_the_messages_that_its_target_has(site, target, has_messages):
+    await site.client.define_queue("jobs", {"retention_seconds": 20, "lease_seconds": 77})
+    await site.send()
+    await site.cause_need_for("undo of a deletion")
+    await site.client.define_queue(target, {})
+    if has_messages:
+        await site.send(target)
+
+    report = await finish(site, "--to", target)
+
+    settings = site.copy(target).info.settings
+    assert settings.lease_ms == 77_000
+    assert settings.retention_ms == (None if has_messages else 20_000)
+    assert count(report, "setting") == has_messages
