@@ -9,7 +9,7 @@ import msgspec
 from raftq.api.archive.routes import archived_name
 from raftq.api.http import identifiers, problems
 from raftq.api.http.problems import Problem
-from raftq.api.http.request_schemas import Schema
+from raftq.api.http.request_schemas import MessageId, Schema
 from raftq.api.http.response_schemas import ResponseStruct
 from raftq.api.http.responses import Response
 from raftq.api.request.context import RequestContext
@@ -29,7 +29,7 @@ class NewLog(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     """The log of one attempt."""
 
     #: The id under which the message was leased.
-    id: str
+    id: MessageId
     #: The message's `deliveries` in that lease.
     delivery: Annotated[int, msgspec.Meta(ge=1, le=1 << 32)]
     #: Up to 64 KiB of text.

@@ -28,5 +28,5 @@ def change_archive(model: ModelState, meta: Meta, command: SetArchiveMode | Forg
 def keep_logs(model: ModelState, command: KeepLogs) -> Reply:
     key = command.queue
     if model.version < command.since:
-        return TOO_EARLY if key in model.queues or key in model.partitioned else UNKNOWN_QUEUE
+        return TOO_EARLY if key in model.queues else UNKNOWN_QUEUE
     return ArchiveChanged() if key in model.queues or key in model.partitioned else UNKNOWN_QUEUE
