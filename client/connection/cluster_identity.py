@@ -14,23 +14,23 @@ the client's cluster, because the program has chosen that URL. The client follow
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import Context, ContextVar
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, NamedTuple
+from dataclasses import dataclass, field
+from typing import NamedTuple, Protocol
 
 from raftq.client.connection.transport import Response
 from raftq.client.errors import NODE_TYPES, Refused
 from raftq.client.log import Log
 from raftq.client.models import Cluster
 
-if TYPE_CHECKING:
-    from raftq.client.connection.discovery import Discovery
-
 CLUSTER_HEADER = "Rq-Cluster"
 #: What a node sends before it is a recorded member of any cluster.
 NO_IDENTITY = "none"
+#: Only young clusters are likely to issue equal receipts, so the latest leases are enough.
+_REMEMBERED_LEASES_MAX = 4096
 #: Much longer than an election, during which a rehearsed recovery must not take the clients of production.
 LEADERLESS_SECONDS = 30.0
 _PAUSE_SECONDS = 1.0
@@ -53,6 +53,26 @@ class ClusterIdentity:
     #: The `cluster_id`, once a probe has shown it.
     name: str | None = None
     has_had_leader: bool = False
+    #: A lease whose receipts the program has got -> the `generation` that gave it. Successors share this object.
+    _issuers: OrderedDict[str, int] = field(default_factory=OrderedDict, repr=False)
+
+    def successor(self, members: str) -> ClusterIdentity:
+        return ClusterIdentity(members, self.generation + 1, _issuers=self._issuers)
+
+    def record_receipts(self, receipts: Iterable[str]) -> None:
+        """Record that this cluster has issued them. Any thread may call this."""
+        for lease in set(map(_lease_of, receipts)):
+            self._issuers.pop(lease, None)
+            self._issuers[lease] = self.generation
+            if len(self._issuers) > _REMEMBERED_LEASES_MAX:
+                self._issuers.popitem(last=False)
+
+    def issuer_of(self, receipt: object) -> int | None:
+        """Return the `generation` that has issued the receipt, if known."""
+        return self._issuers.get(_lease_of(receipt)) if isinstance(receipt, str) else None
+
+    def is_former(self, receipt: object) -> bool:
+        return self.issuer_of(receipt) not in (None, self.generation)
 
     def recognize(self, members: str | None) -> bool:
         """Return whether a response with this header may be from this cluster. If so, take over its members."""
@@ -88,6 +108,48 @@ def only_in(cluster: ClusterIdentity | None) -> Iterator[None]:
         required_cluster.reset(token)
 
 
+class FormerReceipts(Exception):
+    """A request was not applied, because some of its receipts are from a cluster that the client has left."""
+
+
+@contextmanager
+def only_at_issuer(cluster: ClusterIdentity, receipts: Iterable[object]) -> Iterator[None]:
+    """Like `only_in`, for receipts that the program passes. Raises FormerReceipts.
+
+    `cluster` is the current one. Receipts of other clients go to any cluster, since their origin is unknown.
+    """
+    is_bound = required_cluster.get() is not None
+    issuers = set() if is_bound else set(map(cluster.issuer_of, receipts)) - {None}
+    if not issuers:
+        yield
+        return
+    if issuers != {cluster.generation}:
+        raise FormerReceipts
+
+    try:
+        with only_in(cluster):
+            yield
+    except ClusterLeft as error:
+        raise FormerReceipts from error
+
+
+def _lease_of(receipt: str) -> str:
+    return receipt.rpartition(".")[0]
+
+
+class _Discovery(Protocol):
+    """What `Succession` needs of `Discovery`."""
+
+    cluster: ClusterIdentity
+    seeds: list[str]
+
+    def nodes(self) -> list[str]: ...
+
+    def record_failure(self, url: str, *, connected: bool = True) -> None: ...
+
+    def change_cluster(self, cluster: ClusterIdentity, url: str, view: Cluster | None) -> None: ...
+
+
 class _Stranger(NamedTuple):
     url: str
     members: str
@@ -101,7 +163,7 @@ class Succession:
     """
 
     def __init__(
-        self, discovery: Discovery, probe: Callable[[str], Awaitable[object]], on_follow: Callable[[], None]
+        self, discovery: _Discovery, probe: Callable[[str], Awaitable[object]], on_follow: Callable[[], None]
     ) -> None:
         self._discovery = discovery
         self._probe = probe
@@ -201,7 +263,7 @@ class Succession:
                 probe.cancel()
 
     def _follow(self, stranger: _Stranger, reason: str) -> None:
-        cluster = ClusterIdentity(stranger.members, self._discovery.cluster.generation + 1)
+        cluster = self._discovery.cluster.successor(stranger.members)
         self._discovery.change_cluster(cluster, stranger.url, stranger.view)
         self._candidate = None
         self._leaderless_since = None

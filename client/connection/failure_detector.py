@@ -49,6 +49,7 @@ BROKEN_ROUNDS = 10
 VOUCHED_ROUNDS = 2
 #: After this many rounds, a check ends if no attempt is left, and otherwise slows down to one round per interval.
 ROUNDS_MAX = 20
+_TICK_SECONDS = 5.0
 
 
 class Abandoned(Lost):
@@ -246,13 +247,24 @@ class FailureDetector:
 
 
 class WatchedSocket:
-    """A `Socket` whose `receive` raises Abandoned when its node has failed."""
+    """A `Socket` whose `receive` raises Abandoned when its node has failed. It calls `on_tick` regularly."""
 
-    def __init__(self, socket: Socket, url: str, detector: FailureDetector, traffic: Traffic) -> None:
+    def __init__(
+        self, socket: Socket, url: str, detector: FailureDetector, traffic: Traffic, on_tick: Callable[[], None]
+    ) -> None:
         self._traffic = traffic
         self._socket = socket
         self._url = url
         self._detector = detector
+        self._on_tick = on_tick
+        self._schedule_tick()
+
+    def _schedule_tick(self) -> None:
+        self._timer = asyncio.get_running_loop().call_later(_TICK_SECONDS, self._tick, context=Context())
+
+    def _tick(self) -> None:
+        self._schedule_tick()
+        self._on_tick()
 
     async def send(self, frame: bytes) -> None:
         await self._socket.send(frame)
@@ -263,6 +275,7 @@ class WatchedSocket:
         return frame
 
     async def close(self) -> None:
+        self._timer.cancel()
         await self._socket.close()
 
 

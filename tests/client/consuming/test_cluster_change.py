@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftq import AsyncClient, LeaseLost, NewMessage, OutcomeUnknown
+from raftq import Ack, AsyncClient, Enqueue, LeaseLost, NewMessage, OutcomeUnknown, Refused
 from raftq.client.connection.cluster_identity import ClusterIdentity
 from raftq.client.connection.traffic import LEASE_BYTES_HEADER, LeaseBudget
 from raftq.client.connection.transport import Lost
@@ -66,6 +66,67 @@ async def test_a_lease_of_a_former_cluster_settles_nothing(held, verb, has_follo
 
     with pytest.raises(LeaseLost):
         await (delivery.transact([]) if verb == "transact" else getattr(delivery, verb)())
+
+
+@pytest.fixture(params=["lease", "delivery"])
+async def own_receipt(request):
+    """Like `held`, with a receipt that the program passes itself."""
+    address = Address()
+    address.node = await address.start_cluster()
+    client = AsyncClient(URL, transport=address, patience=IMPATIENT)
+    async with client, client.queue("jobs").consume(prefetch=0, lease_seconds=600) as consumer:
+        if request.param == "lease":
+            [message] = await client.lease("jobs", lease_seconds=600)
+        else:
+            message = await anext(consumer)
+        receipt = message.receipt
+        address.node = await address.start_cluster()
+        [twin] = await address.admin.lease("jobs", lease_seconds=600)
+        assert twin.receipt == receipt
+
+        yield address, client, receipt
+
+        assert [result.status for result in await address.admin.ack("jobs", [receipt])] == ["done"]
+
+
+@pytest.mark.parametrize("has_followed", [False, True])
+@pytest.mark.parametrize("verb", ["ack", "nack", "release", "reject", "extend", "lease", "transact"])
+async def test_a_receipt_of_a_former_cluster_is_gone(own_receipt, verb, has_followed):
+    _, client, receipt = own_receipt
+    if has_followed:
+        await client.stats("jobs")
+
+    if verb == "transact":
+        with pytest.raises(Refused) as refusal:
+            await client.transact([Enqueue("jobs", [NewMessage(body=3)]), Ack("jobs", [receipt])])
+        [operation] = refusal.value.fields["operations"]
+        assert (operation["operation"], operation["type"], operation["receipts"]) == (1, "gone", [receipt])
+    else:
+        settling = client.lease("jobs", ack=[receipt]) if verb == "lease" else getattr(client, verb)("jobs", [receipt])
+        results = await settling
+        assert [result.status for result in getattr(results, "acked", results)] == ["gone"]
+
+
+async def test_a_receipt_of_another_client_is_acked_beside_a_former_one(own_receipt):
+    address, client, receipt = own_receipt
+    await address.admin.change_queue("jobs", {"result_seconds": 60})
+    await address.admin.enqueue("jobs", [NewMessage(body=3)])
+    [other] = await address.admin.lease("jobs")
+
+    results = await client.ack("jobs", [receipt, other.receipt], results=["former", "other"])
+
+    assert [(result.receipt, result.status) for result in results] == [(receipt, "gone"), (other.receipt, "done")]
+    assert (await address.admin.job("jobs", other.id)).result == "other"
+
+
+async def test_a_receipt_that_the_new_cluster_issues_again_is_valid():
+    address = Address()
+    async with AsyncClient(URL, transport=address, patience=IMPATIENT) as client:
+        for _ in range(2):
+            address.node = await address.start_cluster()
+            [message] = await client.lease("jobs")
+
+        assert [result.status for result in await client.ack("jobs", [message.receipt])] == ["done"]
 
 
 async def test_an_ack_that_the_former_cluster_may_have_applied_stays_unknown(held):

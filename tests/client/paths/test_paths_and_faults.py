@@ -25,7 +25,6 @@ from tests.client.paths.sender_helpers import (
     CeleryProducer,
     DirectPool,
     LoneEnqueue,
-    Stream,
     WithoutAiohttp,
 )
 
@@ -439,8 +438,6 @@ def test_a_producer_follows_its_urls_to_a_new_cluster(start_cell, fault, caplog)
     cell.in_loop(partial(fault, cell.network))
     while not cell.stored_at(cell.network.stranger):
         assert cell.clock.now - began < latest
-        if isinstance(cell.sender, Stream) and fault is recovery_cannot_reach_the_old_site:
-            cell.sender.client.cluster()  # an open stream looks up no nodes
         with suppress(Unavailable, OutcomeUnknown):
             cell.time_message()
         cell.sender.wait(1)
