@@ -53,10 +53,12 @@ class ClusterIdentity:
     #: The `cluster_id`, once a probe has shown it.
     name: str | None = None
     has_had_leader: bool = False
+    is_left: bool = False
     #: A lease whose receipts the program has got -> the `generation` that gave it. Successors share this object.
     _issuers: OrderedDict[str, int] = field(default_factory=OrderedDict, repr=False)
 
     def successor(self, members: str) -> ClusterIdentity:
+        self.is_left = True
         return ClusterIdentity(members, self.generation + 1, _issuers=self._issuers)
 
     def record_receipts(self, receipts: Iterable[str]) -> None:
@@ -172,6 +174,7 @@ class Succession:
         self._task: asyncio.Task[None] | None = None
         #: Whether a node of the client's cluster has responded in this round of probes.
         self._has_responded = False
+        self._has_warned = False
         #: The event loop time of the first round without a leader. None once the cluster has had one again.
         self._leaderless_since: float | None = None
 
@@ -216,6 +219,14 @@ class Succession:
 
     def record_leader(self) -> None:
         """Record that the client's cluster works."""
+        if self._candidate is not None and not self._has_warned:
+            self._has_warned = True
+            _log.warning(
+                "%s also reaches a cluster that this client does not use. A new client can get either, and this one "
+                "changes to it if its own goes down: remove that cluster from the URLs",
+                self._candidate.url,
+            )
+
         self._discovery.cluster.has_had_leader = True
         self._leaderless_since = None
         self._candidate = None

@@ -1,4 +1,4 @@
-"""The schedules that a worker declares with `Worker.schedule`, and defines when it starts.
+"""The schedules that a worker declares with `Worker.schedule`, and defines at its start and in each new cluster.
 
 Invariant: nothing is deleted, and a schedule whose times are unchanged keeps its next tick. So no restart or rolling
 deployment can skip or double a tick, and a worker of an older release cannot remove what a newer one has declared.
@@ -35,6 +35,8 @@ from raftq.requests import SCHEDULE_FILE_ATTRIBUTE, DedupUntil, GenericSchedule
 
 #: The attribute of a declared schedule's message.
 MARK: Final = "raftq_declared"
+#: How often a worker looks whether its client has changed to another cluster. That sends no request.
+CLUSTER_CHECK_SECONDS = 1.0
 
 _log = Log("raftq.worker")
 _repeated_log = RateLimitedLog(_log)
@@ -59,6 +61,8 @@ class DeclaredSchedules:
     def __init__(self, worker_client: WorkerClient) -> None:
         self._worker_client = worker_client
         self._declarations: dict[str, _Declaration] = {}
+        #: The cluster that the client had when `define` last began.
+        self._cluster: object = None
 
     def decorator(
         self, name: str, fields: Mapping[str, Any], body: Any, dedup_until: DedupUntil | None
@@ -100,10 +104,24 @@ class DeclaredSchedules:
 
     async def define(self, client: AsyncClient, queues: Container[str]) -> None:
         """Define the schedules that send to these queues, and wait for the cluster. Raises ValueError or Refused."""
+        self._cluster = client._caller.discovery.cluster
         has_codec = self._worker_client.codec is not None
         for name, declaration in self._declarations.items():
             if declaration.queue in queues:
                 await _define_with_retries(client, name, declaration.schedule(), has_codec=has_codec)
+
+    async def define_in_new_clusters(self, client: AsyncClient, queues: Container[str]) -> None:
+        """Repeat `define` whenever the client follows its URLs to a cluster, which may lack the schedules.
+
+        Returns only with an error, which ends the worker as it would at its start.
+        """
+        if not self._declarations:
+            await asyncio.Event().wait()
+
+        while True:
+            await asyncio.sleep(CLUSTER_CHECK_SECONDS)
+            if client._caller.discovery.cluster is not self._cluster:
+                await self.define(client, queues)
 
     def is_undeclared(self, name: object, attributes: Mapping[str, Any]) -> bool:
         """Return whether a schedule whose message has these attributes came from a decorator that this worker lacks."""

@@ -7,12 +7,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftq import Ack, AsyncClient, Enqueue, LeaseLost, NewMessage, OutcomeUnknown, Refused
+from raftq import Ack, AsyncClient, Enqueue, LeaseLost, NewMessage, OutcomeUnknown, Refused, Worker
 from raftq.client.connection.cluster_identity import ClusterIdentity
 from raftq.client.connection.traffic import LEASE_BYTES_HEADER, LeaseBudget
 from raftq.client.connection.transport import Lost
+from raftq.client.worker.declaring import schedules
 from tests.client.fake_nodes import IMPATIENT
 from tests.client.memory_node import URL, MemoryNode
+from tests.support.waiting import until
 
 
 class Address:
@@ -64,7 +66,7 @@ async def test_a_lease_of_a_former_cluster_settles_nothing(held, verb, has_follo
         await client.stats("jobs")
         assert delivery.lost
 
-    with pytest.raises(LeaseLost):
+    with pytest.raises(LeaseLost, match="cluster"):
         await (delivery.transact([]) if verb == "transact" else getattr(delivery, verb)())
 
 
@@ -216,3 +218,51 @@ def test_a_budget_grows_to_what_arrives_in_less_than_half_of_a_lease(size_bytes,
     carried = size_bytes / seconds * lease_seconds
     limit = int(budget.headers().get(LEASE_BYTES_HEADER, 2**24))
     assert min(carried / 6, 2**24) <= limit <= max(first, carried / 2)
+
+
+async def test_a_worker_sets_up_its_schedules_and_its_queue_in_the_next_cluster(monkeypatch, caplog):
+    monkeypatch.setattr(schedules, "CLUSTER_CHECK_SECONDS", 0.01)
+    caplog.set_level("INFO", "raftq.worker")
+    address = Address()
+    address.node = await address.start_cluster()
+    seen = []
+
+    async with AsyncClient(URL, transport=address, patience=IMPATIENT) as client:
+        worker = Worker(client)
+
+        @worker.schedule("nightly", cron="0 3 1 1 *", body=0)
+        @worker.handler("jobs", result_seconds=60)
+        async def job(number: int):
+            seen.append(number)
+
+        working = asyncio.create_task(worker.run(signals=False))
+        await until(lambda: seen == [1])
+
+        former = address.node
+        address.node = await address.start_cluster()
+        await client.stats("jobs")
+        await AsyncClient(URL, transport=former).enqueue("jobs", [NewMessage(body=9)])  # ends the long poll
+        await until(lambda: 2 in seen and caplog.text.count("defined the schedule nightly") == 2)
+
+        worker.stop()
+        await working
+
+    assert [each["name"] for each in await address.admin.schedules()] == ["nightly"]
+    assert (await address.admin.queue_settings("jobs"))["result_seconds"] == 60
+
+
+async def test_a_url_that_reaches_two_working_clusters_is_warned_of(caplog):
+    address = Address()
+    own = address.node = await address.start_cluster()
+    other = await address.start_cluster()
+
+    async with AsyncClient(URL, transport=address, patience=IMPATIENT) as client:
+        await client.enqueue("jobs", [NewMessage(body=3)])
+        assert "also reaches a cluster" not in caplog.text
+
+        address.node = other
+        address.after_response = lambda _exchange: setattr(address, "node", own)
+        await client.enqueue("jobs", [NewMessage(body=4)])
+
+        assert (await client.stats("jobs"))["ready"] == 3
+    assert "also reaches a cluster" in caplog.text
