@@ -131,14 +131,14 @@ class DirectConnection(plain_http.ResponseReader):
             return False
 
         is_trusted = self.context is None or trust.is_current(self.context)
-        if is_trusted and not self.is_expired and self.is_quiet():
+        if is_trusted and not self.is_expired and self._is_quiet():
             self.renew()
             return True
         self.expire()  # only the event loop may close a socket that it polls
         self.lock.release()
         return False
 
-    def is_quiet(self) -> bool:
+    def _is_quiet(self) -> bool:
         """Return False if the idle connection has ended, or has received something, such as a proxy's 408."""
         self.read_available()  # it may be only a session ticket of TLS
         return self._error is None and not self.buffer

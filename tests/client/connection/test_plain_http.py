@@ -111,6 +111,13 @@ async def test_a_refused_connection_has_sent_nothing(transport):
         await transport.send(exchange)
 
 
+async def test_a_connect_that_times_out_says_so(transport, monkeypatch):
+    monkeypatch.setattr("aiohappyeyeballs.start_connection", lambda *_, **__: asyncio.Future())
+    monkeypatch.setattr(transport, "_connect_timeout", lambda exchange: 0)
+    with pytest.raises(NotSent, match=r"cannot reach .*: Connection timeout"):
+        await transport.send(Exchange("GET", "http://127.0.0.1:1/", {}, None, 120))
+
+
 async def test_a_proxys_farewell_on_an_idle_connection_is_not_the_next_response(transport):
     async with server(OK + b"HTTP/1.1 408 Request Timeout\r\nContent-Length: 0\r\n\r\n") as (exchange, _):
         assert [(await transport.send(exchange)).status for _ in range(2)] == [200, 200]
@@ -126,8 +133,9 @@ class NameServer:
         self.responds.set()
         monkeypatch.setattr(socket, "getaddrinfo", self._look_up)
 
-    def _look_up(self, host, port, *_, **__):
+    def _look_up(self, host, port, *_, flags=0, **__):
         self.lookups += 1
+        self.flags = flags
         self.responds.wait(120)
         if not self.hosts:
             raise socket.gaierror(socket.EAI_NONAME, "unknown name")
@@ -168,6 +176,13 @@ async def test_the_addresses_of_a_name_take_turns_and_a_failed_lookup_is_not_cac
     names.hosts = ["127.0.0.1", "127.0.0.2"]
     assert [(await cache.get("localhost", 1))[0][4][0] for _ in range(4)] == 2 * names.hosts
     assert names.lookups == 2
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems get no flag")
+async def test_a_lookup_asks_only_for_the_ip_versions_that_this_machine_has(monkeypatch):
+    names = NameServer(monkeypatch)
+    await resolver.addresses_of("localhost", 1)
+    assert names.flags == socket.AI_ADDRCONFIG
 
 
 async def test_a_changed_address_is_found_when_the_cache_expires(monkeypatch):
