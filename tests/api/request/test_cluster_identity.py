@@ -39,6 +39,7 @@ async def test_a_node_refuses_a_request_for_another_cluster_before_it_checks_the
 
 async def test_redirects_and_refusals_name_the_cluster(node):
     assert (await post(node, "/nothing", {}))[:2] == (404, "aaaaaaaa.bbbbbbbb")
+    assert (await post(node, MESSAGES, {"body": 1}, {"Rq-Cluster": "cccccccc"}))[:2] == (421, "aaaaaaaa.bbbbbbbb")
     node.follow("http://127.0.0.1:1")
     assert (await post(node, MESSAGES, {"body": 1}))[:2] == (307, "aaaaaaaa.bbbbbbbb")
 
