@@ -220,7 +220,8 @@ def test_a_budget_grows_to_what_arrives_in_less_than_half_of_a_lease(size_bytes,
     assert min(carried / 6, 2**24) <= limit <= max(first, carried / 2)
 
 
-async def test_a_worker_sets_up_its_schedules_and_its_queue_in_the_next_cluster(monkeypatch, caplog):
+@pytest.mark.parametrize("is_bulk", [False, True])
+async def test_a_worker_sets_up_its_schedules_and_its_queue_in_the_next_cluster(monkeypatch, caplog, is_bulk):
     monkeypatch.setattr(schedules, "CLUSTER_CHECK_SECONDS", 0.01)
     caplog.set_level("INFO", "raftq.worker")
     address = Address()
@@ -231,9 +232,17 @@ async def test_a_worker_sets_up_its_schedules_and_its_queue_in_the_next_cluster(
         worker = Worker(client)
 
         @worker.schedule("nightly", cron="0 3 1 1 *", body=0)
-        @worker.handler("jobs", result_seconds=60)
-        async def job(number: int):
+        @worker.handler("reports")
+        async def report(number: int): ...
+
+        async def one(number: int):
             seen.append(number)
+
+        async def many(numbers: list[int]):
+            seen.extend(numbers)
+
+        decorator = worker.bulk_handler if is_bulk else worker.handler
+        decorator("jobs", result_seconds=60)(many if is_bulk else one)
 
         working = asyncio.create_task(worker.run(signals=False))
         await until(lambda: seen == [1])
