@@ -241,8 +241,10 @@ async def test_a_worker_sets_up_its_schedules_and_its_queue_in_the_next_cluster(
         async def many(numbers: list[int]):
             seen.extend(numbers)
 
-        decorator = worker.bulk_handler if is_bulk else worker.handler
-        decorator("jobs", result_seconds=60)(many if is_bulk else one)
+        if is_bulk:
+            worker.bulk_handler("jobs", size=1, result_seconds=60)(many)
+        else:
+            worker.handler("jobs", result_seconds=60)(one)
 
         working = asyncio.create_task(worker.run(signals=False))
         await until(lambda: seen == [1])
