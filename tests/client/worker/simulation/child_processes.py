@@ -85,7 +85,9 @@ class SimulatedChild:
         current_child.set(self)
         async with asyncio.timeout(work.timeout_seconds):
             if not isinstance(delivery, list):
-                return await handler.call(delivery)
+                value = await handler.call(delivery)
+                handler.check_return(delivery, value)
+                return value
             with closing(handler.prepare_call(delivery)) as call:
                 value = await call.run()
             return [
