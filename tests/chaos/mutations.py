@@ -123,7 +123,11 @@ MUTATIONS: Final = (
         "long-pause:leader",
         (
             Edit("client.connection.failure_detector", "if witnesses := [", "if witnesses := [] and ["),
-            Edit("client.connection.request_retries", "self._record_last_failure(failure, url)", "pass"),
+            Edit(
+                "client.connection.request_retries",
+                "self._record_last_failure(failure, url)\n            raise",
+                "raise",
+            ),
         ),
         seconds=13.0,
     ),

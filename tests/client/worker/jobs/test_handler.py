@@ -199,7 +199,8 @@ async def test_a_progress_that_cannot_be_written_is_an_error_of_its_handler_alon
     worker = Worker(client)
     handler: Any = in_the_loop if is_async else lambda delivery: delivery.report(Leaving())
     worker.handler(QUEUE, retries=0, dead_letter_queue="dead")(handler)
-    assert await failed(client, worker) == "ValueError: Leaving cannot be converted: SystemExit"
+    reason = await failed(client, worker)
+    assert reason == "ValueError: the progress cannot be stored: Leaving cannot be converted: SystemExit"
 
 
 async def test_a_handler_that_cancels_its_own_task_has_failed(client: AsyncClient) -> None:
