@@ -275,7 +275,7 @@ async def test_a_redrive_of_the_source_queue_advises_a_command_that_works(raftq:
 async def test_a_job_whose_retries_are_used_up_shows_all_its_failures_and_its_first_enqueue(
     raftq: Raftq, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    worker = Worker(raftq.node.url, retries=2, backoff_seconds=0.05)
+    worker = Worker(raftq.node.url, retries=2, backoff_seconds=0)
 
     @worker.task
     async def charge() -> None:
