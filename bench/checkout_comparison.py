@@ -127,7 +127,7 @@ def with_interval(values: Sequence[float]) -> str:
 
 
 def build_result(rounds: int, seconds: float, results: Results, costs: Results) -> BenchmarkResult:
-    """`results` has the rounds of `LOADS` by their names, and `costs` those of `SCENARIOS` by their keys."""
+    """`results` has the rounds of `LOADS` by their names, and `costs` the rounds of `SCENARIOS` by their keys."""
     parts: list[Table | str] = []
     if results:
         parts += _rate_tables(results)

@@ -12,7 +12,7 @@ from typing import Final, Literal, NamedTuple
 #: - used: it was, and messages have left it in another way, or some have come back.
 #: - unknown: it was or may have been, and there is no record of its messages.
 Change = Literal["kept", "undone", "emptied", "purged", "used", "unknown"]
-#: What a second run does: add the rest, enqueue all messages again, or refuse.
+#: The action of a second run: add the rest, enqueue all messages again, or refuse.
 Action = Literal["continue", "refill", "stop"]
 
 
@@ -21,7 +21,7 @@ class _Rule(NamedTuple):
     undo_or_replay: Action
 
 
-#: What a second run does without `--again`.
+#: The action of a second run without `--again`.
 _SECOND_RUN: Final[dict[Change, _Rule]] = {
     "kept": _Rule("continue", "continue"),
     # An undo or a replay goes on from its cursor. A restore has no cursor, and sends every message again.
@@ -75,7 +75,7 @@ def decide_identities(facts: IdentityFacts) -> Literal["none", "same", "new", "r
 
 class RestoreFacts(NamedTuple):
     again: bool
-    #: What has happened to the target since the earlier run. "kept" for a first run.
+    #: The target's state since the earlier run. "kept" for a first run.
     change: Change
     #: Whether a partition from the earlier run's mark was not purged.
     has_kept_partition: bool

@@ -190,7 +190,7 @@ class _Beginning:
     # The saved state
 
     async def _register(self) -> bool:
-        """Add this restore to those of the queue. Return False if another one was added instead."""
+        """Add this restore to the queue's restores. Return False if another restore was added instead."""
         restore_id = self._request.id
         if restore_id not in self._restore_ids():
             ids = [*self._restore_ids(), restore_id][-_SOURCES_MAX:]

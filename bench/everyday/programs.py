@@ -38,7 +38,7 @@ def job(enqueued_at: float, seconds: float, body: Any) -> None:  # noqa: ARG001 
 
 
 class Program:
-    #: What the system's own worker command loads.
+    #: The object that the system's own worker command loads.
     app: Any = None
 
     def connect(self) -> None:

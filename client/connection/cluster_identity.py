@@ -27,7 +27,7 @@ from raftq.client.log import Log
 from raftq.client.models import Cluster
 
 CLUSTER_HEADER = "Rq-Cluster"
-#: What a node sends before it is a recorded member of any cluster.
+#: The header's value until a node is a recorded member of any cluster.
 NO_IDENTITY = "none"
 #: Only young clusters are likely to issue equal receipts, so the latest leases are enough.
 _REMEMBERED_LEASES_MAX = 4096
