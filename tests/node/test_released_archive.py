@@ -14,19 +14,31 @@ import pytest
 
 from raftq import Client
 from raftq.node.archive.segment import SUFFIX, Segment
-from raftq.queues.archive.records import EVENTS, FINISHED, PURGED, REMAINS, Cleared, Leftover, Messages
+from raftq.queues import versions
+from raftq.queues.archive.records import (
+    EVENTS,
+    FINISHED,
+    LOGS,
+    PURGED,
+    REMAINS,
+    TRACEBACKS,
+    Cleared,
+    Leftover,
+    Logged,
+    Messages,
+)
 from tests.node.helpers import AT, FORMATS, check
 from tests.storage.formats.real_archive import FLAGS
 from tests.storage.formats.real_node import Recorded, running
 
 RECORDED = sorted(file.parent for file in FORMATS.glob("*/archive/responses.json"))
-TYPES = {FINISHED: Messages, PURGED: Messages, EVENTS: Cleared, REMAINS: Leftover}
+TYPES = {FINISHED: Messages, PURGED: Messages, EVENTS: Cleared, REMAINS: Leftover, LOGS: Logged, TRACEBACKS: Logged}
 
 
 @pytest.fixture(params=RECORDED, ids=[folder.parent.name for folder in RECORDED])
 def released(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
-    """Return a copy, because reading a segment may rewrite it."""
-    return Path(shutil.copytree(request.param, tmp_path / "released"))
+    """Return a copy with the name of its release, because reading a segment may rewrite it."""
+    return Path(shutil.copytree(request.param, tmp_path / request.param.parent.name))
 
 
 def test_released_segments_are_read_whole_with_and_without_their_summaries(released: Path) -> None:
@@ -50,7 +62,9 @@ def test_released_segments_are_read_whole_with_and_without_their_summaries(relea
                     assert (records[0].index, records[-1].index) == (chunk.first_index, chunk.last_index)
                     kinds.add(series.kind)
         assert segment.damaged == []
-    assert kinds == TYPES.keys()
+
+    has_logs = versions.RELEASES[released.name] >= versions.JOB_LOGS
+    assert kinds == (TYPES.keys() if has_logs else TYPES.keys() - {LOGS, TRACEBACKS})
 
 
 @pytest.mark.slow  # starts a node

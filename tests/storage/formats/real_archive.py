@@ -14,6 +14,7 @@ import shutil
 import sys
 import tempfile
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -67,6 +68,20 @@ def finish_messages(port: int) -> None:
     do(port, "POST", "/v1/queues/secrets/archive/forget")
 
 
+def log_attempts(port: int) -> str:
+    """Fail a job once with a traceback, finish it, and send the logs of both attempts. Return the path of its story."""
+    [job] = enqueue(port, "reports", {"body": "monthly"})
+    settle(port, "reports", "nack", delay_seconds=0, reason="KeyError: 'price'", traceback="reports.py, line 7")
+    settle(port, "reports", "ack")
+
+    logs = [{"id": job, "delivery": number, "log": f"Grüße {number}\n", "age_seconds": 0} for number in (1, 2)]
+    do(port, "POST", "/v1/queues/reports/logs", {"logs": logs})
+
+    story = f"/v1/messages/{job}/story?logs=true"
+    wait_until(lambda: sum(bool(one["log"]) for one in do(port, "GET", story)["logs"]) == 2, 60, "the logs")
+    return story
+
+
 def remove_queues(port: int) -> None:
     """Purge a queue, and delete a partitioned one. Both have ready, delayed and leased messages."""
     do(port, "PUT", "/v1/topics/events")
@@ -97,20 +112,29 @@ def requests() -> list[Request]:
     ]
 
 
+def run_step(raftq: str, data: Path, step: Callable[[int], Any]) -> Any:
+    """Start the node, return the result of the step, and stop the node."""
+    with running([raftq], data, *FLAGS) as (port, process):
+        result = step(port)
+        process.terminate()
+        assert process.wait() == 0
+    return result
+
+
 def main(raftq: str, folder: str) -> None:
     target = Path(folder)
     target.mkdir()
     with tempfile.TemporaryDirectory(prefix="raftq-formats-") as temporary:
         data = Path(temporary) / "n1"
-        for step in (finish_messages, remove_queues):  # each start begins new files
-            with running([raftq], data, *FLAGS) as (port, process):
-                step(port)
-                process.terminate()
-                assert process.wait() == 0
+        # Each start begins new files.
+        run_step(raftq, data, finish_messages)
+        story = run_step(raftq, data, log_attempts)
+        run_step(raftq, data, remove_queues)
+
         shutil.copytree(data, target / "n1", ignore=shutil.ignore_patterns("*lock*"))
         recorded = Recorded(time.time(), [], [])
         with running([raftq], data, *FLAGS) as (port, _):
-            recorded.requests = answered(port, requests())
+            recorded.requests = answered(port, [*requests(), Request("GET", story)])
     for request in recorded.requests:
         assert request.status == 200, request
         for field in ("as_of", "until_ms"):  # they depend on the moment of the request

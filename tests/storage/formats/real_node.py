@@ -119,6 +119,8 @@ class Story:
         self._edits()
         self._moved_signals()
         self._rescheduled_jobs()
+        self._raised_limits()
+        self._dropped_result()
         self._topics()
         self._schedules()
         self._tokens()
@@ -391,6 +393,25 @@ class Story:
             self._do("POST", f"{queue}/messages/{job['id']}/reschedule", {"delay_seconds": seconds})
             self._ask_later("GET", lookup)
         self._ask_later("POST", f"{queue}/lease", {"max": 2})
+
+    def _raised_limits(self) -> None:
+        """A limit that a worker has raised, beside one that an operator has set."""
+        queue = "/v1/queues/NAME.raised"
+        self._do("PUT", queue, {"dead_letter_queue": "NAME.raised.dead", "result_seconds": HALF_DAY})
+        self._do("POST", f"{queue}/limits", {"max_failures": 32})
+
+        self._ask_later("GET", f"{queue}/limits")
+        self._ask_later("POST", f"{queue}/limits", {"max_failures": 40, "result_seconds": MONTH})
+
+    def _dropped_result(self) -> None:
+        """A job that has succeeded with a result that its worker could not send."""
+        queue = "/v1/queues/NAME.dropped"
+        self._do("PUT", queue, {"result_seconds": MONTH})
+        self._do("POST", f"{queue}/messages", {"body": "report"})
+        [job] = self._do("POST", f"{queue}/lease", {"max": 1})["messages"]
+        self._do("POST", f"{queue}/ack", {"receipts": [job["receipt"]], "results_dropped": True})
+
+        self._ask_later("GET", f"{queue}/messages/{job['id']}?wait=0")
 
     def _topics(self) -> None:
         self._do("PUT", "/v1/topics/NAME.events")
