@@ -14,6 +14,7 @@ from hashlib import blake2b
 from pathlib import Path
 from typing import Any, get_args, get_origin, get_type_hints
 
+from raftq.client.worker.arguments.parameters import signature_of
 from raftq.client.worker.declaring.bindings import QueueBinding
 from raftq.client.worker.jobs.handler import Handler
 
@@ -45,7 +46,7 @@ def _name_of(handlers: Iterable[Handler], app_version: str) -> str:
 
 def _parameter_names(handler: Handler) -> list[str]:
     with suppress(TypeError, ValueError):
-        return list(inspect.signature(handler.declared_function).parameters)
+        return list(signature_of(handler.declared_function).parameters)
     return []
 
 

@@ -5,6 +5,7 @@ import sys
 
 import pytest
 
+from raftq import Worker
 from raftq.client.worker.declaring.release import releases_by_queue
 
 FILES = {
@@ -41,3 +42,13 @@ def test_the_same_code_in_another_folder_is_the_same_release(release_of):
 @pytest.mark.parametrize("module", ["release_orders", "release_base", "release_lines"])
 def test_a_new_field_of_an_argument_in_another_module_makes_another_release(release_of, module):
     assert release_of("a", {}) != release_of("b", {module: "    note: str = ''\n"})
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are deferred from Python 3.14 on")
+def test_a_task_may_have_an_annotation_that_only_type_checkers_know():
+    worker = Worker()
+
+    @worker.task
+    def ship(order: OnlyForTypeCheckers): ...  # noqa: F821
+
+    assert list(releases_by_queue(worker._bindings, None)) == ["raftq.tasks"]
