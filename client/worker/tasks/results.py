@@ -36,6 +36,8 @@ def checked_result(name: str, value_type: ValueType, result: Any, *, may_refuse:
     """
     if result is None or value_type.kind is Any or not value_type.may_change(result):
         return result
+    if value_type.has_iterators:  # the check would use up their items
+        return result
 
     try:
         text = to_json(result)

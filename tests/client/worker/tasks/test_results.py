@@ -2,6 +2,7 @@
 
 import asyncio
 import math
+from collections.abc import Iterable
 from dataclasses import dataclass
 from decimal import Decimal
 from pathlib import Path
@@ -71,6 +72,10 @@ class Patch(pydantic.BaseModel):
 
 class Envelope(pydantic.BaseModel):
     content: Any
+
+
+class Page(pydantic.BaseModel):
+    orders: Iterable[int]
 
 
 @dataclass
@@ -190,6 +195,12 @@ async def test_any_other_result_is_delivered_with_at_most_a_warning(
 async def test_the_worker_warns_of_a_result_that_does_not_fit_its_annotation(client, caplog):
     await finished(client, int, "secret")
     assert "does not fit its annotation, so result() may raise: expected `int`, got `str`" in caplog.text
+
+
+@with_memory_node
+async def test_an_iterable_field_keeps_its_items_although_it_can_be_read_only_once(client):
+    job = await finished(client, list[Page], [Page(orders=[1, 2])])
+    assert [list(page.orders) for page in await job.aresult()] == [[1, 2]]
 
 
 @with_memory_node
