@@ -57,6 +57,8 @@ def _hooked() -> Iterator[None]:
     """
     is_collecting = False
     warn = getattr(warnings, _HOOK_NAME)
+    # The block may end only at the interpreter's exit, which clears the variables of this module.
+    restore = functools.partial(setattr, warnings, _HOOK_NAME, warn)
 
     def on_collection(phase: str, _info: dict[str, int]) -> None:
         nonlocal is_collecting
@@ -75,7 +77,7 @@ def _hooked() -> Iterator[None]:
         yield
     finally:
         gc.callbacks.remove(on_collection)
-        setattr(warnings, _HOOK_NAME, warn)
+        restore()
 
 
 class _ClosingTaskFactory:

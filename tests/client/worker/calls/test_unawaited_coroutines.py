@@ -2,6 +2,8 @@
 
 import asyncio
 import logging
+import subprocess
+import sys
 import warnings
 
 import pytest
@@ -61,3 +63,23 @@ async def test_a_missing_await_in_a_wrapped_subtask_fails_the_job(client):
         await asyncio.gather(forgets())
 
     assert await outcome(client, job, wrap_each_task) == "rejected"
+
+
+ENDS_BESIDE_A_WORKER = """
+import threading
+from raftq.client.worker.calls import unawaited_coroutines
+
+def work():
+    with unawaited_coroutines.detection_enabled():
+        has_started.set()
+        threading.Event().wait()
+
+has_started = threading.Event()
+threading.Thread(target=work, daemon=True).start()
+has_started.wait()
+"""
+
+
+def test_a_program_exits_quietly_while_its_worker_runs_in_a_daemon_thread():
+    ended = subprocess.run([sys.executable, "-c", ENDS_BESIDE_A_WORKER], capture_output=True, text=True)
+    assert (ended.returncode, ended.stderr) == (0, "")
