@@ -130,8 +130,8 @@ async def test_a_span_shows_a_lost_lease(client, exporter, noticed_by):
     async def charge(delivery: Delivery) -> None:
         await client.reject("jobs", [delivery.receipt])
         if noticed_by == "the extension":
-            await delivery._leases.extend([delivery._wrapped])
-            await asyncio.Event().wait()
+            # As in a worker, the extension has a task of its own: only from there does it cancel the job.
+            await asyncio.gather(delivery._leases.extend([delivery._wrapped]), asyncio.Event().wait())
 
     await client.queue("jobs").enqueue(1)
     await worker.run(signals=False, until_empty=True)
