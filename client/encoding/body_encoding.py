@@ -16,6 +16,7 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec import structs
 
+from raftq.client.encoding import model_iterators
 from raftq.client.encoding.recipients import addressed, recipient_of
 from raftq.client.encoding.tracing import outgoing_attributes
 from raftq.client.errors import one_line
@@ -64,9 +65,9 @@ def encode_hook(value: Any) -> Any:
     if type(value).__module__ == "pydantic.networks":  # such as HttpUrl, outside a model
         return str(value)
     try:
-        dump = None if isinstance(value, type) else getattr(value, "model_dump", None)
-        if dump is not None:
-            dumped = dump(mode="json")
+        is_model = not isinstance(value, type) and getattr(value, "model_dump", None) is not None
+        if is_model:
+            dumped = model_iterators.dump(value)
             if _has_mask(dumped):
                 _log.warning_once(
                     f"a value of {type(value).__name__} is serialized as {_MASK!r}. If it is a SecretStr, its receiver "

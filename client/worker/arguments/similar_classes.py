@@ -7,6 +7,7 @@ from itertools import permutations
 from types import UnionType
 from typing import Any, Union, get_origin
 
+from raftq.client.encoding import model_iterators
 from raftq.client.encoding.body_encoding import to_json_value
 from raftq.client.worker.arguments import pydantic_types
 from raftq.client.worker.arguments.json_round_trip import union_members
@@ -44,5 +45,5 @@ def _is_record(kind: Any) -> bool:
 def _json_of(record: Any) -> Any:
     """Return the JSON from which a record was read, which lacks the fields that have got their defaults."""
     if hasattr(record, "model_dump"):
-        return record.model_dump(mode="json", exclude_unset=True)
+        return model_iterators.dump(record, exclude_unset=True)
     return to_json_value(record)
