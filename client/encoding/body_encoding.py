@@ -16,7 +16,7 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec import structs
 
-from raftq.client.encoding import model_iterators
+from raftq.client.encoding.model_dumps import DumpingOnce, dump
 from raftq.client.encoding.recipients import addressed, recipient_of
 from raftq.client.encoding.tracing import outgoing_attributes
 from raftq.client.errors import one_line
@@ -67,7 +67,7 @@ def encode_hook(value: Any) -> Any:
     try:
         is_model = not isinstance(value, type) and getattr(value, "model_dump", None) is not None
         if is_model:
-            dumped = model_iterators.dump(value)
+            dumped = dump(value)
             if _has_mask(dumped):
                 _log.warning_once(
                     f"a value of {type(value).__name__} is serialized as {_MASK!r}. If it is a SecretStr, its receiver "
@@ -119,7 +119,8 @@ def encode_limited(value: Any, bytes_max: int) -> bytes:
     Raises TypeError or ValueError if a node could not store the value.
     """
     try:
-        return _encode_limited(value, bytes_max)
+        with DumpingOnce():
+            return _encode_limited(value, bytes_max)
     except (RecursionError, MemoryError) as error:
         raise ValueError(one_line(error)) from error
 
@@ -153,9 +154,10 @@ def is_too_deep(value: Any) -> bool:
 
 def encode(request: Any) -> bytes:
     """Encode a request or a message as msgpack. Raises TypeError or ValueError for values that cannot be sent."""
-    try:
-        return _encode(request)
-    except OverflowError:  # msgpack cannot represent integers of more than 64 bits
+    with DumpingOnce():
+        with suppress(OverflowError):  # msgpack cannot represent integers of more than 64 bits
+            return _encode(request)
+
         try:
             return _encode(_with_json_text_bodies(request))
         except OverflowError:

@@ -20,6 +20,7 @@ from raftq.client.consuming.current_delivery import current_delivery, in_bulk_ca
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.consuming.progress_record import NO_RESULT
 from raftq.client.encoding.codec import CodecFailure
+from raftq.client.encoding.model_dumps import DumpingOnce
 from raftq.client.errors import Refused, is_invalid_for_node, one_line
 from raftq.client.log import Log
 from raftq.client.worker.arguments.checkpoint_results import ResultType, changed_type
@@ -267,7 +268,8 @@ class _Checkpoint:
                 )
             return _NONE if result is None else NO_RESULT
         try:
-            return self._type.encode(result)
+            with DumpingOnce():
+                return self._type.encode(result)
         except (TypeError, ValueError):
             raise
         except Exception as error:  # from the result's own code, such as a lazy field: the call must still be recorded

@@ -240,8 +240,6 @@ def _is_equal(sent: Any, received: Any) -> bool:
         # Compare in UTC. During the hour that repeats at the end of daylight saving time, Python treats datetimes of
         # different zones as unequal even if they are the same instant.
         return sent.astimezone(UTC) == received.astimezone(UTC)
-    if isinstance(sent, Iterator) and isinstance(received, Iterator):
-        return True  # a comparison would use them up
     compare: object = type(sent).__eq__
     if type(sent) is type(received) and compare is object.__eq__ and not isinstance(sent, Enum):
         return True  # the class defines no `__eq__`, so assume that the instances are equal

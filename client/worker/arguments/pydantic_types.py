@@ -10,7 +10,7 @@ import dataclasses
 import functools
 import typing
 from base64 import b64decode
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from contextlib import suppress
 from decimal import Decimal
 from types import NoneType, UnionType
@@ -69,6 +69,17 @@ def fields_of(kind: type) -> dict[str, Any]:
     if not hasattr(kind, "__pydantic_decorators__"):
         return {}
     return getattr(kind, "__pydantic_fields__", None) or getattr(kind, "model_fields", {})  # the latter before 2.10
+
+
+def has_iterators(kind: Any) -> bool:
+    """Return whether a model in the type has a field that pydantic makes an iterator, which can be written once."""
+    classes = (part for part in all_parts(kind) if isinstance(part, type))
+    annotations = (field.annotation for each in classes for field in fields_of(each).values())
+    return any(part is Iterable or part is Generator for annotation in annotations for part in parts(annotation))
+
+
+#: A check must not dump a received model of such a class, since the program would then get it without its items.
+class_has_iterators: Callable[[type], bool] = functools.lru_cache(maxsize=1024)(has_iterators)
 
 
 def decoded(kind: Any, value: Any) -> Any:

@@ -7,7 +7,6 @@ from itertools import permutations
 from types import UnionType
 from typing import Any, Union, get_origin
 
-from raftq.client.encoding import model_iterators
 from raftq.client.encoding.body_encoding import to_json_value
 from raftq.client.worker.arguments import pydantic_types
 from raftq.client.worker.arguments.json_round_trip import union_members
@@ -31,6 +30,9 @@ class SimilarClasses:
     def first_doubt(self, value: Any) -> tuple[type, type] | None:
         """Return the class of a record in a value that was read, and another class that writes the same JSON."""
         for record in records_in(value) if self._rivals else ():
+            if pydantic_types.class_has_iterators(type(record)):
+                continue
+
             for rival, read in self._rivals.get(type(record), {}).items():
                 with suppress(Exception):  # the JSON does not fit the rival
                     if to_json_value(read(_json_of(record))) == _json_of(record):
@@ -45,5 +47,5 @@ def _is_record(kind: Any) -> bool:
 def _json_of(record: Any) -> Any:
     """Return the JSON from which a record was read, which lacks the fields that have got their defaults."""
     if hasattr(record, "model_dump"):
-        return model_iterators.dump(record, exclude_unset=True)
+        return record.model_dump(mode="json", exclude_unset=True)
     return to_json_value(record)

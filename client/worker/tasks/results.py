@@ -8,7 +8,6 @@ or from JSON that an annotation, or its absence, asks for is not logged.
 from __future__ import annotations
 
 import functools
-from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
@@ -36,6 +35,8 @@ def checked_result(name: str, value_type: ValueType, result: Any, *, may_refuse:
     The settlement reports a result that is too large or no JSON.
     """
     if result is None or value_type.kind is Any or not value_type.may_change(result):
+        return result
+    if value_type.has_iterators:  # they cannot be compared
         return result
 
     try:
@@ -103,8 +104,7 @@ def _own_type(kind: type) -> ValueType:
 def _is_unexpected(change: Change) -> bool:
     is_private = change.path.rpartition(".")[2].startswith("_")
     has_wrong_type = change.path == "result" and not isinstance(change.sent, dict | list)  # as bytes for `-> str`
-    is_expected = change.is_conversion or isinstance(change.received, Iterator)  # iterators cannot be compared
-    return is_private or has_wrong_type or not is_expected
+    return is_private or has_wrong_type or not change.is_conversion
 
 
 def warn_of_doubts(what: str, value_type: ValueType, plain: Any, value: Any) -> None:

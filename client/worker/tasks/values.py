@@ -48,6 +48,10 @@ class ValueType:
         return any(map(is_path_type, pydantic_types.parts(self.kind)))
 
     @cached_property
+    def has_iterators(self) -> bool:
+        return pydantic_types.has_iterators(self.kind)
+
+    @cached_property
     def _has_models(self) -> bool:
         return pydantic_types.has_rules(self.kind)
 

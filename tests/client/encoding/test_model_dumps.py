@@ -1,0 +1,296 @@
+"""What a pydantic model can write only once, such as a generator, arrives whole on every way."""
+
+import asyncio
+import functools
+import io
+import math
+from collections.abc import Iterable
+from typing import Any
+
+import pydantic
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from raftq import JobFailed, NewMessage, Worker, acheckpoint
+from raftq.client.encoding.body_encoding import encode_limited, to_json_value
+from raftq.client.encoding.model_dumps import DumpingOnce
+from raftq.client.log import Log
+from raftq.client.worker.tasks import results
+from raftq.testing import Recorder
+from tests.client.worker.memory_worker import drain, with_memory_node
+
+
+class Envelope(pydantic.BaseModel):
+    content: Any
+
+
+class Page(pydantic.BaseModel):
+    content: Iterable[int]
+
+
+class Book(pydantic.BaseModel):
+    content: Iterable[int]
+    title: str = ""
+
+
+class Cleaned(pydantic.BaseModel):
+    content: Iterable[int]
+
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def drop_legacy(cls, data):
+        return {key: value for key, value in data.items() if key != "legacy"}
+
+
+class Upload(pydantic.BaseModel):
+    content: Any
+
+    @pydantic.field_serializer("content")
+    def read_and_close(self, content):
+        if not isinstance(content, io.BytesIO):
+            return content
+        with content:
+            return list(content.read())
+
+
+class Computed(pydantic.BaseModel):
+    @pydantic.computed_field
+    @functools.cached_property
+    def content(self) -> Any:
+        return numbers()
+
+
+def numbers():
+    yield from (1, 2)
+
+
+def interrupted():
+    yield 1
+    raise ConnectionError("the cursor is closed")
+
+
+both_models = pytest.mark.parametrize("model", [Envelope, Page])
+#: Each returns a model that writes `{"content": [1, 2]}`, once.
+one_time_models = pytest.mark.parametrize(
+    "build",
+    [
+        lambda: Envelope(content=numbers()),
+        lambda: Page(content=[1, 2]),
+        lambda: Upload(content=io.BytesIO(bytes([1, 2]))),
+        Computed,
+    ],
+    ids=["generator", "iterable", "stream", "computed"],
+)
+
+
+@pytest.fixture(autouse=True)
+def _forget_warnings(monkeypatch):
+    monkeypatch.setattr(results, "_log", Log("raftq.worker"))
+
+
+def annotated(function, **annotations):
+    function.__annotations__ |= annotations
+    return function
+
+
+def lazy(value):
+    return map(lazy, value) if isinstance(value, list) else value
+
+
+@given(st.recursive(st.integers(), st.lists, max_leaves=10))
+def test_each_serialization_of_a_model_in_one_block_gives_the_same_json(content):
+    model = Envelope(content=lazy(content))
+    with DumpingOnce():
+        assert to_json_value(model) == {"content": content}
+        with DumpingOnce():
+            assert to_json_value(model) == {"content": content}
+        assert to_json_value(model) == {"content": content}
+
+
+async def test_a_change_of_a_model_counts_after_the_block_also_in_a_task_that_began_in_it():
+    async def dump():
+        return to_json_value(model)
+
+    model = Envelope(content=1)
+    with DumpingOnce():
+        to_json_value(model)
+        task = asyncio.create_task(dump())
+
+    model.content = 2
+    assert [await task, await dump()] == [{"content": 2}] * 2
+
+
+def test_a_nan_is_found_although_the_model_writes_it_once():
+    class Scores:
+        items = iter([math.nan])
+
+        def model_dump(self, mode):
+            return list(self.items)
+
+    with pytest.raises(ValueError, match="float"):
+        encode_limited(Scores(), 100)
+
+
+@one_time_models
+@pytest.mark.parametrize("is_annotated", [True, False])
+@with_memory_node
+async def test_a_result_keeps_its_items_for_the_next_step(client, build, is_annotated):
+    worker = Worker(client)
+    got = []
+
+    async def give():
+        return build()
+
+    @worker.task
+    async def take(page: Page):
+        got.append(list(page.content))
+
+    first = worker.task(annotated(give, **{"return": type(build())} if is_annotated else {}))
+    await first.using(then=take.with_result()).aenqueue()
+    await drain(worker)
+    assert got == [[1, 2]]
+
+
+@one_time_models
+@with_memory_node
+async def test_a_result_keeps_its_items_for_its_reader(client, build):
+    worker = Worker(client)
+
+    async def give():
+        return build()
+
+    job = await worker.task(result_seconds=60)(annotated(give, **{"return": type(build())})).aenqueue()
+    await drain(worker)
+    [stored] = await client.jobs("raftq.tasks", [job.id])
+    assert stored.result == {"content": [1, 2]}
+
+
+def test_a_result_keeps_its_items_under_a_recorder():
+    worker = Worker()
+
+    @worker.task(result_seconds=60)
+    def give() -> Envelope:
+        return Envelope(content=numbers())
+
+    with Recorder(run=worker):
+        assert give.enqueue().result().content == [1, 2]
+
+
+@with_memory_node
+async def test_a_received_model_keeps_its_items_while_its_validator_is_examined(client):
+    worker = Worker(client)
+    got = []
+
+    @worker.task
+    async def give():
+        return {"content": [1, 2], "legacy": True}
+
+    @worker.task
+    async def take(page: Cleaned):
+        got.append(list(page.content))
+
+    await give.using(then=take.with_result()).aenqueue()
+    await drain(worker)
+    assert got == [[1, 2]]
+
+
+@with_memory_node
+async def test_a_result_keeps_its_items_while_its_reader_looks_for_similar_classes(client):
+    worker = Worker(client)
+
+    @worker.task(result_seconds=60)
+    async def give() -> Page | Book:
+        return Page(content=numbers())
+
+    job = await give.aenqueue()
+    await drain(worker)
+    assert list((await job.aresult()).content) == [1, 2]
+
+
+@both_models
+@with_memory_node
+async def test_a_result_whose_iterator_fails_is_not_stored_in_part(client, model):
+    worker = Worker(client)
+
+    async def give():
+        return model(content=interrupted())
+
+    job = await worker.task(result_seconds=60)(annotated(give, **{"return": model})).aenqueue()
+    await drain(worker)
+    with pytest.raises(JobFailed, match="the job has succeeded"):
+        await job.aresult()
+
+
+@one_time_models
+@with_memory_node
+async def test_a_body_keeps_its_items(client, build):
+    async def take(body):
+        pass
+
+    handler = Worker(client).handler("pages")(annotated(take, body=type(build())))
+    await handler.aenqueue(build())
+    await handler.aenqueue_many([build()], atomic=False)
+    await client.queue("pages").enqueue(build())
+    await client.queue("pages").enqueue_many([NewMessage(body=build())], atomic=False)
+    assert [message.body for message in (await client.peek("pages")).messages] == [{"content": [1, 2]}] * 4
+
+
+def test_the_message_of_a_handler_has_the_model_itself_unless_its_check_has_used_it_up():
+    @Worker().handler("pages")
+    def take(body: Envelope):
+        pass
+
+    model = Envelope(content=[1, 2])
+    assert take.message(model).body is model
+    with pytest.raises(ValueError, match="the cursor is closed"):
+        take.message(Envelope(content=interrupted()))
+
+
+@with_memory_node
+async def test_a_bulk_handler_gets_the_items_of_an_iterable_field(client):
+    worker = Worker(client)
+    got = []
+
+    @worker.bulk_handler("pages", size=10)
+    async def take(bodies: list[Page]):
+        got.extend(list(body.content) for body in bodies)
+
+    await client.queue("pages").enqueue({"content": [1, 2]})
+    await drain(worker)
+    assert got == [[1, 2]]
+
+
+@with_memory_node
+async def test_a_body_that_needs_a_second_encoding_keeps_its_items(client):
+    await client.queue("pages").enqueue_many([NewMessage(body=[Envelope(content=numbers()), 2**70])])
+    [message] = (await client.peek("pages")).messages
+    assert message.body == [{"content": [1, 2]}, 2**70]
+
+
+@both_models
+@with_memory_node
+async def test_the_result_of_a_checkpoint_keeps_its_items(client, model):
+    worker = Worker(client)
+    got = []
+
+    async def fetch():
+        return model(content=numbers())
+
+    @worker.task
+    async def run():
+        value = await acheckpoint("fetch", annotated(fetch, **{"return": model}))
+        got.append(list(value.content))
+
+    await run.aenqueue()
+    await drain(worker)
+    assert got == [[1, 2]]
+
+
+@both_models
+def test_a_task_refuses_an_argument_with_an_iterator(model):
+    def take(value):
+        pass
+
+    with pytest.raises(TypeError, match=r"cannot be sent: `value\.content`"):
+        Worker().task(annotated(take, value=model)).message(model(content=numbers()))
