@@ -40,6 +40,11 @@ class RaftReplica(Cycle[View]):
     def recent_folders(self) -> tuple[str, ...]:
         return self._raft.recent_folders
 
+    @property
+    def connected_folders(self) -> tuple[str, ...]:
+        nodes = sorted({self._raft.id, *self._raft.configuration.members})
+        return tuple(filter(None, map(self._members.uuid_of, nodes)))
+
     def status(self) -> Status:
         status = self._raft_status()
         if not self.has_lost_files:

@@ -364,6 +364,11 @@ class Replica(Protocol[View]):
         """The uuids of the current and the last few former members. Empty until this node is a recorded member."""
         ...
 
+    @property
+    def connected_folders(self) -> tuple[str, ...]:
+        """The uuids of this node and of its connected peers, whether or not they are recorded."""
+        ...
+
     def propose(
         self, command: Any, client: str = "", token: Token | None = None, linger_seconds: float = 0.0
     ) -> asyncio.Future[Committed]:

@@ -2,6 +2,9 @@
 
 Names do not tell clusters apart, since most deployments keep the default. So the identity lists the data folders of
 the members, and two identities mean the same cluster if they share a folder. A recovery or a restore renews them all.
+
+Until a node is a recorded member, as in the first moments of a cluster, it responds with a *provisional* identity:
+`none`, and the folders of the nodes that it has met. A client that starts then can thus tell other clusters apart too.
 """
 
 from __future__ import annotations
@@ -11,7 +14,7 @@ from typing import Final
 
 from raftq.api.http.problems import Problem
 
-#: The identity of a node that is no recorded member yet. It matches no cluster.
+#: The identity of a node that is no recorded member yet. It matches only provisional ones.
 _NO_IDENTITY: Final = "none"
 #: So much of each uuid is sent. A short header keeps the head of a request within the size that nodes cache.
 _UUID_CHARACTERS: Final = 8
@@ -20,6 +23,10 @@ _UUID_CHARACTERS: Final = 8
 @lru_cache(16)
 def of_folders(uuids: tuple[str, ...]) -> str:
     return ".".join(sorted(uuid[:_UUID_CHARACTERS] for uuid in uuids)) or _NO_IDENTITY
+
+
+def provisional(uuids: tuple[str, ...]) -> str:
+    return f"{_NO_IDENTITY}.{of_folders(uuids)}"
 
 
 def check(expected: str | None, own: str) -> None:

@@ -27,8 +27,8 @@ from raftq.client.log import Log
 from raftq.client.models import Cluster
 
 CLUSTER_HEADER = "Rq-Cluster"
-#: The header's value until a node is a recorded member of any cluster.
-NO_IDENTITY = "none"
+#: The header starts with this until a node is a recorded member of any cluster.
+_PROVISIONAL = "none"
 #: Only young clusters are likely to issue equal receipts, so the latest leases are enough.
 _REMEMBERED_LEASES_MAX = 4096
 #: Much longer than an election, during which a rehearsed recovery must not take the clients of production.
@@ -76,17 +76,27 @@ class ClusterIdentity:
     def is_former(self, receipt: object) -> bool:
         return self.issuer_of(receipt) not in (None, self.generation)
 
-    def recognize(self, members: str | None) -> bool:
-        """Return whether a response with this header may be from this cluster. If so, take over its members."""
+    def recognize(self, members: str | None, *, is_from_seed: bool = False) -> bool:
+        """Return whether a response with this header may be from this cluster. If so, take over its members.
+
+        A provisional identity keeps other clusters out of the addresses that nodes advertise, but binds to no seed.
+        """
         if members is None or members == self.members:
             return True
-        if members == NO_IDENTITY:
-            return not self.members
 
-        is_same = not self.members or not set(members.split(".")).isdisjoint(self.members.split("."))
+        shares_a_member = not set(members.split(".")).isdisjoint(self.members.split("."))
+        if _is_recorded(self.members):
+            is_same = shares_a_member and _is_recorded(members)
+        else:
+            is_same = shares_a_member or is_from_seed or not self.members
+
         if is_same:
             self.members = members
         return is_same
+
+
+def _is_recorded(members: str) -> bool:
+    return bool(members) and not members.startswith(_PROVISIONAL)
 
 
 class ClusterLeft(Refused):
@@ -194,17 +204,18 @@ class Succession:
     def recognize(self, url: str, response: Response, view: Cluster | None = None) -> bool:
         """Return False if the response is a stranger's. `view` is its body, if it describes a cluster."""
         members = response.headers.get(CLUSTER_HEADER)
-        if self._discovery.cluster.recognize(members):
+        is_from_seed = url in self._discovery.seeds
+        if self._discovery.cluster.recognize(members, is_from_seed=is_from_seed):
             return True
 
         assert members is not None
         self._discovery.record_failure(url, connected=False)
-        if url not in self._discovery.seeds:
+        if not is_from_seed:
             return False
 
         stranger = _Stranger(url, members, view)
         may_serve = response.status < 500 if view is None else _has_leader(view)
-        if may_serve and members != NO_IDENTITY:
+        if may_serve and _is_recorded(members):
             self._consider(stranger)
         elif self._candidate is not None and self._candidate.url == url:
             self._candidate = None

@@ -226,6 +226,7 @@ class LocalReplica:
 
     is_standby = False
     recent_folders = ("1" * 32,)
+    connected_folders = ("1" * 32,)
 
     async def add_standby(self, node: str, peer_address: str, *, replaces: str | None = None, token: Any = None) -> int:
         self._change("add_standby", node, peer_address, replaces)

@@ -37,6 +37,16 @@ async def test_a_node_refuses_a_request_for_another_cluster_before_it_checks_the
     assert (status, problem["applied"]) == (421, "no")
 
 
+async def test_a_node_that_is_no_member_yet_names_the_nodes_that_it_has_met(node):
+    node.replica.recent_folders = ()
+    node.replica.connected_folders = ("c" * 32, "a" * 32)
+
+    assert (await post(node, MESSAGES, {"body": 1}, {"Rq-Cluster": "none.dddddddd"}))[:2] == (
+        201,
+        "none.aaaaaaaa.cccccccc",
+    )
+
+
 async def test_redirects_and_refusals_name_the_cluster(node):
     assert (await post(node, "/nothing", {}))[:2] == (404, "aaaaaaaa.bbbbbbbb")
     assert (await post(node, MESSAGES, {"body": 1}, {"Rq-Cluster": "cccccccc"}))[:2] == (421, "aaaaaaaa.bbbbbbbb")

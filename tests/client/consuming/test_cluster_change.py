@@ -191,7 +191,18 @@ def test_a_cluster_is_recognized_while_its_members_are_replaced_one_by_one(posit
     for number, position in enumerate(positions):
         members[position] = f"new{number}"
         assert cluster.recognize(".".join(members))
-        assert not any(map(cluster.recognize, ["x.y.z", "none"]))
+        assert not any(map(cluster.recognize, ["x.y.z", "none.x", f"none.{members[0]}"]))
+
+
+def test_a_provisional_identity_keeps_other_clusters_out_except_at_a_seed():
+    cluster = ClusterIdentity()
+    assert cluster.recognize("none.a.b")
+    assert not cluster.recognize("x.y.z")
+    assert cluster.recognize("b.c")
+
+    cluster = ClusterIdentity("none.a")
+    assert cluster.recognize("b.c", is_from_seed=True)
+    assert not cluster.recognize("x.y.z", is_from_seed=True)
 
 
 async def test_a_new_consumer_starts_with_one_large_message():

@@ -405,8 +405,12 @@ def test_a_new_producer_passes_a_seed_that_is_another_server(start_cell, status)
     cell.outlast_the_timers()
 
 
-def test_a_producer_behind_a_tunnel_avoids_the_cluster_at_the_advertised_addresses(start_cell):
+@pytest.mark.parametrize("is_new_cluster", [False, True])
+def test_a_producer_behind_a_tunnel_avoids_the_cluster_at_the_advertised_addresses(start_cell, is_new_cluster):
     cell = start_cell([TUNNEL])
+    if is_new_cluster:
+        for route in cell.network.routes:
+            route.node.replica.recent_folders = ()
     cluster_is_restored(cell.network)
 
     cell.send_for(LONGEST_TIMER_SECONDS + 3 * INTERVAL_SECONDS)
