@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
 from typing import Any, TypeVar
@@ -94,6 +94,24 @@ def to_json_value(value: Any) -> Any:
         return msgspec.to_builtins(value, enc_hook=encode_hook, str_keys=True)
     except TypeError:  # with `str_keys`, msgspec refuses a key whose `__str__` returns a subclass, as SafeString's does
         return msgspec.to_builtins(_with_plain_keys(msgspec.to_builtins(value, enc_hook=encode_hook)), str_keys=True)
+
+
+def repeatable(body: Any, check: Callable[[Any], object]) -> Any:
+    """Call `check`, which may serialize the body. Return the body, or its JSON form if a part is used up."""
+    with DumpingOnce() as dumps:
+        check(body)
+        if not dumps:
+            return body
+
+        try:
+            plain = to_json_value(body)
+        except TypeError:  # sending it reports that
+            return body
+
+    with suppress(ValueError):  # a model's serializer may have closed its stream
+        if to_json_value(body) == plain:
+            return body
+    return plain
 
 
 def _with_plain_keys(value: Any) -> Any:

@@ -18,7 +18,7 @@ from msgspec import structs
 
 from raftq.client.client import AsyncClient
 from raftq.client.consuming.delivery import Delivery
-from raftq.client.encoding.body_encoding import encode_hook
+from raftq.client.encoding.body_encoding import encode_hook, repeatable, to_json_value
 from raftq.client.errors import Busy, Forbidden, NotFound, OutcomeUnknown, Refused, Unavailable, is_foreign
 from raftq.client.log import Log, RateLimitedLog
 from raftq.client.models import NextMessage
@@ -96,7 +96,7 @@ class DeclaredSchedules:
 
         target = target_of(function)
         if target is not None and target.recipient is self._worker_client:
-            return target.queue, partial(target.message, body)
+            return target.queue, partial(target.message, repeatable(body, _serialize))
         raise TypeError(
             f"{name_of(function)} is no handler of one queue of this worker: write @worker.schedule directly above "
             "its @worker.task, or its innermost @worker.handler"
@@ -255,6 +255,11 @@ def _differences(stored: ScheduleState, wanted: Schedule) -> list[str]:
 
 def _milliseconds(seconds: float | None) -> int | None:
     return None if seconds is None else round(seconds * 1000)
+
+
+def _serialize(body: Any) -> None:
+    with suppress(TypeError, RecursionError):  # the schedule's definition reports that
+        to_json_value(body)
 
 
 def _comparable(body: Any) -> tuple[bool, bytes]:

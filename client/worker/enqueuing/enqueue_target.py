@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sized
-from contextlib import suppress
 from types import NoneType
 from typing import Any, NamedTuple
 
 from msgspec import UNSET, structs
 
-from raftq.client.encoding.body_encoding import to_json_value
+from raftq.client.encoding.body_encoding import repeatable
 from raftq.client.encoding.codec import LOOKS_ENCODED, is_encoded
-from raftq.client.encoding.model_dumps import DumpingOnce
 from raftq.client.encoding.recipients import Recipient, addressed, recipient_of
 from raftq.client.models import Attribute, NewMessage, NextMessage
 from raftq.client.worker.arguments import wait_for_warnings
@@ -123,25 +121,14 @@ class EnqueueTarget(NamedTuple):
         # A worker without a codec never processes a body that starts with the prefix of encoded values.
         if is_encoded(bodies[0]) and self.recipient is not None and self.recipient.codec is None:
             raise TypeError(f"{self.name} would never get this body: {LOOKS_ENCODED}")
-        return bodies[0] if self.body is None else self._checked(bodies[0], self.body)
+        return repeatable(bodies[0], self._check_fit)
 
-    def _checked(self, body: Any, converter: BodyConverter) -> Any:
-        """Return the body, or its JSON form if the check has used up a part of it, such as a generator in a model."""
-        with DumpingOnce() as dumps:
-            if reason := converter.mismatch(body, may_be_rewritten=bool(self.middlewares)):
-                kind = converter.kind
-                type_name = kind.__name__ if isinstance(kind, type) else kind
-                wanted = "no body" if kind is NoneType else type_name
-                raise TypeError(f"{self.name} takes {wanted}, and this body does not fit: {reason}")
-
-            if not dumps:
-                return body
-            plain = to_json_value(body)
-
-        with suppress(ValueError):  # the model's serializer may have closed its stream
-            if to_json_value(body) == plain:
-                return body
-        return plain
+    def _check_fit(self, body: Any) -> None:
+        if self.body is not None and (reason := self.body.mismatch(body, may_be_rewritten=bool(self.middlewares))):
+            kind = self.body.kind
+            type_name = kind.__name__ if isinstance(kind, type) else kind
+            wanted = "no body" if kind is NoneType else type_name
+            raise TypeError(f"{self.name} takes {wanted}, and this body does not fit: {reason}")
 
     def _check_options(self, method: str, options: dict[str, Any], known: type) -> None:
         for option in options.keys() - known.__annotations__.keys():

@@ -236,6 +236,21 @@ async def test_a_body_keeps_its_items(client, build):
     assert [message.body for message in (await client.peek("pages")).messages] == [{"content": [1, 2]}] * 4
 
 
+@one_time_models
+@pytest.mark.parametrize("is_annotated", [True, False])
+@with_memory_node
+async def test_the_body_of_a_schedule_keeps_its_items_at_each_start(client, build, is_annotated):
+    async def take(body):
+        pass
+
+    worker = Worker(client)
+    handler = worker.handler("pages")(annotated(take, body=type(build()) if is_annotated else Any))
+    worker.schedule("daily", body=build(), interval_seconds=86_400)(handler)
+    for _ in range(2):
+        await drain(worker)
+        assert "'content': [1, 2]" in str(await client.schedules())
+
+
 def test_the_message_of_a_handler_has_the_model_itself_unless_its_check_has_used_it_up():
     @Worker().handler("pages")
     def take(body: Envelope):
