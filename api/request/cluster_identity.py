@@ -14,27 +14,31 @@ from typing import Final
 
 from raftq.api.http.problems import Problem
 
-#: The identity of a node that is no recorded member yet. It matches only provisional ones.
-_NO_IDENTITY: Final = "none"
+_PROVISIONAL: Final = "none."
 #: So much of each uuid is sent. A short header keeps the head of a request within the size that nodes cache.
 _UUID_CHARACTERS: Final = 8
 
 
 @lru_cache(16)
 def of_folders(uuids: tuple[str, ...]) -> str:
-    return ".".join(sorted(uuid[:_UUID_CHARACTERS] for uuid in uuids)) or _NO_IDENTITY
+    return ".".join(sorted(uuid[:_UUID_CHARACTERS] for uuid in uuids))
 
 
 def provisional(uuids: tuple[str, ...]) -> str:
-    return f"{_NO_IDENTITY}.{of_folders(uuids)}"
+    return _PROVISIONAL + of_folders(uuids)
 
 
 def check(expected: str | None, own: str) -> None:
     """Raises Problem 421 if the request expects another cluster."""
-    if expected is None or expected in (own, _NO_IDENTITY):
+    if expected is None or expected == own:
         return
 
-    if set(expected.split(".")).isdisjoint(own.split(".")):
+    is_no_member_yet = own.startswith(_PROVISIONAL) and not expected.startswith(_PROVISIONAL)
+    if is_no_member_yet or _folders(expected).isdisjoint(_folders(own)):
         detail = "This node is not a member of the cluster that Rq-Cluster names. Check the URL, and each api_url."
         # On a new connection, a load balancer may choose another node.
         raise Problem("other-cluster", detail, close=True)
+
+
+def _folders(identity: str) -> set[str]:
+    return set(identity.removeprefix(_PROVISIONAL).split("."))

@@ -28,7 +28,7 @@ from raftq.client.models import Cluster
 
 CLUSTER_HEADER = "Rq-Cluster"
 #: The header starts with this until a node is a recorded member of any cluster.
-_PROVISIONAL = "none"
+_PROVISIONAL = "none."
 #: Only young clusters are likely to issue equal receipts, so the latest leases are enough.
 _REMEMBERED_LEASES_MAX = 4096
 #: Much longer than an election, during which a rehearsed recovery must not take the clients of production.
@@ -84,7 +84,7 @@ class ClusterIdentity:
         if members is None or members == self.members:
             return True
 
-        shares_a_member = not set(members.split(".")).isdisjoint(self.members.split("."))
+        shares_a_member = not _folders(members).isdisjoint(_folders(self.members))
         if _is_recorded(self.members):
             is_same = shares_a_member and _is_recorded(members)
         else:
@@ -93,6 +93,10 @@ class ClusterIdentity:
         if is_same:
             self.members = members
         return is_same
+
+
+def _folders(members: str) -> set[str]:
+    return set(members.removeprefix(_PROVISIONAL).split("."))
 
 
 def _is_recorded(members: str) -> bool:

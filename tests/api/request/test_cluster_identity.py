@@ -41,10 +41,9 @@ async def test_a_node_that_is_no_member_yet_names_the_nodes_that_it_has_met(node
     node.replica.recent_folders = ()
     node.replica.connected_folders = ("c" * 32, "a" * 32)
 
-    assert (await post(node, MESSAGES, {"body": 1}, {"Rq-Cluster": "none.dddddddd"}))[:2] == (
-        201,
-        "none.aaaaaaaa.cccccccc",
-    )
+    for expected, status in ("none.aaaaaaaa", 201), ("none.dddddddd", 421), ("aaaaaaaa", 421):
+        response = await post(node, MESSAGES, {"body": 1}, {"Rq-Cluster": expected})
+        assert response[:2] == (status, "none.aaaaaaaa.cccccccc")
 
 
 async def test_redirects_and_refusals_name_the_cluster(node):

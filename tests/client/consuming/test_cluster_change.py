@@ -197,7 +197,7 @@ def test_a_cluster_is_recognized_while_its_members_are_replaced_one_by_one(posit
 def test_a_provisional_identity_keeps_other_clusters_out_except_at_a_seed():
     cluster = ClusterIdentity()
     assert cluster.recognize("none.a.b")
-    assert not cluster.recognize("x.y.z")
+    assert not any(map(cluster.recognize, ["x.y.z", "none.x.y.z"]))
     assert cluster.recognize("b.c")
 
     cluster = ClusterIdentity("none.a")
