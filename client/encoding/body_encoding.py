@@ -10,13 +10,13 @@ import json
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from contextvars import ContextVar
 from datetime import datetime
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 from msgspec import structs
 
-from raftq.client.encoding.model_dumps import DumpingOnce, dump
 from raftq.client.encoding.recipients import addressed, recipient_of
 from raftq.client.encoding.tracing import outgoing_attributes
 from raftq.client.errors import one_line
@@ -54,6 +54,61 @@ class DecodedBytes(bytes):
     __slots__ = ()
 
 
+class _Dump(NamedTuple):
+    #: Keeps the model's id from being reused.
+    model: Any
+    value: Any = None
+    #: A generator that has raised would look complete the next time.
+    error: BaseException | None = None
+
+
+class DumpingOnce:
+    """Within this block, each model is dumped once. A nested block is part of the outer one.
+
+    One operation may serialize a value several times, to check and to measure it. A second dump would lack whatever can
+    be read only once: a generator, a field of the type `Iterable`, or a stream that the model's own serializer reads.
+    """
+
+    #: By the ids of the models. None after the block, since the context keeps it, as do the tasks that began in it.
+    dumps: dict[int, _Dump] | None = None
+
+    def __enter__(self) -> dict[int, _Dump]:
+        dumps = _current_dumps()
+        if dumps is None:
+            self.dumps = dumps = {}
+            _block.set(self)
+        return dumps
+
+    def __exit__(self, *_: object) -> None:
+        self.dumps = None
+
+
+_block: ContextVar[DumpingOnce | None] = ContextVar("dumping_once", default=None)
+
+
+def _current_dumps() -> dict[int, _Dump] | None:
+    block = _block.get()
+    return None if block is None else block.dumps
+
+
+def _dump(model: Any) -> Any:
+    """Return the JSON form of a model, which the caller must not change."""
+    dumps = _current_dumps()
+    if dumps is None:
+        return model.model_dump(mode="json")
+
+    if id(model) not in dumps:
+        try:
+            dumps[id(model)] = _Dump(model, model.model_dump(mode="json"))
+        except BaseException as error:
+            dumps[id(model)] = _Dump(model, error=error)
+
+    first = dumps[id(model)]
+    if first.error is not None:
+        raise first.error
+    return first.value
+
+
 def encode_hook(value: Any) -> Any:
     """msgspec's `enc_hook`: convert a value that msgspec does not support.
 
@@ -67,7 +122,7 @@ def encode_hook(value: Any) -> Any:
     try:
         is_model = not isinstance(value, type) and getattr(value, "model_dump", None) is not None
         if is_model:
-            dumped = dump(value)
+            dumped = _dump(value)
             if _has_mask(dumped):
                 _log.warning_once(
                     f"a value of {type(value).__name__} is serialized as {_MASK!r}. If it is a SecretStr, its receiver "

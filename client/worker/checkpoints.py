@@ -19,8 +19,8 @@ import msgspec
 from raftq.client.consuming.current_delivery import current_delivery, in_bulk_call
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.consuming.progress_record import NO_RESULT
+from raftq.client.encoding.body_encoding import DumpingOnce
 from raftq.client.encoding.codec import CodecFailure
-from raftq.client.encoding.model_dumps import DumpingOnce
 from raftq.client.errors import Refused, is_invalid_for_node, one_line
 from raftq.client.log import Log
 from raftq.client.worker.arguments.checkpoint_results import ResultType, changed_type

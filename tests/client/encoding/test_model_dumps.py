@@ -13,8 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftq import JobFailed, NewMessage, Worker, acheckpoint
-from raftq.client.encoding.body_encoding import encode_limited, to_json_value
-from raftq.client.encoding.model_dumps import DumpingOnce
+from raftq.client.encoding.body_encoding import DumpingOnce, encode_limited, to_json_value
 from raftq.client.log import Log
 from raftq.client.worker.tasks import results
 from raftq.testing import Recorder
