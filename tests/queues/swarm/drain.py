@@ -62,7 +62,7 @@ def _consume_queue(replicas: Replicas, key: str) -> None:
     replicas.do(c.CancelRedrive(key))
     only = ["paused", "retention_ms", "dead_letter_queue"]
     unlimited = dict.fromkeys(["rate", "group_rate", "max_leased"])
-    for name in (key.partition(".")[0], key):  # partitions get their settings from their name
+    for name in (key.rsplit(".", 1)[0], key):  # partitions get their settings from their name
         replicas.do(c.DefineQueueWithOptions(name, c.QueueSettings(), False, only, options=unlimited))
     for group in replicas.leader.view().paused_groups(key, 1_000):
         replicas.do(c.PauseGroup(key, group, "resume"))
@@ -83,7 +83,7 @@ def delete_all(replicas: Replicas) -> None:
         replicas.do(c.DeleteTopic(topic.key))
     for _ in range(_ROUNDS_MAX):  # a batch that loses its last part sends messages, which creates queues
         for info in _queues(replicas):
-            for name in (info.key.partition(".")[0], info.key):  # partitions are deleted by their name
+            for name in (info.key.rsplit(".", 1)[0], info.key):  # partitions are deleted by their name
                 replicas.do(c.DeleteQueue(name))
         _pass_time(replicas, _YEAR_MS)
         if not _queues(replicas) and replicas.leader.next_due() == (None, None):
