@@ -63,11 +63,11 @@ def test_the_address_of_a_story_shows_it_after_the_work_is_done(page: Any, url: 
 
 
 def test_the_page_and_both_panels_show_the_logs_of_a_job_as_text(page: Any, url: str, client: Client) -> None:
-    [job] = client.enqueue("exports", [NewMessage(body="ada")]).messages
-    [leased] = client.lease("exports", lease_seconds=3600)
+    [job] = client.enqueue("extracts", [NewMessage(body="ada")]).messages
+    [leased] = client.lease("extracts", lease_seconds=3600)
     log = {"id": job.id, "delivery": 1, "log": "found <b>3</b> orders\n", "age_seconds": 0}
-    assert page.request.post(f"{url}/v1/queues/exports/logs", data={"logs": [log]}).ok
-    client.nack("exports", [leased.receipt], delay_seconds=0, traceback="in <module>")
+    assert page.request.post(f"{url}/v1/queues/extracts/logs", data={"logs": [log]}).ok
+    client.nack("extracts", [leased.receipt], delay_seconds=0, traceback="in <module>")
 
     def shown() -> list[str]:
         page.get_by_label("Traceback").wait_for()
@@ -75,7 +75,7 @@ def test_the_page_and_both_panels_show_the_logs_of_a_job_as_text(page: Any, url:
         return list(page.locator(".attempt pre").all_inner_texts())
 
     expected = ["found <b>3</b> orders", "in <module>"]
-    open_queue(page, url, "exports")
+    open_queue(page, url, "extracts")
     open_message(page)
     assert shown() == expected
 
@@ -91,8 +91,8 @@ def test_the_page_and_both_panels_show_the_logs_of_a_job_as_text(page: Any, url:
             page.clock.run_for(3000)
     assert sum("logs=true" in each for each in urls) <= 3  # once before the reload
 
-    client.ack("exports", [client.lease("exports")[0].receipt])
-    page.goto(f"{url}/#/queues/exports/finished")
+    client.ack("extracts", [client.lease("extracts")[0].receipt])
+    page.goto(f"{url}/#/queues/extracts/finished")
     page.get_by_role("row").filter(has_text="ada").get_by_role("link").first.click()
     page.get_by_role("heading", name="Timeline").wait_for()
     assert shown() == expected
