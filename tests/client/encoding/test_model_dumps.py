@@ -1,4 +1,4 @@
-"""What a pydantic model can write only once, such as a generator, arrives whole on every way."""
+"""A generator or a stream in a pydantic model keeps its items in bodies, results, schedules and checkpoints."""
 
 import asyncio
 import functools
