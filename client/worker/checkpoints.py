@@ -24,6 +24,7 @@ from raftq.client.encoding.codec import CodecFailure
 from raftq.client.errors import Refused, is_invalid_for_node, one_line
 from raftq.client.log import Log
 from raftq.client.worker.arguments.checkpoint_results import ResultType, changed_type
+from raftq.client.worker.arguments.pydantic_types import dump_uses_up
 from raftq.client.worker.delivery import HandlerDelivery, Rejected
 from raftq.client.worker.threads.thread_pool import LAZY, has_type, name_of
 
@@ -284,6 +285,9 @@ class _Checkpoint:
 
     def checked_outside_job(self, result: Any) -> Any:
         """Return the result unchanged, but warn of what a job would do with it, so that unit tests show it."""
+        if dump_uses_up(result):
+            return result
+
         try:
             self.inspect_function()
             with self.saving():

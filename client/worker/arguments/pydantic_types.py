@@ -10,7 +10,7 @@ import dataclasses
 import functools
 import typing
 from base64 import b64decode
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
+from collections.abc import Generator, Iterable, Iterator, Mapping
 from contextlib import suppress
 from decimal import Decimal
 from types import NoneType, UnionType
@@ -78,8 +78,35 @@ def has_iterators(kind: Any) -> bool:
     return any(part is Iterable or part is Generator for annotation in annotations for part in parts(annotation))
 
 
-#: A check must not dump a received model of such a class, since the program would then get it without its items.
-class_has_iterators: Callable[[type], bool] = functools.lru_cache(maxsize=1024)(has_iterators)
+def dump_uses_up(value: Any) -> bool:
+    """Return whether a model in the value holds an iterator or a stream.
+
+    A check must not dump such a value, since the program would then get it without its items.
+    """
+    models = list(filter(_is_model, _foreign_parts(value)))
+    seen = set[int]()
+    for model in models:
+        if id(model) in seen:
+            continue
+        seen.add(id(model))
+
+        parts = _foreign_parts([vars(model), model.__pydantic_extra__, model.__pydantic_private__])
+        if any(issubclass(type(part), Iterator) for part in parts):
+            return True
+        models += filter(_is_model, parts)
+    return False
+
+
+def _is_model(value: Any) -> bool:
+    return hasattr(type(value), "__pydantic_private__")
+
+
+def _foreign_parts(value: Any) -> list[Any]:
+    """Return the objects in a value that msgspec cannot encode. Its traversal is much faster than one in Python."""
+    parts: list[Any] = []
+    with suppress(Exception):  # such as a list that contains itself
+        msgspec.to_builtins(value, enc_hook=parts.append, builtin_types=[bytes])
+    return parts
 
 
 def decoded(kind: Any, value: Any) -> Any:

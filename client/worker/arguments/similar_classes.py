@@ -30,7 +30,7 @@ class SimilarClasses:
     def first_doubt(self, value: Any) -> tuple[type, type] | None:
         """Return the class of a record in a value that was read, and another class that writes the same JSON."""
         for record in records_in(value) if self._rivals else ():
-            if pydantic_types.class_has_iterators(type(record)):
+            if pydantic_types.dump_uses_up(record):
                 continue
 
             for rival, read in self._rivals.get(type(record), {}).items():

@@ -12,9 +12,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftq import JobFailed, NewMessage, Worker, acheckpoint
+from raftq import JobFailed, NewMessage, Worker, acheckpoint, checkpoint
 from raftq.client.encoding.body_encoding import DumpingOnce, encode_limited, to_json_value
 from raftq.client.log import Log
+from raftq.client.worker.arguments.pydantic_types import dump_uses_up
 from raftq.client.worker.tasks import results
 from raftq.testing import Recorder
 from tests.client.worker.memory_worker import drain, with_memory_node
@@ -51,6 +52,13 @@ class Upload(pydantic.BaseModel):
             return content
         with content:
             return list(content.read())
+
+
+class ReceivedUpload(Upload):
+    @pydantic.field_validator("content")
+    @classmethod
+    def open_stream(cls, content):
+        return io.BytesIO(bytes(content))
 
 
 class Computed(pydantic.BaseModel):
@@ -261,18 +269,38 @@ def test_the_message_of_a_handler_has_the_model_itself_unless_its_check_has_used
         take.message(Envelope(content=interrupted()))
 
 
+@pytest.mark.parametrize(("model", "read"), [(Page, list), (ReceivedUpload, io.BytesIO.read)])
 @with_memory_node
-async def test_a_bulk_handler_gets_the_items_of_an_iterable_field(client):
+async def test_a_bulk_handler_gets_the_items_of_an_iterable_field_and_of_a_stream(client, model, read):
     worker = Worker(client)
     got = []
 
-    @worker.bulk_handler("pages", size=10)
-    async def take(bodies: list[Page]):
-        got.extend(list(body.content) for body in bodies)
+    async def take(bodies):
+        got.extend(list(read(body.content)) for body in bodies)
 
+    worker.bulk_handler("pages", size=10)(annotated(take, bodies=list[model]))
     await client.queue("pages").enqueue({"content": [1, 2]})
     await drain(worker)
     assert got == [[1, 2]]
+
+
+def containers(items):
+    keys = st.text() | st.integers() | st.none() | st.tuples(st.booleans())
+    return st.lists(items) | st.dictionaries(keys, items) | items.map(lambda item: Envelope(content=item))
+
+
+@given(st.recursive(st.integers() | st.floats() | st.text(), containers, max_leaves=10))
+def test_an_iterator_in_a_model_is_found_beside_any_other_values_and_stays_unread(other):
+    items = numbers()
+    assert not dump_uses_up(Envelope(content=other))
+    assert dump_uses_up([other, Envelope(content=[other, Envelope(content={"rows": items})])])
+    assert list(items) == [1, 2]
+
+
+def test_the_search_for_iterators_ends_in_models_that_refer_to_each_other():
+    parent = Envelope(content=[])
+    parent.content += [Envelope(content=parent), Envelope(content=parent)]
+    assert not dump_uses_up(parent)
 
 
 @with_memory_node
@@ -299,6 +327,14 @@ async def test_the_result_of_a_checkpoint_keeps_its_items(client, model):
     await run.aenqueue()
     await drain(worker)
     assert got == [[1, 2]]
+
+
+@both_models
+def test_the_result_of_a_checkpoint_keeps_its_items_outside_a_job(model):
+    def fetch():
+        return model(content=numbers())
+
+    assert list(checkpoint("fetch", annotated(fetch, **{"return": model})).content) == [1, 2]
 
 
 @both_models
