@@ -33,7 +33,8 @@ class Run:
         self.limits = {name: value for name, value in self.limits.items() if random.random() < share}
         self._weights = {
             kind: one.weight * theme.factors.get(kind, random.choice([0.3, 1, 3] if one.essential else [0, 0, 1, 1, 4]))
-            for kind, one in GENERATORS.items()
+            # The order of GENERATORS depends on which test file was imported first.
+            for kind, one in sorted(GENERATORS.items(), key=lambda item: item[0].__name__)
         }
         #: The entry before which the newest version begins. ENTRIES: never.
         self._switch_at = random.choice([0, 0, 0, random.randrange(ENTRIES), random.randrange(ENTRIES), ENTRIES])
