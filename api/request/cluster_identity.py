@@ -28,11 +28,8 @@ def provisional(uuids: tuple[str, ...]) -> str:
     return _PROVISIONAL + of_folders(uuids)
 
 
-def check(expected: str | None, own: str) -> None:
+def check(expected: str, own: str) -> None:
     """Raises Problem 421 if the request expects another cluster."""
-    if expected is None or expected == own:
-        return
-
     is_no_member_yet = own.startswith(_PROVISIONAL) and not expected.startswith(_PROVISIONAL)
     if is_no_member_yet or _folders(expected).isdisjoint(_folders(own)):
         detail = "This node is not a member of the cluster that Rq-Cluster names. Check the URL, and each api_url."
