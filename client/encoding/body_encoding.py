@@ -17,6 +17,7 @@ from typing import Any, NamedTuple, TypeVar
 import msgspec
 from msgspec import structs
 
+from raftq.client.encoding.pydantic_types import has_iterators
 from raftq.client.encoding.recipients import addressed, recipient_of
 from raftq.client.encoding.tracing import outgoing_attributes
 from raftq.client.errors import one_line
@@ -123,11 +124,7 @@ def encode_hook(value: Any) -> Any:
         is_model = not isinstance(value, type) and getattr(value, "model_dump", None) is not None
         if is_model:
             dumped = _dump(value)
-            if _has_mask(dumped):
-                _log.warning_once(
-                    f"a value of {type(value).__name__} is serialized as {_MASK!r}. If it is a SecretStr, its receiver "
-                    "cannot get the secret: declare it as `str`, and protect it with a codec"
-                )
+            _warn_of_losses(type(value), dumped)
             return dumped
     except BaseException as error:
         raise ValueError(f"{type(value).__name__} cannot be converted: {one_line(error)}") from error
@@ -141,6 +138,20 @@ def encode_hook(value: Any) -> Any:
     if (base := time_subclasses.base_class(type(value))) is not None:
         return time_subclasses.as_base(value, base)
     raise TypeError(f"a body cannot contain {type(value).__name__}: use bytes or a JSON value")
+
+
+def _warn_of_losses(model: type, dumped: Any) -> None:
+    if _has_mask(dumped):
+        _log.warning_once(
+            f"a value of {model.__name__} is serialized as {_MASK!r}. If it is a SecretStr, its receiver cannot get "
+            "the secret: declare it as `str`, and protect it with a codec"
+        )
+
+    if has_iterators(model):
+        _log.warning_once(
+            f"{model.__name__} has an Iterable or Generator field, which pydantic reads only once. It is empty when "
+            "the same object is sent again, and its items may change unnoticed: declare it as `list`"
+        )
 
 
 def to_json_value(value: Any) -> Any:

@@ -21,10 +21,10 @@ from raftq.client.consuming.delivery import Delivery
 from raftq.client.consuming.progress_record import NO_RESULT
 from raftq.client.encoding.body_encoding import DumpingOnce
 from raftq.client.encoding.codec import CodecFailure
+from raftq.client.encoding.pydantic_types import dump_uses_up
 from raftq.client.errors import Refused, is_invalid_for_node, one_line
 from raftq.client.log import Log
 from raftq.client.worker.arguments.checkpoint_results import ResultType, changed_type
-from raftq.client.worker.arguments.pydantic_types import dump_uses_up
 from raftq.client.worker.delivery import HandlerDelivery, Rejected
 from raftq.client.worker.threads.thread_pool import LAZY, has_type, name_of
 

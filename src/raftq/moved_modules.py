@@ -73,7 +73,6 @@ _MOVED = {
         "parameters",
         "type_conversion",
         "dumped_fields",
-        "pydantic_types",
         "json_round_trip",
         "kind_routing",
         "checkpoint_results",
@@ -113,7 +112,9 @@ _NEW_NAMES |= {
 }
 _NEW_NAMES |= {
     "raftq.api.monitoring.causes": "raftq.api.diagnosis",
+    "raftq.client.worker.arguments.pydantic_types": "raftq.client.encoding.pydantic_types",
     "raftq.client.worker.handler_methods": "raftq.client.worker.enqueuing.method_objects",
+    "raftq.client.worker.pydantic_types": "raftq.client.encoding.pydantic_types",
     "raftq.client.worker.signals": "raftq.client.worker.os_signals",
     "raftq.client.worker.unseen_signals": "raftq.client.worker.arguments.wait_for_warnings",
 }

@@ -14,7 +14,8 @@ from typing import Any
 
 import msgspec
 
-from raftq.client.worker.arguments import pydantic_types, validator_input
+from raftq.client.encoding import pydantic_types
+from raftq.client.worker.arguments import validator_input
 from raftq.client.worker.arguments.error_texts import join, unknown_name
 from raftq.client.worker.arguments.records import field_names
 

@@ -7,8 +7,8 @@ from itertools import permutations
 from types import UnionType
 from typing import Any, Union, get_origin
 
+from raftq.client.encoding import pydantic_types
 from raftq.client.encoding.body_encoding import to_json_value
-from raftq.client.worker.arguments import pydantic_types
 from raftq.client.worker.arguments.json_round_trip import union_members
 from raftq.client.worker.arguments.records import field_names, records_in
 from raftq.client.worker.arguments.type_conversion import task_reader

@@ -15,9 +15,9 @@ from typing import Any
 
 import msgspec
 
+from raftq.client.encoding import pydantic_types
 from raftq.client.integrations import imported
 from raftq.client.log import Log, RateLimitedLog
-from raftq.client.worker.arguments import pydantic_types
 from raftq.client.worker.arguments.dumped_fields import accepting_dumped_fields
 
 #: Types that a body can have without conversion.

@@ -16,7 +16,7 @@ from typing import Annotated, Any, NoReturn
 import msgspec
 
 from raftq.client.encoding.body_encoding import to_json_value
-from raftq.client.worker.arguments.pydantic_types import dump_uses_up
+from raftq.client.encoding.pydantic_types import dump_uses_up
 from raftq.client.worker.arguments.records import records_in
 from raftq.client.worker.arguments.type_conversion import task_reader
 

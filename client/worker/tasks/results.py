@@ -8,6 +8,7 @@ or from JSON that an annotation, or its absence, asks for is not logged.
 from __future__ import annotations
 
 import functools
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
@@ -35,8 +36,6 @@ def checked_result(name: str, value_type: ValueType, result: Any, *, may_refuse:
     The settlement reports a result that is too large or no JSON.
     """
     if result is None or value_type.kind is Any or not value_type.may_change(result):
-        return result
-    if value_type.has_iterators:  # they cannot be compared
         return result
 
     try:
@@ -67,7 +66,7 @@ def checked_result(name: str, value_type: ValueType, result: Any, *, may_refuse:
         raise ValueError(f"`{path}` would arrive as another class, or with another value. {_ADVICE}")
 
     with suppress(Exception):
-        change = first_change(result, received, "result", None if path else _is_unexpected)
+        change = first_change(result, received, "result", _is_comparable if path else _is_unexpected)
         if change is not None:
             _log.warning_once(f"the result of {name} does not arrive as it was returned: {change}")
     return result
@@ -101,10 +100,14 @@ def _own_type(kind: type) -> ValueType:
     return value_type
 
 
+def _is_comparable(change: Change) -> bool:
+    return not isinstance(change.received, Iterator)
+
+
 def _is_unexpected(change: Change) -> bool:
     is_private = change.path.rpartition(".")[2].startswith("_")
     has_wrong_type = change.path == "result" and not isinstance(change.sent, dict | list)  # as bytes for `-> str`
-    return is_private or has_wrong_type or not change.is_conversion
+    return _is_comparable(change) and (is_private or has_wrong_type or not change.is_conversion)
 
 
 def warn_of_doubts(what: str, value_type: ValueType, plain: Any, value: Any) -> None:

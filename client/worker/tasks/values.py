@@ -15,9 +15,8 @@ from typing import Any, NamedTuple, get_origin
 
 import msgspec
 
-from raftq.client.encoding import time_subclasses
+from raftq.client.encoding import pydantic_types, time_subclasses
 from raftq.client.encoding.body_encoding import encode_hook
-from raftq.client.worker.arguments import pydantic_types
 from raftq.client.worker.arguments.error_texts import join
 from raftq.client.worker.arguments.ignored_fields import ignored_fields
 from raftq.client.worker.arguments.json_round_trip import union_members
@@ -46,10 +45,6 @@ class ValueType:
     @cached_property
     def has_paths(self) -> bool:
         return any(map(is_path_type, pydantic_types.parts(self.kind)))
-
-    @cached_property
-    def has_iterators(self) -> bool:
-        return pydantic_types.has_iterators(self.kind)
 
     @cached_property
     def _has_models(self) -> bool:

@@ -3,19 +3,22 @@
 import asyncio
 import functools
 import io
+import itertools
 import math
+from collections import deque
 from collections.abc import Iterable
-from typing import Any
+from typing import Annotated, Any
 
 import pydantic
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftq import JobFailed, NewMessage, Worker, acheckpoint, checkpoint
+from raftq import BulkResult, JobFailed, NewMessage, Rejected, Worker, acheckpoint, checkpoint
+from raftq.client.encoding import body_encoding
 from raftq.client.encoding.body_encoding import DumpingOnce, encode_limited, to_json_value
+from raftq.client.encoding.pydantic_types import dump_uses_up
 from raftq.client.log import Log
-from raftq.client.worker.arguments.pydantic_types import dump_uses_up
 from raftq.client.worker.tasks import results
 from raftq.testing import Recorder
 from tests.client.worker.memory_worker import drain, with_memory_node
@@ -61,6 +64,36 @@ class ReceivedUpload(Upload):
         return io.BytesIO(bytes(content))
 
 
+class Reader:
+    """Like the wrapper that `NamedTemporaryFile` returns, this is no iterator."""
+
+    def __init__(self, content):
+        self.read = io.BytesIO(bytes(content)).read
+
+
+class WrappedUpload(pydantic.BaseModel):
+    content: Annotated[
+        Any, pydantic.AfterValidator(Reader), pydantic.PlainSerializer(lambda reader: list(reader.read()))
+    ]
+
+
+class Shelf(pydantic.BaseModel):
+    content: deque[Page]
+
+
+class Numbered(pydantic.BaseModel):
+    content: int
+    _numbers: Any = pydantic.PrivateAttr(default_factory=itertools.count)
+
+
+class Priced(Page):
+    cents: Annotated[int, pydantic.AfterValidator(lambda euros: euros * 100)]
+
+
+class OtherPage(pydantic.BaseModel):
+    content: Iterable[int]
+
+
 class Computed(pydantic.BaseModel):
     @pydantic.computed_field
     @functools.cached_property
@@ -94,6 +127,7 @@ one_time_models = pytest.mark.parametrize(
 @pytest.fixture(autouse=True)
 def _forget_warnings(monkeypatch):
     monkeypatch.setattr(results, "_log", Log("raftq.worker"))
+    monkeypatch.setattr(body_encoding, "_log", Log("raftq.client"))
 
 
 def annotated(function, **annotations):
@@ -269,9 +303,17 @@ def test_the_message_of_a_handler_has_the_model_itself_unless_its_check_has_used
         take.message(Envelope(content=interrupted()))
 
 
-@pytest.mark.parametrize(("model", "read"), [(Page, list), (ReceivedUpload, io.BytesIO.read)])
+@pytest.mark.parametrize(
+    ("model", "content", "read"),
+    [
+        (Page, [1, 2], list),
+        (ReceivedUpload, [1, 2], io.BytesIO.read),
+        (WrappedUpload, [1, 2], lambda reader: reader.read()),
+        (Shelf, [{"content": [1, 2]}], lambda pages: pages[0].content),
+    ],
+)
 @with_memory_node
-async def test_a_bulk_handler_gets_the_items_of_an_iterable_field_and_of_a_stream(client, model, read):
+async def test_a_bulk_handler_gets_the_items_of_an_iterable_field_and_of_a_stream(client, model, content, read):
     worker = Worker(client)
     got = []
 
@@ -279,9 +321,60 @@ async def test_a_bulk_handler_gets_the_items_of_an_iterable_field_and_of_a_strea
         got.extend(list(read(body.content)) for body in bodies)
 
     worker.bulk_handler("pages", size=10)(annotated(take, bodies=list[model]))
-    await client.queue("pages").enqueue({"content": [1, 2]})
+    await client.queue("pages").enqueue({"content": content})
     await drain(worker)
     assert got == [[1, 2]]
+
+
+@with_memory_node
+async def test_a_failure_applies_to_equal_bodies_although_they_have_private_iterators(client):
+    worker = Worker(client)
+    sizes = []
+
+    @worker.bulk_handler("pages", size=10, dead_letter_queue="dead")
+    async def take(bodies: list[Numbered]):
+        result = BulkResult()
+        result.fail(bodies[0], Rejected("no such page"))
+        sizes.append(len(bodies))
+        return result
+
+    await take.aenqueue_many([Numbered(content=1), Numbered(content=1)])
+    await drain(worker)
+    assert sizes == [2]
+    assert [message.body for message in (await client.peek("dead")).messages] == [{"content": 1}] * 2
+
+
+@pytest.mark.parametrize(
+    ("kind", "build"),
+    [(Page | OtherPage, lambda: OtherPage(content=[1])), (Priced, lambda: Priced(content=[1], cents=1))],
+    ids=["class", "field"],
+)
+@with_memory_node
+async def test_a_result_with_an_iterable_field_is_not_stored_if_it_would_arrive_changed(client, kind, build):
+    worker = Worker(client)
+
+    async def give():
+        return build()
+
+    job = await worker.task(result_seconds=60)(annotated(give, **{"return": kind})).aenqueue()
+    await drain(worker)
+    with pytest.raises(JobFailed, match="the job has succeeded"):
+        await job.aresult()
+
+
+@pytest.mark.parametrize(("kind", "warnings"), [(Page, 1), (Envelope, 0)])
+@with_memory_node
+async def test_sending_an_iterable_field_warns_once_and_names_the_cure(client, caplog, kind, warnings):
+    worker = Worker(client)
+
+    async def give():
+        return kind(content=[1, 2])
+
+    await worker.task(result_seconds=60)(annotated(give, **{"return": kind})).aenqueue()
+    await client.queue("pages").enqueue(kind(content=[1, 2]))
+    await drain(worker)
+    assert caplog.text.count("declare it as `list`") == warnings
+    assert "does not arrive" not in caplog.text
 
 
 def containers(items):

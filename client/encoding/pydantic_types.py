@@ -1,7 +1,7 @@
-"""Inspects a handler's type for pydantic's features outside of models, such as `PositiveInt` or a pydantic dataclass.
+"""Inspects types and models for those features of pydantic that need special care, without importing pydantic.
 
-msgspec would take these for an ordinary `int` or dataclass, and skip their constraints, validators and defaults. This
-module does not import pydantic.
+msgspec would take `PositiveInt` or a pydantic dataclass for an ordinary `int` or dataclass, and skip their constraints,
+validators and defaults. An iterator or a stream in a model can be dumped only once.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import dataclasses
 import functools
 import typing
 from base64 import b64decode
+from collections import deque
 from collections.abc import Generator, Iterable, Iterator, Mapping
 from contextlib import suppress
 from decimal import Decimal
@@ -71,8 +72,9 @@ def fields_of(kind: type) -> dict[str, Any]:
     return getattr(kind, "__pydantic_fields__", None) or getattr(kind, "model_fields", {})  # the latter before 2.10
 
 
-def has_iterators(kind: Any) -> bool:
-    """Return whether a model in the type has a field that pydantic makes an iterator, which can be written once."""
+@functools.lru_cache(maxsize=1024)
+def has_iterators(kind: type) -> bool:
+    """Return whether a model, or one within it, has a field that pydantic makes an iterator."""
     classes = (part for part in all_parts(kind) if isinstance(part, type))
     annotations = (field.annotation for each in classes for field in fields_of(each).values())
     return any(part is Iterable or part is Generator for annotation in annotations for part in parts(annotation))
@@ -91,7 +93,7 @@ def dump_uses_up(value: Any) -> bool:
         seen.add(id(model))
 
         parts = _foreign_parts([vars(model), model.__pydantic_extra__, model.__pydantic_private__])
-        if any(issubclass(type(part), Iterator) for part in parts):
+        if any(map(_is_read_once, parts)):
             return True
         models += filter(_is_model, parts)
     return False
@@ -101,11 +103,23 @@ def _is_model(value: Any) -> bool:
     return hasattr(type(value), "__pydantic_private__")
 
 
+def _is_read_once(value: Any) -> bool:
+    try:
+        return isinstance(value, Iterator) or hasattr(value, "read")
+    except Exception:  # the program's own `__getattr__`
+        return True
+
+
 def _foreign_parts(value: Any) -> list[Any]:
     """Return the objects in a value that msgspec cannot encode. Its traversal is much faster than one in Python."""
     parts: list[Any] = []
+
+    def visit(part: Any) -> list[Any] | None:
+        parts.append(part)
+        return list(part) if type(part) is deque else None
+
     with suppress(Exception):  # such as a list that contains itself
-        msgspec.to_builtins(value, enc_hook=parts.append, builtin_types=[bytes])
+        msgspec.to_builtins(value, enc_hook=visit, builtin_types=[bytes])
     return parts
 
 
