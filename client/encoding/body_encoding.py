@@ -147,11 +147,12 @@ def _warn_of_losses(model: type, dumped: Any) -> None:
             "the secret: declare it as `str`, and protect it with a codec"
         )
 
-    if has_iterators(model):
-        _log.warning_once(
-            f"{model.__name__} has an Iterable or Generator field, which pydantic reads only once. It is empty when "
-            "the same object is sent again, and its items may change unnoticed: declare it as `list`"
-        )
+    with suppress(Exception):  # an annotation is arbitrary code
+        if has_iterators(model):
+            _log.warning_once(
+                f"{model.__name__} has an Iterable or Generator field, which pydantic reads only once. It is empty "
+                "when the same object is sent again, and its items may change unnoticed: declare it as `list`"
+            )
 
 
 def to_json_value(value: Any) -> Any:

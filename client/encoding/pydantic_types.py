@@ -105,7 +105,7 @@ def _is_model(value: Any) -> bool:
 
 def _is_read_once(value: Any) -> bool:
     try:
-        return isinstance(value, Iterator) or hasattr(value, "read")
+        return isinstance(value, Iterator) or callable(getattr(value, "read", None))
     except Exception:  # the program's own `__getattr__`
         return True
 

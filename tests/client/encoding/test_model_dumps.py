@@ -81,6 +81,11 @@ class Shelf(pydantic.BaseModel):
     content: deque[Page]
 
 
+class OwnIteration(Page):
+    def __iter__(self):
+        return iter(self.content)
+
+
 class Numbered(pydantic.BaseModel):
     content: int
     _numbers: Any = pydantic.PrivateAttr(default_factory=itertools.count)
@@ -307,6 +312,7 @@ def test_the_message_of_a_handler_has_the_model_itself_unless_its_check_has_used
     ("model", "content", "read"),
     [
         (Page, [1, 2], list),
+        (OwnIteration, [1, 2], list),
         (ReceivedUpload, [1, 2], io.BytesIO.read),
         (WrappedUpload, [1, 2], lambda reader: reader.read()),
         (Shelf, [{"content": [1, 2]}], lambda pages: pages[0].content),
@@ -388,6 +394,23 @@ def test_an_iterator_in_a_model_is_found_beside_any_other_values_and_stays_unrea
     assert not dump_uses_up(Envelope(content=other))
     assert dump_uses_up([other, Envelope(content=[other, Envelope(content={"rows": items})])])
     assert list(items) == [1, 2]
+
+
+def test_a_model_with_a_field_named_read_is_no_stream():
+    class Notification(pydantic.BaseModel):
+        read: bool
+
+    assert not dump_uses_up(Envelope(content=Notification(read=True)))
+
+
+def test_a_model_is_sent_although_an_annotation_within_it_raises():
+    class Settings(dict):
+        broken: "len[int]"
+
+    class Request(pydantic.BaseModel, arbitrary_types_allowed=True):
+        content: Settings
+
+    assert to_json_value(Request(content=Settings(a=1))) == {"content": {"a": 1}}
 
 
 def test_the_search_for_iterators_ends_in_models_that_refer_to_each_other():
