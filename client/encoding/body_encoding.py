@@ -63,20 +63,29 @@ class _Dump(NamedTuple):
     error: BaseException | None = None
 
 
+#: By the ids of the models.
+Dumps = dict[int, _Dump]
+
+
 class DumpingOnce:
     """Within this block, each model is dumped once. A nested block is part of the outer one.
 
     One operation may serialize a value several times, to check and to measure it. A second dump would lack whatever can
     be read only once: a generator, a field of the type `Iterable`, or a stream that the model's own serializer reads.
+
+    shared: the dumps of an operation that consists of several blocks.
     """
 
-    #: By the ids of the models. None after the block, since the context keeps it, as do the tasks that began in it.
-    dumps: dict[int, _Dump] | None = None
+    #: None after the block, since the context keeps it, as do the tasks that began in it.
+    dumps: Dumps | None = None
 
-    def __enter__(self) -> dict[int, _Dump]:
+    def __init__(self, shared: Dumps | None = None) -> None:
+        self._shared = shared
+
+    def __enter__(self) -> Dumps:
         dumps = _current_dumps()
         if dumps is None:
-            self.dumps = dumps = {}
+            self.dumps = dumps = {} if self._shared is None else self._shared
             _block.set(self)
         return dumps
 
@@ -87,7 +96,7 @@ class DumpingOnce:
 _block: ContextVar[DumpingOnce | None] = ContextVar("dumping_once", default=None)
 
 
-def _current_dumps() -> dict[int, _Dump] | None:
+def _current_dumps() -> Dumps | None:
     block = _block.get()
     return None if block is None else block.dumps
 

@@ -85,18 +85,32 @@ def dump_uses_up(value: Any) -> bool:
 
     A check must not dump such a value, since the program would then get it without its items.
     """
-    models = list(filter(_is_model, _foreign_parts(value)))
-    seen = set[int]()
-    for model in models:
-        if id(model) in seen:
+    models = _models_without_iterators(value)
+    if models is None:
+        return True
+
+    # A computed field may create an iterator and keep it. It may also read one, so it is safe to call only now.
+    computed = [(model, name) for model in models for name in type(model).__pydantic_decorators__.computed_fields]
+    for model, name in computed:
+        with suppress(Exception):  # the dump reports it
+            getattr(model, name)
+    return bool(computed) and _models_without_iterators(value) is None
+
+
+def _models_without_iterators(value: Any) -> list[Any] | None:
+    """Return the models in a value, also nested ones. Return None if one of them holds an iterator or a stream."""
+    pending = list(filter(_is_model, _foreign_parts(value)))
+    models: dict[int, Any] = {}
+    for model in pending:
+        if id(model) in models:
             continue
-        seen.add(id(model))
+        models[id(model)] = model
 
         parts = _foreign_parts([vars(model), model.__pydantic_extra__, model.__pydantic_private__])
         if any(map(_is_read_once, parts)):
-            return True
-        models += filter(_is_model, parts)
-    return False
+            return None
+        pending += filter(_is_model, parts)
+    return list(models.values())
 
 
 def _is_model(value: Any) -> bool:

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 from raftq.client.consuming.consumer import Consumer
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.consuming.leases import WorkSpec
+from raftq.client.encoding.body_encoding import Dumps
 from raftq.client.errors import RaftqError, failure_text
 from raftq.client.log import Log, RateLimitedLog
 from raftq.client.pauses import asks_for_group_pause, requested_pause_seconds
@@ -341,6 +342,7 @@ class BulkQueueRun:
             for message, (_, error) in zip(call, outcomes, strict=True)
             if error is not None and requested_pause_seconds(error)
         ]
+        dumps: Dumps = {}
         for message, own, is_outage in zip(call, outcomes, are_outages, strict=True):
             outcome = own
             if isinstance(own.error, Unfinished):
@@ -350,7 +352,7 @@ class BulkQueueRun:
                     continue
             retries = handler.retries_in_call(len(call), message.delivery)
             settle = partial(handler.settler.settle, message.delivery, outcome, retries, self._context)
-            message.settle(partial(settle, _do_nothing, is_outage))
+            message.settle(partial(settle, _do_nothing, is_outage, dumps))
         return pauses
 
     def _may_call(self) -> bool:

@@ -106,6 +106,15 @@ class Computed(pydantic.BaseModel):
         return numbers()
 
 
+class Summed(pydantic.BaseModel):
+    page: Page
+
+    @pydantic.computed_field
+    @property
+    def total(self) -> int:
+        return sum(self.page.content)
+
+
 def numbers():
     yield from (1, 2)
 
@@ -313,6 +322,7 @@ def test_the_message_of_a_handler_has_the_model_itself_unless_its_check_has_used
     [
         (Page, [1, 2], list),
         (OwnIteration, [1, 2], list),
+        (Computed, [], list),
         (ReceivedUpload, [1, 2], io.BytesIO.read),
         (WrappedUpload, [1, 2], lambda reader: reader.read()),
         (Shelf, [{"content": [1, 2]}], lambda pages: pages[0].content),
@@ -330,6 +340,47 @@ async def test_a_bulk_handler_gets_the_items_of_an_iterable_field_and_of_a_strea
     await client.queue("pages").enqueue({"content": content})
     await drain(worker)
     assert got == [[1, 2]]
+
+
+@one_time_models
+@with_memory_node
+async def test_a_result_that_the_messages_of_a_bulk_share_keeps_its_items_for_each(client, build):
+    worker = Worker(client)
+    sizes = []
+
+    @worker.bulk_handler("pages", size=10, result_seconds=60)
+    async def take(bodies: list[int]):
+        page = build()
+        sizes.append(len(bodies))
+        return [page, page, {"nested": page}]
+
+    enqueued = await take.aenqueue_many([1, 2, 3])
+    await drain(worker)
+    stored = await client.jobs("pages", [job.id for job in enqueued])
+    page = {"content": [1, 2]}
+    assert sizes == [3]
+    assert [job.result for job in stored] == [page, page, {"nested": page}]
+
+
+@one_time_models
+def test_a_result_that_the_messages_of_a_bulk_share_keeps_its_items_under_a_recorder(build):
+    worker = Worker()
+    sizes = []
+    got = []
+
+    @worker.bulk_handler("pages", size=10)
+    def take(bodies: list[int]) -> list[Any]:
+        sizes.append(len(bodies))
+        return [build()] * len(bodies)
+
+    @worker.task
+    def show(page: Page):
+        got.append(list(page.content))
+
+    with Recorder(run=worker):
+        take.enqueue_many([take.message(body, then=show.with_result()) for body in (1, 2)])
+    assert sizes == [2]
+    assert got == [[1, 2]] * 2
 
 
 @with_memory_node
@@ -396,6 +447,27 @@ def test_an_iterator_in_a_model_is_found_beside_any_other_values_and_stays_unrea
     assert list(items) == [1, 2]
 
 
+def test_the_search_for_iterators_reads_no_computed_field_that_could_use_one_up():
+    model = Summed(page=Page(content=[1, 2]))
+    assert dump_uses_up(model)
+    assert list(model.page.content) == [1, 2]
+
+
+def test_a_computed_field_that_can_be_read_again_or_that_raises_is_not_used_up():
+    class Report(pydantic.BaseModel):
+        @pydantic.computed_field
+        @property
+        def broken(self) -> int:
+            raise ConnectionError
+
+        @pydantic.computed_field
+        @property
+        def rows(self) -> Any:
+            return numbers()
+
+    assert not dump_uses_up(Report())
+
+
 def test_a_model_with_a_field_named_read_is_no_stream():
     class Notification(pydantic.BaseModel):
         read: bool
@@ -445,7 +517,7 @@ async def test_the_result_of_a_checkpoint_keeps_its_items(client, model):
     assert got == [[1, 2]]
 
 
-@both_models
+@pytest.mark.parametrize("model", [Envelope, Page, Computed])
 def test_the_result_of_a_checkpoint_keeps_its_items_outside_a_job(model):
     def fetch():
         return model(content=numbers())
