@@ -1,7 +1,7 @@
 """Inspects types and models for those features of pydantic that need special care, without importing pydantic.
 
 msgspec would take `PositiveInt` or a pydantic dataclass for an ordinary `int` or dataclass, and skip their constraints,
-validators and defaults. An iterator or a stream in a model can be dumped only once.
+validators and defaults.
 """
 
 from __future__ import annotations
@@ -10,7 +10,6 @@ import dataclasses
 import functools
 import typing
 from base64 import b64decode
-from collections import deque
 from collections.abc import Generator, Iterable, Iterator, Mapping
 from contextlib import suppress
 from decimal import Decimal
@@ -78,63 +77,6 @@ def has_iterators(kind: type) -> bool:
     classes = (part for part in all_parts(kind) if isinstance(part, type))
     annotations = (field.annotation for each in classes for field in fields_of(each).values())
     return any(part is Iterable or part is Generator for annotation in annotations for part in parts(annotation))
-
-
-def dump_uses_up(value: Any) -> bool:
-    """Return whether a model in the value holds an iterator or a stream.
-
-    A check must not dump such a value, since the program would then get it without its items.
-    """
-    models = _models_without_iterators(value)
-    if models is None:
-        return True
-
-    # A computed field may create an iterator and keep it. It may also read one, so it is safe to call only now.
-    computed = [(model, name) for model in models for name in type(model).__pydantic_decorators__.computed_fields]
-    for model, name in computed:
-        with suppress(Exception):  # the dump reports it
-            getattr(model, name)
-    return bool(computed) and _models_without_iterators(value) is None
-
-
-def _models_without_iterators(value: Any) -> list[Any] | None:
-    """Return the models in a value, also nested ones. Return None if one of them holds an iterator or a stream."""
-    pending = list(filter(_is_model, _foreign_parts(value)))
-    models: dict[int, Any] = {}
-    for model in pending:
-        if id(model) in models:
-            continue
-        models[id(model)] = model
-
-        parts = _foreign_parts([vars(model), model.__pydantic_extra__, model.__pydantic_private__])
-        if any(map(_is_read_once, parts)):
-            return None
-        pending += filter(_is_model, parts)
-    return list(models.values())
-
-
-def _is_model(value: Any) -> bool:
-    return hasattr(type(value), "__pydantic_private__")
-
-
-def _is_read_once(value: Any) -> bool:
-    try:
-        return isinstance(value, Iterator) or callable(getattr(value, "read", None))
-    except Exception:  # the program's own `__getattr__`
-        return True
-
-
-def _foreign_parts(value: Any) -> list[Any]:
-    """Return the objects in a value that msgspec cannot encode. Its traversal is much faster than one in Python."""
-    parts: list[Any] = []
-
-    def visit(part: Any) -> list[Any] | None:
-        parts.append(part)
-        return list(part) if type(part) is deque else None
-
-    with suppress(Exception):  # such as a list that contains itself
-        msgspec.to_builtins(value, enc_hook=visit, builtin_types=[bytes])
-    return parts
 
 
 def decoded(kind: Any, value: Any) -> Any:

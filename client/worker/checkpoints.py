@@ -21,7 +21,7 @@ from raftq.client.consuming.delivery import Delivery
 from raftq.client.consuming.progress_record import NO_RESULT
 from raftq.client.encoding.body_encoding import DumpingOnce
 from raftq.client.encoding.codec import CodecFailure
-from raftq.client.encoding.pydantic_types import dump_uses_up
+from raftq.client.encoding.one_time_values import dump_uses_up, trial_dump
 from raftq.client.errors import Refused, is_invalid_for_node, one_line
 from raftq.client.log import Log
 from raftq.client.worker.arguments.checkpoint_results import ResultType, changed_type
@@ -290,9 +290,10 @@ class _Checkpoint:
 
         try:
             self.inspect_function()
-            with self.saving():
-                data = self.encode(result)
-            self.compared(result, self.convert(data))
+            with trial_dump(result):
+                with self.saving():
+                    data = self.encode(result)
+                self.compared(result, self.convert(data))
         except Exception as error:
             self._warn(f"a job would fail here: {error}")
         return result

@@ -9,6 +9,7 @@ from typing import Any, Union, get_origin
 
 from raftq.client.encoding import pydantic_types
 from raftq.client.encoding.body_encoding import to_json_value
+from raftq.client.encoding.one_time_values import dump_uses_up, trial_dump
 from raftq.client.worker.arguments.json_round_trip import union_members
 from raftq.client.worker.arguments.records import field_names, records_in
 from raftq.client.worker.arguments.type_conversion import task_reader
@@ -30,11 +31,11 @@ class SimilarClasses:
     def first_doubt(self, value: Any) -> tuple[type, type] | None:
         """Return the class of a record in a value that was read, and another class that writes the same JSON."""
         for record in records_in(value) if self._rivals else ():
-            if pydantic_types.dump_uses_up(record):
+            if dump_uses_up(record):
                 continue
 
             for rival, read in self._rivals.get(type(record), {}).items():
-                with suppress(Exception):  # the JSON does not fit the rival
+                with trial_dump(record), suppress(Exception):  # the JSON does not fit the rival
                     if to_json_value(read(_json_of(record))) == _json_of(record):
                         return type(record), rival
         return None

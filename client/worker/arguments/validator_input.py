@@ -16,7 +16,7 @@ from typing import Annotated, Any, NoReturn
 import msgspec
 
 from raftq.client.encoding.body_encoding import to_json_value
-from raftq.client.encoding.pydantic_types import dump_uses_up
+from raftq.client.encoding.one_time_values import dump_uses_up, trial_dump
 from raftq.client.worker.arguments.records import records_in
 from raftq.client.worker.arguments.type_conversion import task_reader
 
@@ -57,7 +57,8 @@ def unused_input(body: dict[str, Any], value: Any, fields: frozenset[str]) -> di
     arrived = _input_of_fields(type(value), body)
     sent_keys = _keys_in(body)
     dumped = task_reader(type(value))(deepcopy(body)) if dump_uses_up(value) else value
-    written_keys = to_json_value(dumped)
+    with trial_dump(dumped):
+        written_keys = to_json_value(dumped)
 
     def is_unused(key: str) -> bool:
         is_foreign = key in sent_keys and key not in written_keys

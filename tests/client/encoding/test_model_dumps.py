@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 from raftq import BulkResult, JobFailed, NewMessage, Rejected, Worker, acheckpoint, checkpoint
 from raftq.client.encoding import body_encoding
 from raftq.client.encoding.body_encoding import DumpingOnce, encode_limited, to_json_value
-from raftq.client.encoding.pydantic_types import dump_uses_up
+from raftq.client.encoding.one_time_values import dump_uses_up
 from raftq.client.log import Log
 from raftq.client.worker.tasks import results
 from raftq.testing import Recorder
@@ -106,13 +106,37 @@ class Computed(pydantic.BaseModel):
         return numbers()
 
 
+class Counted(Computed):
+    count: int
+
+
+class CleanedComputed(Computed):
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def drop_legacy(cls, data):
+        return {key: value for key, value in data.items() if key != "legacy"}
+
+
 class Summed(pydantic.BaseModel):
-    page: Page
+    @functools.cached_property
+    def content(self):
+        return numbers()
 
     @pydantic.computed_field
     @property
     def total(self) -> int:
-        return sum(self.page.content)
+        return sum(self.content)
+
+
+class Wrapped(pydantic.BaseModel):
+    @pydantic.computed_field
+    @functools.cached_property
+    def page(self) -> Page:
+        return Page(content=[1, 2])
+
+    @property
+    def content(self):
+        return self.page.content
 
 
 def numbers():
@@ -232,8 +256,9 @@ def test_a_result_keeps_its_items_under_a_recorder():
         assert give.enqueue().result().content == [1, 2]
 
 
+@pytest.mark.parametrize("model", [Cleaned, CleanedComputed])
 @with_memory_node
-async def test_a_received_model_keeps_its_items_while_its_validator_is_examined(client):
+async def test_a_received_model_keeps_its_items_while_its_validator_is_examined(client, model):
     worker = Worker(client)
     got = []
 
@@ -241,11 +266,11 @@ async def test_a_received_model_keeps_its_items_while_its_validator_is_examined(
     async def give():
         return {"content": [1, 2], "legacy": True}
 
-    @worker.task
-    async def take(page: Cleaned):
+    async def take(page):
         got.append(list(page.content))
 
-    await give.using(then=take.with_result()).aenqueue()
+    step = worker.task(annotated(take, page=model))
+    await give.using(then=step.with_result()).aenqueue()
     await drain(worker)
     assert got == [[1, 2]]
 
@@ -323,6 +348,8 @@ def test_the_message_of_a_handler_has_the_model_itself_unless_its_check_has_used
         (Page, [1, 2], list),
         (OwnIteration, [1, 2], list),
         (Computed, [], list),
+        (Summed, [], list),
+        (Wrapped, [], list),
         (ReceivedUpload, [1, 2], io.BytesIO.read),
         (WrappedUpload, [1, 2], lambda reader: reader.read()),
         (Shelf, [{"content": [1, 2]}], lambda pages: pages[0].content),
@@ -383,22 +410,31 @@ def test_a_result_that_the_messages_of_a_bulk_share_keeps_its_items_under_a_reco
     assert got == [[1, 2]] * 2
 
 
+@pytest.mark.parametrize(
+    ("model", "body", "other"),
+    [
+        (Numbered, {"content": 1}, {"content": 2}),
+        (Page, {"content": [1]}, {"content": [2]}),
+        (ReceivedUpload, {"content": [1]}, {"content": [2]}),
+        (Counted, {"count": 1}, {"count": 2}),
+    ],
+)
 @with_memory_node
-async def test_a_failure_applies_to_equal_bodies_although_they_have_private_iterators(client):
+async def test_a_failure_applies_to_equal_bodies_although_they_have_iterators(client, model, body, other):
     worker = Worker(client)
     sizes = []
 
-    @worker.bulk_handler("pages", size=10, dead_letter_queue="dead")
-    async def take(bodies: list[Numbered]):
+    async def take(bodies):
         result = BulkResult()
         result.fail(bodies[0], Rejected("no such page"))
         sizes.append(len(bodies))
         return result
 
-    await take.aenqueue_many([Numbered(content=1), Numbered(content=1)])
+    worker.bulk_handler("pages", size=10, dead_letter_queue="dead")(annotated(take, bodies=list[model]))
+    await client.queue("pages").enqueue_many([NewMessage(body=each) for each in (body, other, body)])
     await drain(worker)
-    assert sizes == [2]
-    assert [message.body for message in (await client.peek("dead")).messages] == [{"content": 1}] * 2
+    assert sizes == [3]
+    assert [message.body for message in (await client.peek("dead")).messages] == [body] * 2
 
 
 @pytest.mark.parametrize(
@@ -447,25 +483,41 @@ def test_an_iterator_in_a_model_is_found_beside_any_other_values_and_stays_unrea
     assert list(items) == [1, 2]
 
 
-def test_the_search_for_iterators_reads_no_computed_field_that_could_use_one_up():
-    model = Summed(page=Page(content=[1, 2]))
-    assert dump_uses_up(model)
-    assert list(model.page.content) == [1, 2]
+@with_memory_node
+async def test_a_bulk_handler_computes_a_cached_field_without_an_iterator_once(client):
+    worker = Worker(client)
+    calls = []
 
-
-def test_a_computed_field_that_can_be_read_again_or_that_raises_is_not_used_up():
-    class Report(pydantic.BaseModel):
+    class Cart(pydantic.BaseModel):
         @pydantic.computed_field
-        @property
-        def broken(self) -> int:
-            raise ConnectionError
+        @functools.cached_property
+        def total(self) -> int:
+            calls.append("computed")
+            return 3
 
-        @pydantic.computed_field
-        @property
-        def rows(self) -> Any:
-            return numbers()
+    @worker.bulk_handler("carts", size=10)
+    async def take(bodies: list[Cart]):
+        calls.append(bodies[0].total)
 
-    assert not dump_uses_up(Report())
+    await client.queue("carts").enqueue({})
+    await drain(worker)
+    assert calls == ["computed", 3]
+
+
+@with_memory_node
+async def test_a_result_keeps_its_computed_items_while_its_reader_looks_for_similar_classes(client):
+    worker = Worker(client)
+
+    class Blank(pydantic.BaseModel):
+        title: str = ""
+
+    @worker.task(result_seconds=60)
+    async def give() -> Computed | Blank:
+        return Computed()
+
+    job = await give.aenqueue()
+    await drain(worker)
+    assert list((await job.aresult()).content) == [1, 2]
 
 
 def test_a_model_with_a_field_named_read_is_no_stream():
@@ -517,7 +569,7 @@ async def test_the_result_of_a_checkpoint_keeps_its_items(client, model):
     assert got == [[1, 2]]
 
 
-@pytest.mark.parametrize("model", [Envelope, Page, Computed])
+@pytest.mark.parametrize("model", [Envelope, Page, Computed, Summed, Wrapped])
 def test_the_result_of_a_checkpoint_keeps_its_items_outside_a_job(model):
     def fetch():
         return model(content=numbers())

@@ -1,0 +1,74 @@
+"""Finds the values in pydantic models that can be dumped only once: iterators and streams."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import Any
+
+import msgspec
+
+
+def dump_uses_up(value: Any) -> bool:
+    """Return whether a model in the value holds an iterator or a stream.
+
+    A check must not dump such a value, since the program would then get it without its items. It may dump any other
+    value within `trial_dump`.
+    """
+    return any(_is_read_once(part) for _, parts in _models_in(value) for part in parts)
+
+
+@contextmanager
+def trial_dump(value: Any) -> Iterator[None]:
+    """Afterwards, drop the iterators and streams that the value's models have cached within the block.
+
+    A computed field may create one in a `cached_property`. The dump uses it up, so the program needs a new one.
+    """
+    names_before = [(model, set(vars(model))) for model, _ in _models_in(value)]
+    try:
+        yield
+    finally:
+        for model, names in names_before:
+            for name in vars(model).keys() - names:
+                cached = vars(model)[name]
+                if any(map(_is_read_once, _foreign_parts(cached))) or dump_uses_up(cached):
+                    del vars(model)[name]
+
+
+def _models_in(value: Any) -> Iterator[tuple[Any, list[Any]]]:
+    """Yield each model in a value, also nested ones, with the objects in it that msgspec cannot encode."""
+    models = list(filter(_is_model, _foreign_parts(value)))
+    seen = set[int]()
+    for model in models:
+        if id(model) in seen:
+            continue
+        seen.add(id(model))
+
+        parts = _foreign_parts([vars(model), model.__pydantic_extra__, model.__pydantic_private__])
+        yield model, parts
+        models += filter(_is_model, parts)
+
+
+def _is_model(value: Any) -> bool:
+    return hasattr(type(value), "__pydantic_private__")
+
+
+def _is_read_once(value: Any) -> bool:
+    try:
+        return isinstance(value, Iterator) or callable(getattr(value, "read", None))
+    except Exception:  # the program's own `__getattr__`
+        return True
+
+
+def _foreign_parts(value: Any) -> list[Any]:
+    """Return the objects in a value that msgspec cannot encode. Its traversal is much faster than one in Python."""
+    parts: list[Any] = []
+
+    def visit(part: Any) -> list[Any] | None:
+        parts.append(part)
+        return list(part) if type(part) is deque else None
+
+    with suppress(Exception):  # such as a list that contains itself
+        msgspec.to_builtins(value, enc_hook=visit, builtin_types=[bytes])
+    return parts
