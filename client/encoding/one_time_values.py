@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
@@ -16,18 +16,19 @@ def dump_uses_up(value: Any) -> bool:
     A check must not dump such a value, since the program would then get it without its items. It may dump any other
     value within `trial_dump`.
     """
-    return any(_is_read_once(part) for _, parts in _models_in(value) for part in parts)
+    return _hold_one_time_value(_models_in(value))
 
 
 @contextmanager
-def trial_dump(value: Any) -> Iterator[None]:
-    """Afterwards, drop the iterators and streams that the value's models have cached within the block.
+def trial_dump(value: Any) -> Iterator[bool]:
+    """Yield whether a check may dump the value. Afterwards, drop the iterators and streams that its models have cached.
 
     A computed field may create one in a `cached_property`. The dump uses it up, so the program needs a new one.
     """
-    names_before = [(model, set(vars(model))) for model, _ in _models_in(value)]
+    models = list(_models_in(value))
+    names_before = [(model, set(vars(model))) for model, _ in models]
     try:
-        yield
+        yield not _hold_one_time_value(models)
     finally:
         for model, names in names_before:
             for name in vars(model).keys() - names:
@@ -48,6 +49,10 @@ def _models_in(value: Any) -> Iterator[tuple[Any, list[Any]]]:
         parts = _foreign_parts([vars(model), model.__pydantic_extra__, model.__pydantic_private__])
         yield model, parts
         models += filter(_is_model, parts)
+
+
+def _hold_one_time_value(models: Iterable[tuple[Any, list[Any]]]) -> bool:
+    return any(_is_read_once(part) for _, parts in models for part in parts)
 
 
 def _is_model(value: Any) -> bool:

@@ -46,6 +46,13 @@ class Cleaned(pydantic.BaseModel):
         return {key: value for key, value in data.items() if key != "legacy"}
 
 
+class Renamed(Page):
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def take_items(cls, data):
+        return {"content": data.pop("items")}
+
+
 class Upload(pydantic.BaseModel):
     content: Any
 
@@ -416,6 +423,7 @@ def test_a_result_that_the_messages_of_a_bulk_share_keeps_its_items_under_a_reco
         (Numbered, {"content": 1}, {"content": 2}),
         (Page, {"content": [1]}, {"content": [2]}),
         (ReceivedUpload, {"content": [1]}, {"content": [2]}),
+        (Renamed, {"items": [1]}, {"items": [2]}),
         (Counted, {"count": 1}, {"count": 2}),
     ],
 )
