@@ -21,7 +21,6 @@ from raftq.client.consuming.delivery import Delivery
 from raftq.client.consuming.progress_record import NO_RESULT
 from raftq.client.encoding.body_encoding import DumpingOnce
 from raftq.client.encoding.codec import CodecFailure
-from raftq.client.encoding.one_time_values import dump_uses_up, trial_dump
 from raftq.client.errors import Refused, is_invalid_for_node, one_line
 from raftq.client.log import Log
 from raftq.client.worker.arguments.checkpoint_results import ResultType, changed_type
@@ -285,6 +284,8 @@ class _Checkpoint:
 
     def checked_outside_job(self, result: Any) -> Any:
         """Return the result unchanged, but warn of what a job would do with it, so that unit tests show it."""
+        from raftq.client.encoding.one_time_values import dump_uses_up, trial_dump  # few programs need it
+
         if dump_uses_up(result):
             return result
 
