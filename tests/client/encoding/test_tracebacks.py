@@ -164,14 +164,17 @@ async def test_a_dead_letter_says_where_its_handler_failed(client: AsyncClient, 
 
 async def test_a_timeout_says_where_the_handler_was_waiting(client: AsyncClient) -> None:
     worker = Worker(client)
+    started = asyncio.Event()
 
     @worker.handler(QUEUE, retries=0, dead_letter_queue="dead", timeout_seconds=0.01)
     async def hang() -> None:
+        started.set()
         await asyncio.Event().wait()
 
-    await enqueued(client, 1)
-    await worker.run(until_empty=True, signals=False)
-    assert [functions(origin.traceback) for origin in await origins(client)] == [["hang"]]
+    while not started.is_set():  # on a busy machine, a job can time out before its function starts
+        await enqueued(client, 1)
+        await worker.run(until_empty=True, signals=False)
+    assert functions((await origins(client))[-1].traceback) == ["hang"]
 
 
 @pytest.mark.slow  # starts a handler process
