@@ -6,6 +6,7 @@ and would bypass the filters and the formatter with which a program hides its se
 
 from __future__ import annotations
 
+import copy
 import logging
 import threading
 from collections import deque
@@ -95,6 +96,18 @@ def shortened(line: str) -> str:
     return f"{start.decode(errors='ignore')} [...] {end.decode(errors='ignore')}"
 
 
+def _copy_of(record: logging.LogRecord) -> logging.LogRecord:
+    """Return a record that can be formatted without an effect on the program's own log.
+
+    `logging` caches the text of a traceback in the record, and later formatters then hide no secret in that text.
+    A formatter may also change the record in place, including a dict or list that is its message, arguments or extra.
+    """
+    copied = copy.copy(record)
+    containers = {name: value.copy() for name, value in vars(copied).items() if type(value) in (dict, list)}
+    vars(copied).update(containers)
+    return copied
+
+
 class _Tap:
     def __init__(self) -> None:
         self.handler: logging.Handler | None = None
@@ -107,7 +120,7 @@ class _Tap:
         with sink.guard:
             token = current_sink.set(None)  # a `__str__` may log
             try:
-                sink.add(handler.format(record))
+                sink.add(handler.format(_copy_of(record)))
             except Exception:  # noqa: S110 - the handler meets the same error, and reports it
                 pass
             finally:

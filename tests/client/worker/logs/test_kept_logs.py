@@ -8,6 +8,7 @@ import os
 import queue
 import types
 from contextlib import contextmanager
+from unittest import mock
 
 import pytest
 import structlog
@@ -386,3 +387,64 @@ async def test_each_line_is_kept_once_while_the_copied_handler_changes(client, k
             await drain(worker)
         assert await logs_of(client, job) == [f"{name}, attempt 1\n"]
     first.close()
+
+
+class HidingTracebacks(logging.Formatter):
+    def formatException(self, info):  # noqa: N802 - the name of the base class
+        return super().formatException(info).replace("hunter2", "[hidden]")
+
+
+async def test_a_kept_log_puts_no_hidden_traceback_into_the_workers_own_log(client):
+    worker = Worker(client, keep_log=True)
+    target = logging.StreamHandler(io.StringIO())
+    target.setFormatter(HidingTracebacks())
+
+    @worker.task
+    async def job() -> None:
+        log.error("the login has failed", exc_info=ValueError("hunter2"))
+
+    enqueued = await job.aenqueue()
+    with own_log(logging.handlers.MemoryHandler(1, target=target)):
+        await drain(worker)
+
+    [kept] = await logs_of(client, enqueued)
+    assert kept.startswith("the login has failed\n")
+    assert "ValueError: [hidden]" in target.stream.getvalue()
+    assert "hunter2" not in target.stream.getvalue()
+
+
+#: Changes that formatters make in place. None of them can be made twice with the same result.
+CHANGES = {
+    "level": lambda record: setattr(record, "levelname", {"INFO": "<green>"}[record.levelname]),
+    "message": lambda record: setattr(record, "msg", f"> {record.msg}"),
+    "argument": lambda record: record.args.update(user=record.args["user"] + 1),
+    "extra list": lambda record: record.tags.append("seen"),
+    "removed extra": lambda record: delattr(record, "request"),
+}
+
+
+@given(changes=st.lists(st.sampled_from(sorted(CHANGES)), unique=True), as_filter=st.booleans())
+def test_a_formatter_that_changes_its_record_writes_the_same_line_with_a_kept_log(changes, as_filter):
+    class Changing(logging.Formatter):
+        def format(self, record):
+            for name in changes:
+                CHANGES[name](record)
+            return super().format(record)
+
+    def write_line(handler):
+        handler.setFormatter(Changing("%(levelname)s %(message)s %(tags)s"))
+        fields = {"levelname": "INFO", "msg": "user %(user)d", "args": {"user": 7}, "tags": [], "request": 1}
+        handler.handle(logging.makeLogRecord(fields))
+        return handler.stream.getvalue()
+
+    expected = write_line(logging.StreamHandler(io.StringIO()))
+
+    tapped = logging.StreamHandler(io.StringIO())
+    lines = log_capture.AttemptLines("1-0-1")
+    log_capture.install(tapped, as_filter=as_filter)
+    try:
+        with mock.patch.object(log_capture, "own_sink", return_value=lines):
+            assert write_line(tapped) == expected
+    finally:
+        log_capture.install(None)
+    assert lines.close().decode() == expected
