@@ -133,6 +133,7 @@ class Leases:
         self._is_closing = False
         self._process = os.getpid()
         self._start_guard: Callable[[], LeaseGuard | None] | None = start_guard
+        #: Code that may run in another thread reads this only once, since `_stop_guard` can reset it at any time.
         self._guard: LeaseGuard | None = None
         #: Add this to event loop time to get `time.monotonic()`, the clock of the lease guard.
         self._clock_offset_seconds = 0.0
@@ -224,8 +225,9 @@ class Leases:
         While this process is blocked, the lease guard extends the lease, but normally only until the job's timeout.
         This method clears that limit (0.0), because other work may block this process before the finished job is acked.
         """
-        if (slot := delivery.place) is not None and self._guard is not None:
-            self._guard.leases.set_limit(slot, 0.0)
+        guard = self._guard
+        if (slot := delivery.place) is not None and guard is not None:
+            guard.leases.set_limit(slot, 0.0)
 
     @contextmanager
     def guard_request(self, queue: str, sent_at: float, request: Mapping[str, Any]) -> Iterator[None]:
@@ -267,8 +269,8 @@ class Leases:
     def _free_slot(self, slot: GuardSlot) -> None:
         """Remove a lease from the memory shared with the lease guard."""
         self._work.pop(slot, None)
-        if self._guard is not None:
-            self._guard.leases.remove(slot)
+        if (guard := self._guard) is not None:
+            guard.leases.remove(slot)
 
     def report_unsettled(self, queue: str, message: str) -> None:
         """Warn that the program has dropped a message without settling it. Any thread may call this."""
@@ -387,16 +389,29 @@ class Leases:
     async def close(self) -> None:
         """Close all consumers, release unhandled messages, and wait for all pending settlements."""
         self._is_closing = True
-        await asyncio.gather(*(close() for close in list(self.close_consumers)))
-        for delivery in [holder for holder in self._held if not holder.settling]:
-            self._lose(delivery, f"the client was closed{LOST_LEASE_SUFFIX}")
-            self.release([delivery])
-        await self._settlements.close(CLOSE_SECONDS)
+        try:
+            await asyncio.gather(*(close() for close in list(self.close_consumers)))
+            for delivery in [holder for holder in self._held if not holder.settling]:
+                self._lose(delivery, f"the client was closed{LOST_LEASE_SUFFIX}")
+                self.release([delivery])
+            await self._settlements.close(CLOSE_SECONDS)
+        finally:
+            self._stop_guard()
+
         for task in (self._renewal_task, self._extending):
             if task is not None:
                 task.cancel()
+
+    def _stop_guard(self) -> None:
+        """Stop the lease guard for good, and free its shared memory, which also has a file descriptor.
+
+        A closed client is in reference cycles, so the memory must not wait for the client to be collected. Dropping
+        the only reference frees the memory at once. Unlike `mmap.close`, that cannot fail a write of another thread.
+        """
+        self._start_guard = None
         if self._guard is not None:
             self._guard.close()
+            self._guard = None
 
     def cause(self) -> str:
         """Return a suffix for the error about an expired lease if the program blocked the event loop, otherwise an
@@ -424,10 +439,10 @@ class Leases:
                 self._blocked_seconds = late if late > pause else 0.0
                 self._check()
         except asyncio.CancelledError:
-            if self._renewal_task is asyncio.current_task() and self._guard is not None:
+            if self._renewal_task is asyncio.current_task():
                 # The event loop is shutting down, so nothing will process the messages. Stop the lease guard, which
                 # would keep extending their leases.
-                self._guard.close()
+                self._stop_guard()
             raise
         self._shortest_seconds = math.inf
 
