@@ -2,7 +2,10 @@
 
 import asyncio
 from base64 import b64decode, b64encode
+from itertools import islice
+from random import Random
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from msgspec import structs
@@ -155,6 +158,112 @@ async def test_the_blocking_client_finds_and_changes_messages(node, client):
             return [result.status for result in blocking.make_ready("mails", delayed)]
 
     assert await asyncio.to_thread(make_all_ready) == ["done"] * 10
+
+
+@pytest.fixture
+async def blocking(node):
+    """A blocking client. Call it in a thread, since the node runs in the test's event loop."""
+    blocking = Client(node.url, patience=IMPATIENT)
+    yield blocking
+    await asyncio.to_thread(blocking.close)
+
+
+@pytest.fixture
+def peeks(monkeypatch):
+    """The options of each request for a page."""
+    peeks = []
+    peek = AsyncClient.peek
+
+    async def recording_peek(client, queue, **options):
+        if "limit" in options:
+            peeks.append(options)
+        return await peek(client, queue, **options)
+
+    monkeypatch.setattr(AsyncClient, "peek", recording_peek)
+    return peeks
+
+
+async def take(search, count=None):
+    return await asyncio.to_thread(lambda: [message.id for message in islice(search, count)])
+
+
+async def test_the_blocking_search_changes_threads_once_for_each_page(client, blocking, monkeypatch):
+    ids = await fill(client, 12)
+    run = Mock(wraps=blocking._loop.run)
+    monkeypatch.setattr(blocking._loop, "run", run)
+
+    assert await take(blocking.find("mails")) == ids
+    assert run.call_count == 3 + 1  # the last call finds the end
+
+
+@pytest.mark.parametrize(("count", "pages"), [(0, 0), (1, 1), (4, 1), (5, 2)])
+async def test_the_blocking_search_reads_no_page_in_advance(client, blocking, peeks, count, pages):
+    ids = await fill(client, 12)
+    search = blocking.find("mails")
+
+    assert await take(search, count) == ids[:count]
+    assert len(peeks) == pages
+    assert await take(search) == ids[count:]
+
+
+async def test_the_blocking_search_yields_all_messages_before_an_error(client, blocking):
+    ids = await fill(client, 12)
+    search = blocking.find("mails")
+    assert await take(search, 1) == ids[:1]
+
+    await client.delete_queue("mails")
+    assert await take(search, 3) == ids[1:4]
+    with pytest.raises(NotFound):
+        await take(search, 1)
+    assert await take(search) == []
+
+
+async def test_the_blocking_search_loses_no_page_to_a_late_interruption(client, blocking, monkeypatch):
+    ids = await fill(client, 6)
+    search = blocking.find("mails")
+    run = blocking._loop.run
+
+    def run_and_interrupt(coroutine):
+        run(coroutine)
+        raise TimeoutError("raised by a signal handler")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(blocking._loop, "run", run_and_interrupt)
+        with pytest.raises(TimeoutError):
+            await take(search)
+    assert await take(search) == ids
+
+
+async def test_the_blocking_search_refuses_an_empty_condition_at_once_and_stops_at_close(client, blocking):
+    await fill(client, 3)
+    with pytest.raises(ValueError, match="empty"):
+        blocking.find("mails", text="")
+
+    search = blocking.find("mails")
+    await take(search, 1)
+    await asyncio.to_thread(blocking.close)
+    with pytest.raises(RuntimeError, match="closed"):
+        await take(search, 1)
+
+
+@pytest.mark.parametrize("seed", range(12))
+async def test_both_searches_yield_the_same_while_the_queue_changes(client, blocking, seed):
+    random = Random(seed)
+    await client.queue("mails").define(partitions=random.choice([None, 3]))
+    ids = await fill(client, random.randrange(1, 16))
+    conditions = random.choice([{}, {"state": "ready"}, {"state": "delayed"}, {"filter": {"user": [1]}}])
+    changes = [
+        lambda: client.queue("mails").enqueue("later"),
+        lambda: client.delete_messages("mails", [random.choice(ids)]),
+        lambda: client.make_ready("mails", [random.choice(ids)]),
+        lambda: client.lease("mails", lease_seconds=3600),
+    ]
+
+    search = blocking.find("mails", **conditions)
+    async for message in client.find("mails", **conditions):
+        assert await take(search, 1) == [message.id]
+        await random.choice(changes)()
+    assert await take(search) == []
 
 
 class QuerySet:
