@@ -34,9 +34,11 @@ def has_rules(kind: Any) -> bool:
     )
 
 
-def parts(kind: Any) -> Iterator[Any]:
+def parts(kind: Any, *, in_models: bool = False) -> Iterator[Any]:
     """Yield the type and all that it consists of: arguments, metadata, and the field types, defaults and validators of
-    classes. The fields of pydantic models are left out.
+    classes.
+
+    in_models: also yield the parts of the fields of pydantic models.
     """
     pending = [kind]
     seen = set[int]()
@@ -46,22 +48,12 @@ def parts(kind: Any) -> Iterator[Any]:
         seen.add(id(part))
         yield part
         pending += [typing.get_origin(part), *typing.get_args(part), _aliased(part)]
+        if in_models and isinstance(part, type):
+            pending += [field.annotation for field in fields_of(part).values()]
         if isinstance(part, type) and (fields := _field_types(part)):
             pending += fields.values()
             yield from (field.default for field in getattr(part, "__dataclass_fields__", {}).values())
             yield from (value for base in part.__mro__ for value in vars(base).values() if not callable(value))
-
-
-def all_parts(kind: Any) -> Iterator[Any]:
-    """Like `parts`, with the fields of pydantic models."""
-    pending = [kind]
-    seen = set[type]()
-    for nested in pending:
-        for part in parts(nested):
-            yield part
-            if isinstance(part, type) and part not in seen:
-                seen.add(part)
-                pending += [field.annotation for field in fields_of(part).values()]
 
 
 def fields_of(kind: type) -> dict[str, Any]:
@@ -71,10 +63,17 @@ def fields_of(kind: type) -> dict[str, Any]:
     return getattr(kind, "__pydantic_fields__", None) or getattr(kind, "model_fields", {})  # the latter before 2.10
 
 
+def tags_of(kind: type) -> dict[str, set[Any]]:
+    """Return the values that each `Literal` field of a record allows."""
+    annotations = _field_types(kind) | {name: field.annotation for name, field in fields_of(kind).items()}
+    literals = {name: each for name, each in annotations.items() if typing.get_origin(each) is typing.Literal}
+    return {name: set(typing.get_args(literal)) for name, literal in literals.items()}
+
+
 @functools.lru_cache(maxsize=1024)
 def has_iterators(kind: type) -> bool:
     """Return whether a model, or one within it, has a field that pydantic makes an iterator."""
-    classes = (part for part in all_parts(kind) if isinstance(part, type))
+    classes = (part for part in parts(kind, in_models=True) if isinstance(part, type))
     annotations = (field.annotation for each in classes for field in fields_of(each).values())
     return any(part is Iterable or part is Generator for annotation in annotations for part in parts(annotation))
 

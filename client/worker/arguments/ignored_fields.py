@@ -92,7 +92,7 @@ def declared_names(kind: Any) -> frozenset[str]:
     This reads no `__annotations__`: from Python 3.14 on, that raises NameError for a name under `TYPE_CHECKING`.
     """
     names = set[str]()
-    for part in pydantic_types.all_parts(kind):
+    for part in pydantic_types.parts(kind, in_models=True):
         if isinstance(part, type):
             names.update(_readers(part) or (), field_names(part) or ())
             names.update(getattr(part, "__required_keys__", ()), getattr(part, "__optional_keys__", ()))

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import dataclasses
+import functools
 import inspect
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 
-def field_names(kind: type) -> Iterable[str] | None:
+def _field_names(kind: type) -> Sequence[str] | None:
     """Return the attributes that make up an instance, or None if the class is no record."""
     if hasattr(kind, "model_fields"):
         return [*kind.model_fields, "model_extra", *getattr(kind, "__private_attributes__", ())]
@@ -18,6 +19,9 @@ def field_names(kind: type) -> Iterable[str] | None:
     if hasattr(kind, "__attrs_attrs__"):
         return [field.name for field in kind.__attrs_attrs__]
     return getattr(kind, "_fields" if issubclass(kind, tuple) else "__struct_fields__", None)
+
+
+field_names: Callable[[type], Sequence[str] | None] = functools.lru_cache(maxsize=4096)(_field_names)
 
 
 def has_complete_eq(kind: type) -> bool:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import functools
 from contextlib import suppress
-from itertools import permutations
 from types import UnionType
 from typing import Any, Union, get_origin
 
@@ -16,29 +16,58 @@ from raftq.client.worker.arguments.type_conversion import task_reader
 
 
 class SimilarClasses:
-    def __init__(self, kind: Any) -> None:
-        #: A class -> the other classes of the unions that contain it -> their readers.
-        self._rivals: dict[type, dict[type, Any]] = {}
-        for part in pydantic_types.all_parts(kind):
-            if get_origin(part) in (Union, UnionType):
-                self._add([member for member in union_members(part) if _is_record(member)])
+    """A large schema has thousands of pairs of classes, so only those that occur in a value are examined."""
 
-    def _add(self, members: list[type]) -> None:
-        for member, rival in permutations(members, 2):
-            with suppress(TypeError):  # only pydantic can read the class, and only as a part of the union
-                self._rivals.setdefault(member, {})[rival] = task_reader(rival)
+    def __init__(self, kind: Any) -> None:
+        #: A class -> the classes of the unions that contain it.
+        self._members: dict[type, dict[type, None]] = {}
+        #: A class that has occurred -> the other members that no tag rules out.
+        self._rivals: dict[type, list[type]] = {}
+
+        for part in pydantic_types.parts(kind, in_models=True):
+            if get_origin(part) in (Union, UnionType):
+                members = dict.fromkeys(filter(_is_record, union_members(part)))
+                for member in members if len(members) > 1 else ():
+                    self._members.setdefault(member, {}).update(members)
 
     def first_doubt(self, value: Any) -> tuple[type, type] | None:
-        """Return the class of a record in a value that was read, and another class that writes the same JSON."""
-        for record in records_in(value) if self._rivals else ():
-            if dump_uses_up(record):
-                continue
+        """Return the class of a record in a value that was read, and another class that writes the same JSON.
 
-            for rival, read in self._rivals.get(type(record), {}).items():
-                with trial_dump(record), suppress(Exception):  # the JSON does not fit the rival
-                    if to_json_value(read(_json_of(record))) == _json_of(record):
-                        return type(record), rival
+        One record stands for all of its class that have the same fields set.
+        """
+        if not self._members:
+            return None
+
+        doubtful = (record for record in records_in(value) if self._rivals_of(type(record)))
+        samples = {(type(record), frozenset(getattr(record, "model_fields_set", ()))): record for record in doubtful}
+        for (kind, _), record in samples.items():
+            if not dump_uses_up(record):
+                for rival in self._rivals[kind]:
+                    if _writes_same_json(rival, record):
+                        return kind, rival
         return None
+
+    def _rivals_of(self, kind: type) -> list[type]:
+        if kind not in self._rivals:
+            others = [member for member in self._members.get(kind, ()) if member is not kind]
+            self._rivals[kind] = [other for other in others if not _have_different_tags(kind, other)]
+        return self._rivals[kind]
+
+
+def _have_different_tags(first: type, second: type) -> bool:
+    tags = pydantic_types.tags_of(first)
+    other_tags = pydantic_types.tags_of(second)
+    return any(tags[name].isdisjoint(other_tags[name]) for name in tags.keys() & other_tags.keys())
+
+
+_reader_of = functools.lru_cache(maxsize=1024)(task_reader)
+
+
+def _writes_same_json(rival: type, record: Any) -> bool:
+    with trial_dump(record), suppress(Exception):  # the JSON does not fit the rival
+        read_as_rival = _reader_of(rival)(_json_of(record))
+        return bool(to_json_value(read_as_rival) == _json_of(record))
+    return False
 
 
 def _is_record(kind: Any) -> bool:

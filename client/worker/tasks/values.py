@@ -61,7 +61,7 @@ class ValueType:
 
     @cached_property
     def _has_complete_eq(self) -> bool:
-        classes = (part for part in pydantic_types.all_parts(self.kind) if isinstance(part, type))
+        classes = (part for part in pydantic_types.parts(self.kind, in_models=True) if isinstance(part, type))
         return all(has_complete_eq(each) for each in classes if field_names(each) is not None)
 
     def may_change(self, value: Any) -> bool:

@@ -1,12 +1,15 @@
 """The result of a task arrives as it was returned, or its reader is told."""
 
 import asyncio
+import functools
 import math
+import operator
 from collections.abc import Iterable
 from dataclasses import dataclass
 from decimal import Decimal
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
+from unittest import mock
 from uuid import UUID, uuid4
 
 import pydantic
@@ -15,6 +18,7 @@ import pytest
 from raftq import JobFailed, Worker
 from raftq.client.log import Log
 from raftq.client.worker.arguments import partial_updates
+from raftq.client.worker.arguments.similar_classes import SimilarClasses
 from raftq.client.worker.tasks import results, signature
 from raftq.queues import versions
 from raftq.testing import Recorder
@@ -277,3 +281,54 @@ def test_result_seconds_add_no_option_to_a_recorded_call():
     with Recorder() as recorder:
         give.enqueue()
     assert recorder.calls(give)[0].options == {}
+
+
+class Unloaded(pydantic.BaseModel):
+    html: str | None = None
+
+    def __getattribute__(self, name):
+        if name == "html":
+            raise RuntimeError("the column is not loaded")
+        return super().__getattribute__(name)
+
+
+@pytest.mark.parametrize("annotation", [..., Unloaded])
+@with_memory_node
+async def test_a_field_that_a_warning_cannot_read_repeats_no_job(client, annotation):
+    worker, got = Worker(client), []
+    await returning(worker, annotation, Unloaded()).using(then=taking(worker, Any, got).with_result()).aenqueue()
+    await drain(worker)
+    assert got == [{"html": None}]
+    assert (await client.stats(TASKS))["totals"]["acked"] == 2
+
+
+def counting_class(name, validated, **fields):
+    def count(value):
+        validated.append(name)
+        return value
+
+    validators = {"count": pydantic.field_validator("id")(count)}
+    return pydantic.create_model(name, __validators__=validators, id=(int, ...), **fields)
+
+
+@pytest.mark.parametrize("is_tagged", [True, False])
+def test_reading_a_result_tries_no_class_with_another_tag_and_any_other_class_once(is_tagged):
+    validated = []
+    event = counting_class("Event", validated, kind=(Literal["event"], "event"))
+    rival = counting_class("Rival", validated, **{"kind" if is_tagged else "sort": (Literal["rival"], "rival")})
+    similar = SimilarClasses(list[event | rival])
+    events = [event(id=number) for number in range(100)]
+    validated.clear()
+
+    assert similar.first_doubt(events) is None
+    assert validated == ([] if is_tagged else ["Rival"])
+
+
+def test_the_first_result_of_a_large_schema_builds_no_reader_for_classes_that_it_lacks(monkeypatch):
+    members = [pydantic.create_model(f"Tool{number}", name=(str, "")) for number in range(20)]
+    response = pydantic.create_model("Response", tools=(list[functools.reduce(operator.or_, members)], []))
+    adapter = mock.Mock(wraps=pydantic.TypeAdapter)
+    monkeypatch.setattr(pydantic, "TypeAdapter", adapter)
+
+    assert SimilarClasses(response).first_doubt(response()) is None
+    assert adapter.call_count == 0
