@@ -63,6 +63,13 @@ def fields_of(kind: type) -> dict[str, Any]:
     return getattr(kind, "__pydantic_fields__", None) or getattr(kind, "model_fields", {})  # the latter before 2.10
 
 
+def computed_keys(kind: type) -> set[str]:
+    """Return the names and aliases of the computed fields of a pydantic model or dataclass."""
+    decorators = getattr(kind, "__pydantic_decorators__", None)
+    computed = {} if decorators is None else decorators.computed_fields
+    return {key for name, field in computed.items() for key in (name, field.info.alias or name)}
+
+
 def tags_of(kind: type) -> dict[str, set[Any]]:
     """Return the values that each `Literal` field of a record allows."""
     annotations = _field_types(kind) | {name: field.annotation for name, field in fields_of(kind).items()}

@@ -106,8 +106,8 @@ def _readers(kind: type) -> _Readers | None:
         tag = kind.__struct_config__.tag_field
         names = zip(kind.__struct_encode_fields__, kind.__struct_fields__, strict=True)
         return {**({tag: []} if tag else {}), **{key: [(name, ())] for key, name in names}}
-    if (decorators := getattr(kind, "__pydantic_decorators__", None)) is not None:
-        return _pydantic_readers(kind, decorators)
+    if getattr(kind, "__pydantic_decorators__", None) is not None:
+        return _pydantic_readers(kind)
     if hasattr(kind, "__attrs_attrs__"):
         return {field.name: [(field.name, ())] for field in kind.__attrs_attrs__}
     if hasattr(kind, "__dataclass_fields__"):
@@ -115,11 +115,8 @@ def _readers(kind: type) -> _Readers | None:
     return None
 
 
-def _pydantic_readers(kind: type, decorators: Any) -> _Readers:
-    readers: _Readers = {}
-    for name, computed in decorators.computed_fields.items():
-        readers |= {name: [], computed.info.alias or name: []}
-
+def _pydantic_readers(kind: type) -> _Readers:
+    readers: _Readers = {key: [] for key in pydantic_types.computed_keys(kind)}
     for name, field in pydantic_types.fields_of(kind).items():
         for alias in *getattr(field.validation_alias, "choices", [field.validation_alias]), field.alias, name:
             if alias is not None:

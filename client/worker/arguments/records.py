@@ -37,15 +37,20 @@ def has_complete_eq(kind: type) -> bool:
 
 def records_in(value: Any, *, nested: bool = True) -> Iterator[Any]:
     """Yield the records in a value and in its containers. nested: also those in the fields of other records."""
+    return (item for item in objects_in(value, nested=nested) if field_names(type(item)) is not None)
+
+
+def objects_in(value: Any, *, nested: bool = True) -> Iterator[Any]:
+    """Like `records_in`, with the containers and all other objects that are no JSON scalars."""
     pending = [value]
     seen = set[int]()
     for item in pending:
         if item is None or isinstance(item, str | int | float) or id(item) in seen:
             continue
         seen.add(id(item))
+        yield item
 
         if (names := field_names(type(item))) is not None:
-            yield item
             if nested:
                 pending += [getattr(item, name, None) for name in names if not name.startswith("_")]
         elif isinstance(item, Mapping):

@@ -14,11 +14,12 @@ from typing import Any
 
 import msgspec
 
+from raftq.client.encoding import pydantic_types
 from raftq.client.log import Log
 from raftq.client.worker.arguments.error_texts import describe
 from raftq.client.worker.arguments.ignored_fields import declared_names
 from raftq.client.worker.arguments.json_round_trip import first_difference
-from raftq.client.worker.arguments.records import records_in
+from raftq.client.worker.arguments.records import objects_in, records_in
 from raftq.client.worker.tasks.values import Change, ValueType, first_change, to_json, to_plain
 from raftq.requests import RESULT_BYTES_MAX
 
@@ -75,7 +76,26 @@ def checked_result(name: str, value_type: ValueType, result: Any, *, may_refuse:
 def _is_misread(result: Any, plain: Any, received: Any) -> bool:
     """Return whether a record has got another class, or the value would no longer write the JSON that it came from."""
     has_other_class = first_change(result, received, "", lambda change: change.is_of_class) is not None
-    return has_other_class or to_plain(received) != plain
+    return has_other_class or not _writes(received, plain)
+
+
+def _writes(value: Any, stored: Any) -> bool:
+    """Return whether a value writes this JSON, apart from what is not read: computed fields, and the order of a set."""
+    objects = list(objects_in(value))
+    set_sizes = {len(each) for each in objects if isinstance(each, set | frozenset)}
+    computed = {key for kind in set(map(type, objects)) for key in pydantic_types.computed_keys(kind)}
+
+    def normalized(part: Any) -> Any:
+        if isinstance(part, dict):
+            return {key: normalized(item) for key, item in part.items() if key not in computed}
+        if not isinstance(part, list):
+            return part
+
+        items = list(map(normalized, part))
+        may_be_set = len(items) in set_sizes
+        return sorted(items, key=to_json) if may_be_set else items
+
+    return bool(normalized(to_plain(value)) == normalized(stored))
 
 
 def check_untyped_result(name: str, result: Any, *, may_refuse: bool) -> None:

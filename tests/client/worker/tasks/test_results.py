@@ -8,12 +8,14 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from decimal import Decimal
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 from unittest import mock
 from uuid import UUID, uuid4
 
 import pydantic
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from raftq import JobFailed, Worker
 from raftq.client.log import Log
@@ -332,3 +334,37 @@ def test_the_first_result_of_a_large_schema_builds_no_reader_for_classes_that_it
 
     assert SimilarClasses(response).first_doubt(response()) is None
     assert adapter.call_count == 0
+
+
+class Account(pydantic.BaseModel):
+    groups: set[int]
+    teams: list[frozenset[frozenset[int]]] = []
+    password: str = pydantic.Field("", exclude=True)
+
+    @pydantic.computed_field
+    @property
+    def has_password(self) -> bool:
+        return bool(self.password)
+
+
+#: Numbers whose hashes collide, so that the order of a set depends on how it was filled.
+COLLIDING = st.integers(0, 20).map(lambda number: number * 64)
+
+
+@given(st.lists(COLLIDING), st.lists(st.frozensets(st.frozensets(COLLIDING)), max_size=2))
+def test_a_result_with_an_excluded_field_is_stored_whatever_its_sets_and_computed_fields(groups, teams):
+    worker = Worker()
+    give = returning(worker, Account, Account(groups=groups, teams=teams, password="secret"))
+    with Recorder(run=worker):
+        assert give.enqueue().result() == Account(groups=groups, teams=teams)
+
+
+class Feed(Account):
+    posts: Annotated[list[int], pydantic.AfterValidator(lambda posts: posts[::-1])]
+
+
+@with_memory_node
+async def test_a_list_that_reading_reorders_is_refused_also_beside_a_set(client):
+    job = await finished(client, Feed, Feed(groups={1, 2, 3}, posts=[1, 2]))
+    with pytest.raises(JobFailed, match="the job has succeeded"):
+        await job.aresult()
