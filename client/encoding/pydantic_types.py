@@ -70,6 +70,16 @@ def computed_keys(kind: type) -> set[str]:
     return {key for name, field in computed.items() for key in (name, field.info.alias or name)}
 
 
+def validators_of(kind: type) -> list[Any]:
+    """Return the validators of a class that receive its whole body, the innermost first."""
+    decorators = getattr(kind, "__pydantic_decorators__", None)
+    if decorators is None:
+        return []
+
+    declared = [*decorators.root_validators.values(), *decorators.model_validators.values()]
+    return [each for mode in ("before", "wrap") for each in declared if each.info.mode == mode]
+
+
 def tags_of(kind: type) -> dict[str, set[Any]]:
     """Return the values that each `Literal` field of a record allows."""
     annotations = _field_types(kind) | {name: field.annotation for name, field in fields_of(kind).items()}

@@ -8,14 +8,14 @@ from __future__ import annotations
 import functools
 import operator
 from collections import deque
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
-from typing import Any
+from copy import deepcopy
+from typing import Any, NamedTuple
 
 import msgspec
 
 from raftq.client.encoding import pydantic_types
-from raftq.client.worker.arguments import validator_input
 from raftq.client.worker.arguments.error_texts import join, unknown_name
 from raftq.client.worker.arguments.records import field_names
 
@@ -25,39 +25,98 @@ _Steps = tuple[str | int, ...]
 _Readers = dict[str, list[tuple[str, _Steps]]]
 
 
-def ignored_fields(body: Any, value: Any, declared: Collection[str], path: str = "") -> Iterator[str]:
-    """Yield the paths of the fields that `value` has not taken from `body`. declared: see `declared_names`."""
+class _Unread(NamedTuple):
+    """A key that no field has taken, or the surplus items of an array."""
+
+    path: str
+    key: str = ""
+    #: The object in the body that has the key.
+    holder: dict[str, Any] | None = None
+    #: The class that the object was converted into.
+    kind: type | None = None
+
+
+def ignored_fields(
+    kind: Any, read: Callable[[Any], Any], body: Any, value: Any, declared: Collection[str], path: str = ""
+) -> Iterator[str]:
+    """Yield the paths of the keys in `body` that no field of `value` has taken, and that no validator has used.
+
+    read: has converted the body into the value, of the type `kind`.
+    declared: the names that may appear in a path. See `declared_names`.
+    """
+    # The items of a list are probed together, so the number of probes does not grow with its length.
+    holders: dict[_Unread, list[Any]] = {}
+    for unread in _unread_keys(body, value, declared, path):
+        holders.setdefault(unread._replace(holder=None), []).append(unread.holder)
+
+    for unread, its_holders in holders.items():
+        if unread.kind is None:
+            yield unread.path
+        else:
+            yield from _unless_used(kind, read, body, unread, its_holders)
+
+
+def _unless_used(
+    kind: Any, read: Callable[[Any], Any], body: Any, unread: _Unread, holders: list[dict[str, Any]]
+) -> Iterator[str]:
+    """Yield the key's path unless any code uses it. If its value is moved elsewhere, yield what is dropped of that."""
+    from raftq.client.worker.arguments.key_probes import KeyProbe, unarrived_keys  # few bodies have such a key
+
+    def is_read(probe: KeyProbe, key: str) -> bool:
+        """pydantic itself looks up a declared name, also for a member of a union that then does not fit."""
+        return probe.is_looked_up() and key not in declared_names(kind)
+
+    probe = KeyProbe(read, body, holders, unread.key)
+    if not probe.has_effect():
+        if not is_read(probe, unread.key):
+            yield unread.path
+        return
+
+    moved = [holder.get(unread.key) for holder in holders]
+    for key, inner_holders in unarrived_keys(moved, read(deepcopy(body))).items():
+        probe = KeyProbe(read, body, inner_holders, key)
+        if not (probe.has_effect() or is_read(probe, key)):
+            yield join(unread.path, unknown_name(key))
+
+
+def _unread_keys(body: Any, value: Any, declared: Collection[str], path: str) -> Iterator[_Unread]:
+    """For the body `{"user": {"name": "a", "mail": "b"}}` and `Order(user=User(name="a"))`, yield `user.mail`."""
     if value is body or not isinstance(body, dict | list):
         return
     if getattr(type(value), "__pydantic_root_model__", False):
-        yield from ignored_fields(body, value.root, declared, path)
+        yield from _unread_keys(body, value.root, declared, path)
     elif isinstance(body, list):
         yield from _in_array(body, value, declared, f"{path}[]")
     elif isinstance(value, Mapping):
         for (key, sent), converted_key in zip(body.items(), [*value, *body], strict=False):
             if key in value or len(value) == len(body):  # the keys of a dict may be converted, but keep their order
                 item = value[key if key in value else converted_key]
-                yield from ignored_fields(sent, item, declared, join(path, key if key in declared else "*"))
+                yield from _unread_keys(sent, item, declared, join(path, key if key in declared else "*"))
             elif key not in declared:  # only a TypedDict drops keys
-                yield join(path, unknown_name(key))
+                yield _Unread(join(path, unknown_name(key)), key, body, dict)
     elif (readers := _readers(value.__class__)) is not None:
-        paths = list(_in_record(body, value, readers, declared, path))
-        if paths and validator_input.validators_of(value.__class__):
-            unused = validator_input.unused_input(body, value, frozenset(readers))
-            paths = list(_in_record(unused, value, readers, declared, path))
-        yield from paths
+        found = list(_in_record(body, value, readers, declared, path))
+        if found and pydantic_types.validators_of(value.__class__):
+            from raftq.client.worker.arguments.validator_input import unused_input  # few bodies have an unknown key
+
+            unused, originals = unused_input(body, value, frozenset(readers))
+            found = [
+                unread._replace(holder=originals.get(id(unread.holder), unread.holder))
+                for unread in _in_record(unused, value, readers, declared, path)
+            ]
+        yield from found
 
 
 def _in_record(
     body: dict[str, Any], value: Any, readers: _Readers, declared: Collection[str], path: str
-) -> Iterator[str]:
+) -> Iterator[_Unread]:
     for key, sent in body.items():
         if key not in readers:
             if key not in (getattr(value, "__pydantic_extra__", None) or ()):
-                yield join(path, unknown_name(key))
+                yield _Unread(join(path, unknown_name(key)), key, body, type(value))
         elif isinstance(sent, dict | list):
             for name, part in _taken_parts(sent, readers[key]):
-                yield from ignored_fields(part, getattr(value, name, None), declared, join(path, key))
+                yield from _unread_keys(part, getattr(value, name, None), declared, join(path, key))
 
 
 def _taken_parts(sent: Any, readers: list[tuple[str, _Steps]]) -> Iterable[tuple[str, Any]]:
@@ -69,21 +128,21 @@ def _taken_parts(sent: Any, readers: list[tuple[str, _Steps]]) -> Iterable[tuple
     return parts.items()
 
 
-def _in_array(body: list[Any], value: Any, declared: Collection[str], path: str) -> Iterator[str]:
+def _in_array(body: list[Any], value: Any, declared: Collection[str], path: str) -> Iterator[_Unread]:
     if isinstance(value, msgspec.Struct):
         tag = value.__struct_config__.tag
         value = ([] if tag is None else [tag]) + list(msgspec.structs.astuple(value))
         if len(body) > len(value):
-            yield path
+            yield _Unread(path)
 
     if isinstance(value, list | tuple | deque):
         for sent, item in zip(body, value, strict=False):
-            yield from ignored_fields(sent, item, declared, path)
+            yield from _unread_keys(sent, item, declared, path)
     elif isinstance(value, set | frozenset) and value:
         # A set has lost the order, so each item is compared with the class that suits it best.
         samples = {type(item): item for item in value}.values()
         for sent in body:
-            yield from min((list(ignored_fields(sent, item, declared, path)) for item in samples), key=len)
+            yield from min((list(_unread_keys(sent, item, declared, path)) for item in samples), key=len)
 
 
 def declared_names(kind: Any) -> frozenset[str]:

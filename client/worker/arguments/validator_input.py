@@ -13,10 +13,10 @@ from contextlib import suppress
 from copy import deepcopy
 from typing import Annotated, Any, NoReturn
 
-import msgspec
-
 from raftq.client.encoding.body_encoding import to_json_value
 from raftq.client.encoding.one_time_values import dump_uses_up, trial_dump
+from raftq.client.encoding.pydantic_types import validators_of
+from raftq.client.worker.arguments.key_probes import Holder, KeyProbe, holders_in
 from raftq.client.worker.arguments.records import records_in
 from raftq.client.worker.arguments.type_conversion import task_reader
 
@@ -25,62 +25,50 @@ class _Arrived(BaseException):
     """Carries the input of the fields past the `except Exception` of a `wrap` validator."""
 
 
-class _WatchedKey(str):
-    """A key that notes a lookup by its name, also in a copy of its dict. A loop over the keys compares none."""
+def unused_input(body: Holder, value: Any, fields: frozenset[str]) -> tuple[Holder, dict[int, Holder]]:
+    """Return what reaches the fields of `value`'s class, without the other keys that have served a purpose. It consists
+    of copies, so also return the original of each copied object, by the id of the copy.
 
-    __slots__ = ("was_looked_up",)
-    was_looked_up: bool
-
-    def __eq__(self, other: object) -> bool:
-        is_equal = str.__eq__(self, other) is True
-        self.was_looked_up |= is_equal and other is not self
-        return is_equal
-
-    __hash__ = str.__hash__
-
-    def __deepcopy__(self, _memo: object) -> _WatchedKey:
-        return self
-
-
-def validators_of(kind: type) -> list[Any]:
-    """Return the validators of a class that receive its whole body, the innermost first."""
-    decorators = getattr(kind, "__pydantic_decorators__", None)
-    declared = () if decorators is None else decorators.model_validators.values()
-    return [each for mode in ("before", "wrap") for each in declared if each.info.mode == mode]
-
-
-def unused_input(body: dict[str, Any], value: Any, fields: frozenset[str]) -> dict[str, Any]:
-    """Return what reaches the fields of `value`'s class, without the other keys that have served a purpose.
+    If a validator renames `uid` to `user` and reads `urgent`, the body `{"uid": 7, "urgent": true, "new": 1}` gives
+    `{"user": 7, "new": 1}`.
 
     fields: the keys that the class reads.
     """
-    arrived = _input_of_fields(type(value), body)
-    sent_keys = _keys_in(body)
-    dumped = task_reader(type(value))(deepcopy(body)) if dump_uses_up(value) else value
+    copies: dict[int, Any] = {}
+    arrived = _input_of_fields(type(value), deepcopy(body, copies))
+    if arrived is None:
+        arrived = body
+
+    read = task_reader(type(value))
+    sent_keys = {key for holder in holders_in(body) for key in holder}
+    dumped = read(deepcopy(body)) if dump_uses_up(value) else value
     with trial_dump(dumped):
         written_keys = to_json_value(dumped)
 
     def is_unused(key: str) -> bool:
+        probe = KeyProbe(read, body, [body], key)
         is_foreign = key in sent_keys and key not in written_keys
-        return is_foreign and not (_is_looked_up(type(value), body, key) or _has_effect(type(value), body, key))
+        return is_foreign and not (probe.is_looked_up() or probe.has_effect())
 
     # If a validator has built a nested object itself, only the body still has that object's keys.
-    return {
+    unused = {
         key: body.get(key) if any(True for _ in records_in(item)) else item
         for key, item in arrived.items()
         if key in fields or is_unused(key)
     }
+    originals = {id(copies[id(holder)]): holder for holder in holders_in(body)}
+    return unused, originals | {id(unused): body}
 
 
-def _input_of_fields(kind: type, body: dict[str, Any]) -> dict[str, Any]:
-    """Return the validators' output, or the body if they fail or produce no dict, as in django-ninja."""
+def _input_of_fields(kind: type, body: Holder) -> Holder | None:
+    """Return the validators' output, or None if they fail or produce no dict, as in django-ninja."""
     try:
         with suppress(Exception):
-            _validators_alone(kind).validate_python(deepcopy(body))
+            _validators_alone(kind).validate_python(body)
     except _Arrived as arrived:
         if isinstance(arrived.args[0], dict):
             return arrived.args[0]
-    return body
+    return None
 
 
 @functools.lru_cache(maxsize=1024)
@@ -93,53 +81,3 @@ def _validators_alone(kind: type) -> Any:
 
 def _stop(data: Any) -> NoReturn:
     raise _Arrived(data)
-
-
-def _is_looked_up(kind: type, body: dict[str, Any], key: str) -> bool:
-    """Return whether a validator asks for this key, although its value may equal the fallback.
-
-    A second, invented key exposes a validator that looks up any key, as in `data[key.lower()]`.
-    """
-    watched = _WatchedKey(key)
-    invented = _WatchedKey(f"{key}_")
-    watched.was_looked_up = invented.was_looked_up = False
-
-    probe = {watched if name == key else name: item for name, item in deepcopy(body).items()}
-    with suppress(Exception):
-        task_reader(kind)({**probe, invented: deepcopy(body.get(key))})
-    return watched.was_looked_up and not invented.was_looked_up
-
-
-def _has_effect(kind: type, body: dict[str, Any], key: str) -> bool:
-    """Return whether a field depends on the key. A field that differs in each run, like a timestamp, does not count."""
-    read = task_reader(kind)
-    without_key = {name: item for name, item in body.items() if name != key}
-
-    first = _field_states(read(deepcopy(body)))
-    try:
-        other = _field_states(read(deepcopy(without_key)))
-    except Exception:
-        return True
-    last = _field_states(read(deepcopy(body)))
-
-    return any(state == last.get(name) != other.get(name) for name, state in first.items())
-
-
-def _field_states(value: Any) -> dict[str, tuple[bytes, bool]]:
-    """Return each field's JSON, and whether the field is set."""
-    given = getattr(value, "model_fields_set", ())
-    written = to_json_value(value)
-    return {name: (msgspec.json.encode(item), name in given) for name, item in written.items()}
-
-
-def _keys_in(body: Any) -> set[str]:
-    """Return the keys at any depth, since a validator may move them."""
-    keys = set[str]()
-    pending = [body]
-    for item in pending:
-        if isinstance(item, dict):
-            keys.update(item)
-            pending += item.values()
-        elif isinstance(item, list):
-            pending += item
-    return keys

@@ -78,7 +78,7 @@ class ValueType:
     def first_dropped_field(self, plain: Any, value: Any, path: str) -> str | None:
         """Return the path of a field that `read` has not taken from `plain`."""
         is_unconverted = value is plain or (not self.has_classes_of_program and value == plain)
-        return None if is_unconverted else next(ignored_fields(plain, value, (), path), None)
+        return None if is_unconverted else next(ignored_fields(self.kind, self._read, plain, value, (), path), None)
 
     def write(self, value: Any) -> Any:
         """Return the JSON form of an argument. Raises like `to_plain`."""

@@ -1,11 +1,15 @@
-"""A worker drops no field behind a validator that gets the whole body, and keeps running the jobs that it migrates."""
+"""A worker drops no field behind a validator that sees the keys of a body, and runs the jobs that it migrates."""
 
 import time
+import warnings
 from dataclasses import dataclass
+from typing import Annotated
 
 import pydantic
 import pytest
-from pydantic import AliasPath, Field, model_serializer, model_validator
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from pydantic import AliasPath, BeforeValidator, Field, model_serializer, model_validator
 
 from raftq import Client, Rejected, Worker
 from raftq.testing import Recorder
@@ -112,6 +116,131 @@ NEW = {"user": 7, "dry_run": True}
 def test_a_new_field_is_found_wherever_its_object_is_moved(kind, body):
     with pytest.raises(Rejected, match=r"would drop the field `value\.(\w+\.)?dry_run`"):
         run(kind, body)
+
+
+def by_loop(data):
+    return {key.replace("uid", "user"): item for key, item in data.items()}
+
+
+def by_lookup(data):
+    if user := data.pop("uid", None):
+        data["user"] = user
+    return data
+
+
+def in_root_validator(rename):
+    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+
+        class Model(Request):
+            @pydantic.root_validator(pre=True)
+            def check(cls, data):  # noqa: N805 - pydantic makes it a class method
+                return rename(data)
+
+    return Model
+
+
+def in_field_validator(rename, mode="before", inner=Request):
+    class Model(pydantic.BaseModel):
+        request: inner
+
+        @pydantic.field_validator("request", mode=mode)
+        @classmethod
+        def migrate(cls, data, handler):
+            return handler(rename(data)) if mode == "wrap" else rename(data)
+
+    return Model
+
+
+def in_constructor(rename):
+    class Model(Request):
+        def __init__(self, **data):
+            super().__init__(**rename(data))
+
+    return Model
+
+
+def annotated(rename):
+    return Annotated[Request, BeforeValidator(rename)]
+
+
+def alone(request):
+    return request
+
+
+def nested(request):
+    return {"request": request}
+
+
+#: For each way to rename a key: its type, how a request lies in its body, and where it is in its value.
+WAYS = {
+    "root validator": (in_root_validator, alone, alone),
+    "constructor": (in_constructor, alone, alone),
+    "annotation": (annotated, alone, alone),
+    "field validator": (in_field_validator, nested, lambda value: value.request),
+    "wrap validator": (lambda rename: in_field_validator(rename, "wrap"), nested, lambda value: value.request),
+    "within a model validator": (
+        lambda rename: before(lambda data: {"request": data["old"]}, in_field_validator(rename)),
+        lambda request: {"old": request},
+        lambda value: value.request,
+    ),
+    "around a model validator": (
+        lambda rename: in_field_validator(rename, inner=before(dict)),
+        nested,
+        lambda value: value.request,
+    ),
+    "list": (lambda rename: list[annotated(rename)], lambda request: [{}, request], lambda value: value[1]),
+    "dict": (lambda rename: dict[str, annotated(rename)], lambda request: {"a": request}, lambda value: value["a"]),
+}
+
+
+@pytest.mark.parametrize("rename", [by_loop, by_lookup])
+@pytest.mark.parametrize(("declare", "pack", "unpack"), WAYS.values(), ids=WAYS)
+@pytest.mark.parametrize("user", [7, 0], ids=["value", "default"])
+def test_any_code_may_rename_a_key_but_hides_no_new_field(declare, pack, unpack, rename, user):
+    kind = declare(rename)
+    assert unpack(run(kind, pack({"uid": user}))).user == user
+    with pytest.raises(Rejected, match=r"would drop the field `value\S*\.dry_run`"):
+        run(kind, pack({"uid": user, "dry_run": True}))
+
+
+class Transfer(pydantic.BaseModel):
+    renamed: list[annotated(by_loop)]
+    plain: list[Request]
+
+
+@given(*[st.lists(st.dictionaries(st.sampled_from(["uid", "seen_ns", "new"]), st.integers(0, 1)), max_size=3)] * 2)
+@settings(max_examples=30)
+def test_a_job_waits_exactly_if_one_of_its_keys_is_dropped(renamed, plain):
+    body = {"renamed": renamed, "plain": plain}
+    if any("new" in each for each in renamed + plain) or any("uid" in each for each in plain):
+        with pytest.raises(Rejected, match="would drop the field"):
+            run(Transfer, body)
+    else:
+        assert [each.user for each in run(Transfer, body).renamed] == [each.get("uid", 0) for each in renamed]
+
+
+def test_a_new_field_is_found_in_an_object_that_a_field_validator_moves():
+    kind = in_field_validator(lambda data: {"request": data["old"]}, inner=Options)
+    assert run(kind, {"request": {"old": {"user": 7}}}).request.request.user == 7
+    with pytest.raises(Rejected, match=r"would drop the field `value\.request\.old\.dry_run`"):
+        run(kind, {"request": {"old": NEW}})
+
+
+def test_a_key_is_dropped_although_it_rules_out_another_member_of_a_union():
+    class Urgent(Request):
+        level: int = 0
+
+    with pytest.raises(Rejected, match=r"would drop the field `value\.level`"):
+        run(Urgent | Request, {"user": 7, "level": "high"})
+
+
+def test_the_validators_of_a_list_run_as_often_for_each_item_whatever_its_length():
+    def runs_for_each(length):
+        runs = []
+        run(list[annotated(lambda data: runs.append(1) or by_loop(data))], [{"uid": 7}] * length)
+        return len(runs) / length
+
+    assert runs_for_each(50) == runs_for_each(1)
 
 
 @dataclass
