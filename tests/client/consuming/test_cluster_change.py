@@ -8,6 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftq import Ack, AsyncClient, Enqueue, LeaseLost, NewMessage, OutcomeUnknown, Refused, Worker
+from raftq.client.connection import environment
 from raftq.client.connection.cluster_identity import ClusterIdentity
 from raftq.client.connection.traffic import LEASE_BYTES_HEADER, LeaseBudget
 from raftq.client.connection.transport import Lost
@@ -288,3 +289,58 @@ async def test_a_url_that_reaches_two_working_clusters_is_warned_of(caplog):
 
         assert (await client.stats("jobs"))["ready"] == 3
     assert "also reaches a cluster" in caplog.text
+
+
+@pytest.fixture
+async def client_of_environment(monkeypatch):
+    monkeypatch.setenv("RAFTQ_URL", URL)
+    address = Address()
+    address.node = await address.start_cluster()
+    async with AsyncClient(transport=address, patience=IMPATIENT) as client:
+        yield address, client
+
+
+@pytest.mark.parametrize("reloads", [1, 2])
+async def test_an_open_long_poll_keeps_its_job_when_the_environment_is_read_again(client_of_environment, reloads):
+    address, client = client_of_environment
+    polls = []
+    send = address.send
+    address.send = lambda exchange: polls.append(exchange.url.endswith("/mails/lease")) or send(exchange)
+    await client.queue("mails").define()
+
+    async with client.queue("mails").consume(prefetch=0, lease_seconds=600) as consumer:
+        receiving = asyncio.ensure_future(anext(consumer))
+        await until(lambda: any(polls))
+        for _ in range(reloads):
+            environment.reload()
+        await client.queue("mails").enqueue("next")
+
+        await until(lambda: receiving.done() or sum(polls) > 1)
+        assert receiving.done(), "the consumer has dropped the response, and polls again"
+        delivery = receiving.result()
+        assert (delivery.body, delivery.deliveries) == ("next", 1)
+        await delivery.ack()
+
+
+async def test_leases_are_still_lost_with_their_cluster_after_the_environment_was_read_again(client_of_environment):
+    address, client = client_of_environment
+    async with client.queue("jobs").consume(prefetch=0, lease_seconds=600) as consumer:
+        delivery = await anext(consumer)
+        environment.reload()
+
+        address.node = await address.start_cluster()
+        await client.stats("jobs")
+
+        assert delivery.lost
+
+
+async def test_another_url_in_the_environment_is_used_without_a_warning(client_of_environment, monkeypatch, caplog):
+    address, client = client_of_environment
+    await client.stats("jobs")
+
+    address.node = await address.start_cluster()
+    monkeypatch.setenv("RAFTQ_URL", "http://y")
+    environment.reload()
+
+    assert [message.body for message in await client.lease("jobs")] == [2]
+    assert "another cluster" not in caplog.text
