@@ -9,6 +9,9 @@ the client's cluster, because the program has chosen that URL. The client follow
 - at once if it has recovered the client's cluster with `--stop-old-site`;
 - as soon as no known address responds as the client's cluster;
 - if that cluster has had no leader for LEADERLESS_SECONDS, or for as long as this client has known it.
+
+A stranger at any other address may be a recovered node, or an unrelated cluster behind a tunnel. The client cannot
+tell which, so it only names that address while its own cluster is down.
 """
 
 from __future__ import annotations
@@ -38,6 +41,11 @@ _PAUSE_SECONDS = 1.0
 _FIRST_PAUSE_SECONDS = 0.1
 #: A load balancer may have nodes of both clusters, so a stranger's address gets this many probes at once.
 _PROBES_PER_ADDRESS = 8
+#: Nodes remember former members only for a while, so a cluster may share none with the list of an idle client.
+_NO_RESPONSE = (
+    "no node of the previous cluster responds. It may be the same cluster if all members were replaced since this "
+    "client's last request"
+)
 
 _log = Log("raftq.client")
 
@@ -85,8 +93,8 @@ class ClusterIdentity:
             return True
 
         shares_a_member = not _folders(members).isdisjoint(_folders(self.members))
-        if _is_recorded(self.members):
-            is_same = shares_a_member and _is_recorded(members)
+        if is_recorded(self.members):
+            is_same = shares_a_member and is_recorded(members)
         else:
             is_same = shares_a_member or is_from_seed or not self.members
 
@@ -99,7 +107,8 @@ def _folders(members: str) -> set[str]:
     return set(members.removeprefix(_PROVISIONAL).split("."))
 
 
-def _is_recorded(members: str) -> bool:
+def is_recorded(members: str) -> bool:
+    """Return whether a node with this header is a member of any cluster. One that is still joining is not."""
     return bool(members) and not members.startswith(_PROVISIONAL)
 
 
@@ -159,6 +168,9 @@ class _Discovery(Protocol):
     cluster: ClusterIdentity
     seeds: list[str]
 
+    @property
+    def is_cut_off(self) -> bool: ...
+
     def nodes(self) -> list[str]: ...
 
     def record_failure(self, url: str, *, connected: bool = True) -> None: ...
@@ -185,6 +197,9 @@ class Succession:
         self._probe = probe
         self._on_follow = on_follow
         self._candidate: _Stranger | None = None
+        #: The last address that is no seed, and has led to another cluster. None once the client's own works again.
+        self._refused_url: str | None = None
+        self._has_advised = False
         self._task: asyncio.Task[None] | None = None
         #: Whether a node of the client's cluster has responded in this round of probes.
         self._has_responded = False
@@ -210,20 +225,39 @@ class Succession:
         members = response.headers.get(CLUSTER_HEADER)
         is_from_seed = url in self._discovery.seeds
         if self._discovery.cluster.recognize(members, is_from_seed=is_from_seed):
+            if url == self._refused_url:
+                self._refused_url = None
             return True
 
         assert members is not None
         self._discovery.record_failure(url, connected=False)
         if not is_from_seed:
+            if is_recorded(members):
+                self._refuse(url)
             return False
 
         stranger = _Stranger(url, members, view)
         may_serve = response.status < 500 if view is None else _has_leader(view)
-        if may_serve and _is_recorded(members):
+        if may_serve and is_recorded(members):
             self._consider(stranger)
         elif self._candidate is not None and self._candidate.url == url:
             self._candidate = None
         return self._discovery.cluster.members == members
+
+    def _refuse(self, url: str) -> None:
+        self._refused_url = url
+        if self._discovery.is_cut_off and not self._has_advised:
+            self._has_advised = True
+            _log.warning("the cluster does not respond at the URLs of this client%s", self.advice())
+
+    def advice(self) -> str:
+        """Return the end of a message that says that the client's cluster does not respond. It may be empty."""
+        if self._refused_url is None:
+            return ""
+        return (
+            f". Another cluster responds at {self._refused_url}, which a node has advertised: if that is the result "
+            f"of a recovery, restart this program with the URL {self._refused_url}"
+        )
 
     def record_view(self, view: Cluster) -> None:
         """Record a response of the client's cluster to a probe."""
@@ -245,6 +279,8 @@ class Succession:
         self._discovery.cluster.has_had_leader = True
         self._leaderless_since = None
         self._candidate = None
+        self._refused_url = None
+        self._has_advised = False
 
     def _consider(self, stranger: _Stranger) -> None:
         name = self._discovery.cluster.name
@@ -273,7 +309,7 @@ class Succession:
                 self._leaderless_since = now()
             is_overdue = now() - self._leaderless_since >= LEADERLESS_SECONDS
             if not self._has_responded:
-                self._follow(self._candidate, "no node of the previous cluster responds")
+                self._follow(self._candidate, _NO_RESPONSE)
             elif is_overdue or not self._discovery.cluster.has_had_leader:
                 self._follow(self._candidate, "the previous cluster has no leader")
             else:
@@ -292,6 +328,7 @@ class Succession:
         cluster = self._discovery.cluster.successor(stranger.members)
         self._discovery.change_cluster(cluster, stranger.url, stranger.view)
         self._candidate = None
+        self._refused_url = None
         self._leaderless_since = None
         if stranger.view is not None:
             self.record_view(stranger.view)

@@ -188,6 +188,11 @@ class Discovery:
         """
         return (self.leader is None and bool(self._unreachable)) or bool(self._forwarders())
 
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether the client knows no leader, and can reach none of its seeds."""
+        return self.leader is None and self._unreachable.issuperset(self.seeds)
+
     async def next_node(self) -> str:
         """Return the URL of the next node in round robin order, for a request that any node can serve."""
         if not self._known:
