@@ -112,6 +112,7 @@ _NEW_NAMES |= {
 }
 _NEW_NAMES |= {
     "raftq.api.monitoring.causes": "raftq.api.diagnosis",
+    "raftq.client.connection.enqueue_connection": "raftq.client.connection.direct_pool",
     "raftq.client.worker.arguments.pydantic_types": "raftq.client.encoding.pydantic_types",
     "raftq.client.worker.handler_methods": "raftq.client.worker.enqueuing.method_objects",
     "raftq.client.worker.pydantic_types": "raftq.client.encoding.pydantic_types",

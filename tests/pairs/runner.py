@@ -14,7 +14,7 @@ from functools import partial
 from types import ModuleType
 from unittest import mock
 
-from raftq.client.connection import enqueue_connection
+from raftq.client.connection import direct_pool
 from tests.pairs import plan, properties, scenario, services
 from tests.pairs.tables import PLAIN, TABLES
 
@@ -42,9 +42,9 @@ def _set_up_process() -> None:
     # No handler blocks its event loop, and each worker would start a process for the guard.
     mock.patch("raftq.client.lease_guard.guard._can_start_processes", return_value=False).start()
     # On a slow machine, lone enqueues would fall back to aiohttp.
-    take = enqueue_connection.EnqueueConnections.take
-    enqueue_connection.EnqueueConnections.take = lambda self, url, context, _: take(self, url, context, math.inf)
-    enqueue_connection.CONNECT_SECONDS = services.WAIT_SECONDS
+    take = direct_pool.DirectPool.take_quickly
+    direct_pool.DirectPool.take_quickly = lambda self, url, context, _: take(self, url, context, math.inf)
+    direct_pool.CONNECT_SECONDS = services.WAIT_SECONDS
     sys.modules["__main__"] = ModuleType("__main__")  # otherwise the process of each handler would import pytest
     for name in [name for name in os.environ if name.startswith("RAFTQ_")]:
         del os.environ[name]

@@ -12,6 +12,10 @@ from raftq.client.connection.direct_attempt import DirectAttempt
 from raftq.node.local.polling import wait_until
 
 
+def idle_connections(transport):
+    return [connection for node in transport._open_session.direct_pool._nodes.values() for connection in node.idle]
+
+
 async def _connect(client: AsyncClient) -> bool:
     sender = client._caller
     if sender.discovery.leader is None:
@@ -20,10 +24,12 @@ async def _connect(client: AsyncClient) -> bool:
         return False
     url = urlsplit(sender.discovery.leader)
     transport = client._transport
-    connection = await transport._open_session.enqueues.take(url, transport._context(url), math.inf)
+    pool = transport._open_session.direct_pool
+    connection = await pool.take_quickly(url, transport._context(url), math.inf)
     if connection is not None:
         connection.was_kept_alive = True
         connection.release()
+        pool.give_back(url, connection)
     return connection is not None
 
 

@@ -30,7 +30,9 @@ def idle_seconds(port: int | None) -> list[int]:
 
 async def test_connections_of_clients_are_probed(client: Client) -> None:
     url, plain = urlsplit(client.node.url), DirectPool(OpenSockets(), TrustStore(None))
-    (await plain.take(url, None, 120)).release()
+    connection = await plain.take(url, None, 120)
+    connection.release()
+    plain.give_back(url, connection)
     async with AsyncClient(client.node.url) as pooled:
         await pooled.queue("jobs").enqueue(1)
         found = idle_seconds(url.port)

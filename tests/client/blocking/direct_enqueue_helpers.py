@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 
 from raftq import Client
 from raftq.client.blocking.background_loop import BackgroundLoop
-from raftq.client.connection import direct_attempt, discovery, enqueue_connection, plain_http
+from raftq.client.connection import direct_attempt, direct_pool, discovery, plain_http
 from raftq.client.connection.direct_attempt import DirectAttempt
 from raftq.node.local.polling import wait_until
 from tests.client.fake_nodes import IMPATIENT, running
@@ -112,7 +112,7 @@ def running_site(monkeypatch, tls=None):
     monkeypatch.setattr(direct_attempt, "HANDOVER_SECONDS", 90)
     monkeypatch.setattr(plain_http, "IDLE_SECONDS_MAX", 3600)
     monkeypatch.setattr(discovery, "_REFRESH_SECONDS", 3600)
-    monkeypatch.setattr(enqueue_connection, "CONNECT_SECONDS", 90)
+    monkeypatch.setattr(direct_pool, "CONNECT_SECONDS", 90)
     site = Site()
     send = DirectAttempt.send
     monkeypatch.setattr(DirectAttempt, "send", lambda attempt: site.direct.append(attempt) or send(attempt))

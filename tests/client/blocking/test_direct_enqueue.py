@@ -32,6 +32,7 @@ from raftq.node.local.polling import wait_until
 from raftq.testing import Recorder
 from tests.client.blocking.direct_enqueue_helpers import http_response, running_site
 from tests.client.fake_nodes import IMPATIENT
+from tests.support.direct_enqueues import idle_connections
 from tests.support.waiting import until
 
 
@@ -57,8 +58,8 @@ def attempt_ids(site):
 
 
 def connection_of(client):
-    [node] = client._wrapped._transport._open_session.enqueues._nodes.values()
-    return node.connection
+    [connection] = idle_connections(client._wrapped._transport)
+    return connection
 
 
 def test_a_plain_success_does_not_wake_the_event_loop(site, monkeypatch):
@@ -255,9 +256,7 @@ def call_with_interruption(call, position, interrupt):
     lines = itertools.count()
 
     def on_event(frame, event, _argument):
-        if not re.search(
-            r"/(direct_(enqueue|attempt|connection)|enqueue_connection|producer)\.py", frame.f_code.co_filename
-        ):
+        if not re.search(r"/(direct_(enqueue|attempt|connection|pool)|producer)\.py", frame.f_code.co_filename):
             return None
         if event == "line" and next(lines) == position:
             interrupt()

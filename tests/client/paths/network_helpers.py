@@ -14,7 +14,7 @@ from types import SimpleNamespace
 import aiohttp.connector
 
 from raftq.client.blocking.background_loop import BackgroundLoop
-from raftq.client.connection import direct_connection, enqueue_connection
+from raftq.client.connection import direct_connection
 from raftq.replication.replica import PeerStatus
 from tests.api.fake_node import LocalNode
 from tests.client.fake_nodes import Node
@@ -36,8 +36,7 @@ class Clock:
         self._loop = None
 
         virtual_time = SimpleNamespace(**vars(time) | {"monotonic": self.read})
-        for module in (direct_connection, enqueue_connection):
-            monkeypatch.setattr(module, "time", virtual_time, raising=False)
+        monkeypatch.setattr(direct_connection, "time", virtual_time)
         monkeypatch.setattr(aiohttp.connector, "monotonic", self.read)
 
         call = BackgroundLoop.call

@@ -14,7 +14,7 @@ import pytest
 
 from raftq import AsyncClient, NewMessage, NotFound, OutcomeUnknown, Unavailable
 from raftq.api.trackers.member_reports import MemberReport
-from raftq.client.connection import enqueue_connection
+from raftq.client.connection import direct_pool
 from raftq.client.connection.transport import AiohttpTransport
 from raftq.replication.network.wire import Recovery
 from tests.client.blocking.direct_enqueue_helpers import http_response
@@ -360,7 +360,7 @@ def start_cell(request, monkeypatch):
         request.addfinalizer(lambda: sender.thread.run(network.stop()))
         return Cell(clock, network, sender)
 
-    monkeypatch.setattr(enqueue_connection, "_PAUSE_SECONDS_MAX", LONGEST_TIMER_SECONDS)
+    monkeypatch.setattr(direct_pool, "_PAUSE_SECONDS_MAX", LONGEST_TIMER_SECONDS)
     clock = Clock(monkeypatch)
     return start
 

@@ -445,7 +445,7 @@ task = Worker({url!r}).task(name="task")(lambda number: None)
 for number in range(5):
     task.enqueue(number)
 transport = task._definition.client._separate_client()._wrapped._transport
-assert transport._open_session.enqueues._nodes and "aiohttp" not in sys.modules
+assert transport.take_direct({url!r}) and "aiohttp" not in sys.modules
 """
     subprocess.run([sys.executable, "-c", program], check=True)
 

@@ -14,8 +14,10 @@ import aiohttp
 import pytest
 from yarl import URL
 
-from raftq.client.connection import enqueue_connection, plain_http
+from raftq.client.connection import direct_pool, plain_http
+from raftq.client.connection.direct_connection import DirectConnection
 from raftq.client.connection.transport import AiohttpTransport, Exchange, Lost, NotSent
+from tests.support.direct_enqueues import idle_connections
 from tests.support.waiting import until
 
 CREATED = b"HTTP/1.1 201 Created\r\nContent-Length: 2\r\n\r\nok"
@@ -47,7 +49,7 @@ class Server:
 
 @pytest.fixture
 async def server(monkeypatch):
-    monkeypatch.setattr(enqueue_connection, "CONNECT_SECONDS", 120)
+    monkeypatch.setattr(direct_pool, "CONNECT_SECONDS", 120)
     monkeypatch.setattr(plain_http, "IDLE_SECONDS_MAX", 3600)
     server = Server()
     server.listener = await asyncio.start_server(server.serve, "127.0.0.1", 0)
@@ -113,9 +115,9 @@ async def test_a_library_that_patches_aiohttp_sees_each_enqueue(server, monkeypa
 
 async def test_a_lookup_that_hangs_fails_no_enqueue_and_is_not_repeated(server, monkeypatch):
     lookups = []
-    monkeypatch.setattr(enqueue_connection, "CONNECT_SECONDS", 0.001)
-    monkeypatch.setattr(enqueue_connection, "_PAUSE_SECONDS", 3600)
-    monkeypatch.setattr(enqueue_connection, "addresses_of", lambda *a: lookups.append(a) or asyncio.Future())
+    monkeypatch.setattr(direct_pool, "CONNECT_SECONDS", 0.001)
+    monkeypatch.setattr(direct_pool, "_PAUSE_SECONDS", 3600)
+    monkeypatch.setattr(direct_pool, "addresses_of", lambda *a: lookups.append(a) or asyncio.Future())
     assert ([await server.is_direct() for _ in range(2)], len(lookups)) == ([False] * 2, 1)
 
 
@@ -167,13 +169,13 @@ async def test_after_a_new_connection_was_turned_away_the_retry_uses_a_pooled_on
 
 async def test_a_response_that_arrived_while_the_event_loop_was_blocked_beats_the_timeout(server, monkeypatch):
     assert await server.is_direct()
+    [connection] = idle_connections(server.transport)
     server.response = b""
     sending = asyncio.create_task(server.send())
     await until(lambda: len(server.requests) == 3)
 
     server.writers[-1].write(CREATED)
-    [node] = server.transport._open_session.enqueues._nodes.values()
-    assert node.connection.wait_for_data(90)
+    assert connection.wait_for_data(90)
     loop = asyncio.get_running_loop()
     monkeypatch.setattr(loop, "time", lambda earlier=loop.time: earlier() + 1201)
 
@@ -202,17 +204,17 @@ async def test_a_first_enqueue_uses_the_connection_of_an_earlier_request(server)
 
 async def test_a_refusal_is_read_while_the_request_is_still_being_sent(server, monkeypatch):
     assert await server.is_direct()
-    [node] = server.transport._open_session.enqueues._nodes.values()
+    [connection] = idle_connections(server.transport)
     send = socket.socket.send
 
     def send_nothing(connected, data):
-        if connected.fileno() == node.connection._descriptor:
+        if connected.fileno() == connection._descriptor:
             raise BlockingIOError(errno.EAGAIN, "the proxy does not read")
         return send(connected, data)
 
     monkeypatch.setattr(socket.socket, "send", send_nothing)
     sending = asyncio.create_task(server.send())
-    await until(lambda: node.connection._unsent)
+    await until(lambda: connection._unsent)
     server.writers[-1].write(b"HTTP/1.1 413 Too Large\r\nContent-Length: 0\r\n\r\n")
 
     assert (await sending).status == 413
@@ -243,14 +245,14 @@ async def test_a_cookie_that_a_load_balancer_sets_later_is_sent_back(server):
 
 @pytest.mark.parametrize("connects", [True, False])
 async def test_an_enqueue_that_is_connecting_when_the_transport_closes_is_not_sent(server, monkeypatch, connects):
-    async def close_during_lookup(*address, lookup=enqueue_connection.addresses_of):
+    async def close_during_lookup(*address, lookup=direct_pool.addresses_of):
         await server.transport.close()
         if not connects:
             raise OSError
         return await lookup(*address)
 
     await server.send()
-    monkeypatch.setattr(enqueue_connection, "addresses_of", close_during_lookup)
+    monkeypatch.setattr(direct_pool, "addresses_of", close_during_lookup)
     with pytest.raises(NotSent, match="closed"):
         await server.send()
     assert len(server.requests) == 1
@@ -263,7 +265,7 @@ async def test_a_distant_client_seldom_waits_for_a_direct_connection(server, mon
         lookups.append(address)
         raise TimeoutError
 
-    monkeypatch.setattr(enqueue_connection, "addresses_of", too_slow)
+    monkeypatch.setattr(direct_pool, "addresses_of", too_slow)
     for _ in range(30):
         await server.send()
         monkeypatch.setattr(loop, "time", lambda earlier=loop.time: earlier() + 11)
@@ -280,7 +282,7 @@ def test_a_proxy_gets_the_same_host_header_as_from_aiohttp(origin):
 async def test_a_connection_that_has_ended_while_the_event_loop_was_blocked_is_not_reused(server, monkeypatch):
     monkeypatch.delitem(sys.modules, "aiohttp")
     await server.send(path="lease")
-    [first] = server.transport._open_session.direct_pool._origins
+    [first] = idle_connections(server.transport)
     server.writers[0].write_eof()
     assert first.wait_for_data(90)
     assert (await server.send(path="lease")).status == 201
@@ -300,3 +302,46 @@ async def test_after_an_unreadable_response_aiohttp_sends_the_retry(server, resp
     with pytest.raises(Lost):
         await server.send()
     assert not await server.is_direct()
+
+
+@pytest.mark.parametrize("path", ["lease", "messages"])
+async def test_without_aiohttp_a_request_does_not_search_the_busy_connections(server, monkeypatch, path):
+    monkeypatch.delitem(sys.modules, "aiohttp")
+    await server.send()
+    server.response = b""
+    waiting = []
+    while len(waiting) < 30:
+        waiting.append(asyncio.create_task(server.send(path=path)))
+        await until(lambda: len(server.requests) > len(waiting))
+
+    touched = set()
+    look_up = DirectConnection.__getattribute__
+    monkeypatch.setattr(DirectConnection, "__getattribute__", lambda c, name: touched.add(c) or look_up(c, name), False)
+    server.response = CREATED
+    for _ in range(3):
+        await server.send(path=path)
+    assert len(touched) <= 2
+
+    for task in waiting:
+        task.cancel()
+    await asyncio.wait(waiting)
+
+
+async def test_without_aiohttp_all_small_requests_and_a_calling_thread_share_one_connection(server, monkeypatch):
+    monkeypatch.delitem(sys.modules, "aiohttp")
+    for path in "messages", "lease", "messages", "ack", "messages":
+        await server.send(path=path)
+        server.transport.take_direct(f"http://127.0.0.1:{server.port}").release()
+    assert len(server.writers) == 1
+
+
+async def test_a_borrowed_connection_serves_no_other_request_and_stays_in_the_pool(server, monkeypatch):
+    monkeypatch.delitem(sys.modules, "aiohttp")
+    await server.send(path="lease")
+    borrowed = server.transport.take_direct(f"http://127.0.0.1:{server.port}")
+    await server.send(path="lease")
+    assert len(server.writers) == 2
+
+    borrowed.release()
+    await asyncio.gather(server.send(path="lease"), server.send(path="lease"))
+    assert len(server.writers) == 2
