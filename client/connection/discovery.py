@@ -336,7 +336,7 @@ class Discovery:
         """
         now = asyncio.get_running_loop().time()
         self._refresh_at = now + _REFRESH_SECONDS
-        for url in list(self._unreachable):
+        for url in sorted(self._unreachable):
             if await self._probe(url) is not None:
                 self._unreachable.discard(url)
             elif url == self._forwarded_to and self.leader is None:
