@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Final, Literal, NamedTuple
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple
+
+if TYPE_CHECKING:
+    from raftq.api.repairs.runs import TargetMark
 
 #: The history of a target queue since its mark was taken:
 #: - kept: it was neither purged nor deleted.
@@ -32,6 +36,87 @@ _SECOND_RUN: Final[dict[Change, _Rule]] = {
     "used": _Rule("stop", "stop"),
     "unknown": _Rule("stop", "stop"),
 }
+
+
+class PurgeFacts(NamedTuple):
+    """An archived purge or deletion of a target."""
+
+    #: The numbers of the queue or the partitions that it has emptied.
+    numbers: Sequence[int]
+    #: Number of messages that it has removed.
+    messages: int
+    #: For a deletion, the number of messages that the queue had ever got. 0 for a purge, which keeps the counters.
+    ended_enqueued: int
+    #: Whether an undo may have enqueued some of its messages.
+    has_copies: bool
+    #: Whether an undo into the queue itself has finished, even if it has left out every message.
+    is_undone: bool
+
+
+class TargetFacts(NamedTuple):
+    """A target as it is now, and what the archive knows about the time since an earlier mark."""
+
+    #: The mark that the target would get now.
+    now: TargetMark
+    #: None if the queue does not exist.
+    created_index: int | None
+    #: Whether the queue's counters show messages that were removed without having finished.
+    has_removed: bool
+    #: Whether the archive was erased, and whether it may lack a purge.
+    is_erased: bool
+    has_gap: bool
+    purges: Sequence[PurgeFacts]
+
+
+def is_kept(mark: TargetMark, now: TargetMark) -> bool:
+    """Return whether a queue is known to be neither purged nor deleted between two marks."""
+    return bool(mark.numbers) and set(mark.numbers) <= set(now.numbers)
+
+
+def change_since(mark: TargetMark, facts: TargetFacts) -> Change:
+    """Return what has happened to a target since its mark.
+
+    A mark without numbers stands for a run of a release that made no marks.
+    """
+    if is_kept(mark, facts.now):
+        return "kept"
+    if facts.is_erased:
+        return "unknown"
+
+    if not mark.numbers and not facts.purges:
+        may_be_purged = facts.created_index is None or (facts.has_gap and facts.has_removed)
+        return "unknown" if may_be_purged else "kept"
+
+    purged_numbers = {number for purge in facts.purges for number in purge.numbers}
+    has_unarchived_purge = bool(set(mark.numbers) - set(facts.now.numbers) - purged_numbers)
+    return _change_by_counters(mark, facts) if has_unarchived_purge else _change_by_archive(mark, facts)
+
+
+def _change_by_counters(mark: TargetMark, facts: TargetFacts) -> Change:
+    """Judge a target whose purge or deletion is not in the archive. Only after a purge has it kept its counters."""
+    was_deleted = facts.created_index is None or facts.created_index > mark.index
+    if was_deleted:
+        return "unknown"
+
+    has_finished_none = mark.gone is not None and facts.now.finished == mark.finished
+    return "purged" if has_finished_none else "used"
+
+
+def _change_by_archive(mark: TargetMark, facts: TargetFacts) -> Change:
+    """Judge a target whose purges and deletions are all in the archive.
+
+    For example, 2 messages had left the queue before the mark, 7 have left it by now, and the purges have removed 5.
+    Then no message has left in another way, and the target is "emptied".
+    """
+    losses = [purge for purge in facts.purges if purge.messages]
+    if any(purge.has_copies for purge in losses):
+        is_undone = all(purge.is_undone for purge in losses) and facts.created_index is not None
+        return "undone" if is_undone else "used"
+
+    assert facts.now.gone is not None
+    gone = facts.now.gone + sum(purge.ended_enqueued for purge in facts.purges)
+    purged = sum(purge.messages for purge in facts.purges)
+    return "emptied" if gone - purged == mark.gone else "used"
 
 
 def owns_target(created_index: int | None, target_index: int | None) -> bool:

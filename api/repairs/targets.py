@@ -13,20 +13,19 @@ from raftq.api.archive.reader import ArchiveReader, Purge
 from raftq.api.http import identifiers
 from raftq.api.http.problems import Problem
 from raftq.api.repairs import decisions
-from raftq.api.repairs.decisions import Change
+from raftq.api.repairs.decisions import Change, PurgeFacts, TargetFacts
 from raftq.api.repairs.run_schemas import RunRequest
 from raftq.api.repairs.runs import Run, TargetMark
 from raftq.api.repairs.undo_runs import store_of_purge
 from raftq.api.request.context import RequestContext
 from raftq.api.request.reads import PAGE_MAX
-from raftq.queues.records import QueueRecord
 from raftq.queues.views.view import QueueInfo
 
 #: The reason of the refusal of a second run.
 EMPTIED: Final = "target-emptied"
 
 
-def _live(queue: QueueInfo | QueueRecord) -> int:
+def _live(queue: QueueInfo) -> int:
     return queue.ready + queue.leased + queue.delayed
 
 
@@ -55,32 +54,35 @@ class Target:
             )
 
     async def change_since(self, mark: TargetMark) -> Change:
-        """A mark without numbers stands for a run of a release that made no marks."""
-        info = self.info
+        """Gather the facts for `decisions.change_since`, and return its result."""
         reader = self._reader
-        if self.is_kept_since(mark):
-            return "kept"
+        is_erased = reader is not None and reader.whole.after > mark.index
         purges: list[Purge] = []
-        if reader is not None:
-            if reader.whole.after > mark.index:  # the archive was erased
-                return "unknown"
-            purges = [purge for purge in await reader.purges(PAGE_MAX) if purge.events[0].index > mark.index]
-        events = [event for purge in purges for event in purge.events]
-        if not mark.numbers and not events:
-            has_gap = reader is None or not self._is_archived or reader.has_gap(mark.index + 1, None)
-            return "kept" if info is not None and not (has_gap and info.removed) else "unknown"
-        if set(mark.numbers) - {*self.mark.numbers, *[event.queue_number for event in events]}:
-            if info is None or info.created_index > mark.index:
-                return "unknown"
-            return "purged" if mark.gone is not None and _finished(info) == mark.finished else "used"
-        undos = [store_of_purge(self._ctx, self._key, purge).latest for purge in purges if purge.messages]
-        if any(undo is not None and undo.may_have_enqueued for undo in undos):
-            is_undone = all(undo is not None and undo.is_done and undo.to is None for undo in undos)
-            return "undone" if is_undone and info is not None else "used"
-        # A purge keeps the counters, and a deletion ends them.
-        arrived = sum(event.queue.enqueued for event in events if event.queue and event.kind == "queue-deleted")
-        gone = arrived + (info.enqueued - _live(info) if info else 0) - sum(purge.messages for purge in purges)
-        return "emptied" if gone == mark.gone else "used"
+        if reader is not None and not is_erased and not self.is_kept_since(mark):
+            purges = await reader.purges(PAGE_MAX)
+
+        # The counters and the purges are both from the log entry of this object's creation, whatever has happened to
+        # the queue during the wait. Reading can find a gap, and an undo can begin meanwhile, so both are read after it.
+        facts = TargetFacts(
+            now=self.mark,
+            created_index=self.created_index,
+            has_removed=self.info is not None and bool(self.info.removed),
+            is_erased=is_erased,
+            has_gap=reader is None or not self._is_archived or reader.has_gap(mark.index + 1, None),
+            purges=[self._facts_of(purge) for purge in purges if purge.events[0].index > mark.index],
+        )
+        return decisions.change_since(mark, facts)
+
+    def _facts_of(self, purge: Purge) -> PurgeFacts:
+        undo = store_of_purge(self._ctx, self._key, purge).latest
+        deleted = [event.queue for event in purge.events if event.queue and event.kind == "queue-deleted"]
+        return PurgeFacts(
+            numbers=[event.queue_number for event in purge.events],
+            messages=purge.messages,
+            ended_enqueued=sum(queue.enqueued for queue in deleted),
+            has_copies=undo is not None and undo.may_have_enqueued,
+            is_undone=undo is not None and undo.is_done and undo.to is None,
+        )
 
     async def must_start_again(self, run: Run, request: RunRequest) -> bool:
         """Apply the rule to an unfinished undo or replay, and keep its mark up to date. Raises Problem 409."""
@@ -121,7 +123,7 @@ class Target:
 
     def is_kept_since(self, mark: TargetMark | None) -> bool:
         """Return whether the queue is known to be neither purged nor deleted, so that it remembers its copies."""
-        return mark is not None and bool(mark.numbers) and set(mark.numbers) <= set(self.mark.numbers)
+        return mark is not None and decisions.is_kept(mark, self.mark)
 
     def finished_run_warnings(self, run: Run) -> list[str]:
         if run.target is None or not run.report.messages or set(run.target.numbers) <= set(self.mark.numbers):
