@@ -136,6 +136,70 @@ def decide_archive_run(change: Change, *, has_messages: bool, again: bool) -> Ac
     return "refill" if action == "stop" and again else action
 
 
+class PassFacts(NamedTuple):
+    """The saved run of an undo, and what the request wants."""
+
+    is_done: bool
+    #: Whether the request has the number of a later run.
+    again: bool
+    partial: bool
+    #: Whether the run has left out parts of batches that the request wants.
+    lacks_parts: bool
+    #: Whether the run has left out messages that were in a gap of the archive.
+    has_left_gap: bool
+    is_archive_complete: bool
+    #: A target recognizes the run's copies only while their records are recent, and until it is purged or deleted.
+    is_recent: bool
+    is_target_kept: bool
+
+
+def choose_pass(facts: PassFacts) -> Literal["saved", "gap", "parts", "new"]:
+    """Choose what a request of an undo works on.
+
+    - saved: the saved run as it is, which may be done.
+    - gap: a second pass over all messages, which completes a partial undo. The target skips those that it has got.
+    - parts: a pass over only the parts of batches.
+    - new: another run, which enqueues the messages once more.
+    """
+    if not facts.is_done:
+        return "saved"
+    if facts.again:
+        return "new"
+
+    can_fill_gap = facts.is_archive_complete and facts.is_recent and facts.is_target_kept
+    if facts.has_left_gap and can_fill_gap and not facts.partial:
+        return "gap"
+    return "parts" if facts.lacks_parts else "saved"
+
+
+class PhaseFacts(NamedTuple):
+    """How far an unfinished pass of an undo is."""
+
+    #: Whether the saved state belongs to this run, and not to an earlier one.
+    is_saved: bool
+    is_prepared: bool
+    has_target: bool
+    lacks_signals: bool
+    #: Whether the bounds of a page are saved, so that the page may or may not be enqueued.
+    has_open_page: bool
+    has_more_messages: bool
+
+
+def choose_phase(facts: PhaseFacts) -> Literal["begin", "prepare", "signals", "page", "finish"]:
+    """Choose the work of the next step of an undo."""
+    if not facts.is_saved:
+        return "begin"
+    if not facts.is_prepared or not facts.has_target:
+        return "prepare"
+
+    # The request id of a page has the number of the saved state, so the signals must not save in between.
+    if facts.has_open_page:
+        return "page"
+    if facts.lacks_signals:
+        return "signals"
+    return "page" if facts.has_more_messages else "finish"
+
+
 class IdentityFacts(NamedTuple):
     #: Whether an earlier run of the restore has begun, and has not ended.
     is_unfinished: bool

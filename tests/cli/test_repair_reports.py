@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from raftq import NewMessage
-from raftq.api.repairs import undo
+from raftq.api.repairs import undo_reports
 from tests.api.archive.conftest import cluster  # noqa: F401 - a fixture
 from tests.api.conftest import serve  # noqa: F401 - a fixture
 from tests.cli.repairs_helpers import site  # noqa: F401 - a fixture
@@ -124,7 +124,7 @@ async def test_the_prompt_of_a_purge_promises_no_undo_for_dead_letters_without_b
 
 
 async def test_an_undo_names_the_previous_purge_even_if_the_nodes_do_not(site, monkeypatch):
-    monkeypatch.setattr(undo._Step, "_other_purge_warnings", lambda _self: iter(()))
+    monkeypatch.setattr(undo_reports, "_other_purge_warnings", lambda _step: iter(()))
     for _ in range(2):
         await site.send()
         await site.cause_need_for("undo of a purge")

@@ -10,8 +10,12 @@ import pytest
 from raftq.api.repairs.decisions import (
     Change,
     IdentityFacts,
+    PassFacts,
+    PhaseFacts,
     RestoreFacts,
     RestorePlan,
+    choose_pass,
+    choose_phase,
     decide_archive_run,
     decide_identities,
     decide_restore,
@@ -21,6 +25,8 @@ from raftq.api.repairs.decisions import (
 BOOLEANS = False, True
 RESTORES = [RestoreFacts(*values) for values in product(BOOLEANS, get_args(Change), *[BOOLEANS] * 5)]
 IDENTITIES = [IdentityFacts(*values) for values in product(BOOLEANS, repeat=len(IdentityFacts._fields))]
+PASSES = [PassFacts(*values) for values in product(BOOLEANS, repeat=len(PassFacts._fields))]
+PHASES = [PhaseFacts(*values) for values in product(BOOLEANS, repeat=len(PhaseFacts._fields))]
 #: After these changes, a restore would enqueue messages that may have run, or that are back already.
 UNSAFE = "undone", "used", "unknown"
 
@@ -98,3 +104,64 @@ def test_an_undo_or_a_replay_refills_unasked_only_an_empty_target_in_which_nothi
 
 def test_a_repair_owns_only_the_queue_that_it_has_created():
     assert [pair for pair in product([None, 7, 8], repeat=2) if owns_target(*pair)] == [(7, 7), (8, 8)]
+
+
+#: A partial undo has finished, and the gap has closed since.
+GAP_CLOSED = PassFacts(
+    is_done=True,
+    again=False,
+    partial=False,
+    lacks_parts=False,
+    has_left_gap=True,
+    is_archive_complete=True,
+    is_recent=True,
+    is_target_kept=True,
+)
+
+
+@pytest.mark.parametrize(
+    ("changes", "expected"),
+    [
+        ({}, "gap"),
+        ({"lacks_parts": True}, "gap"),
+        ({"lacks_parts": True, "has_left_gap": False}, "parts"),
+        ({"lacks_parts": True, "is_archive_complete": False}, "parts"),
+        ({"has_left_gap": False}, "saved"),
+        ({"is_archive_complete": False}, "saved"),
+        ({"partial": True}, "saved"),
+        ({"again": True}, "new"),
+    ],
+)
+def test_a_finished_undo_adds_what_it_has_left_out_and_can_get_now(changes, expected):
+    assert choose_pass(GAP_CLOSED._replace(**changes)) == expected
+
+
+def test_an_unfinished_undo_is_continued_whatever_the_request_says():
+    assert {choose_pass(facts) for facts in PASSES if not facts.is_done} == {"saved"}
+
+
+def test_an_undo_begins_a_new_run_exactly_if_it_is_done_and_asked_again():
+    for facts in PASSES:
+        assert (choose_pass(facts) == "new") == (facts.is_done and facts.again), facts
+
+
+def test_an_undo_sends_its_messages_a_second_time_only_to_a_target_that_recognizes_them():
+    for facts in PASSES:
+        if choose_pass(facts) == "gap":
+            assert facts.is_recent, facts
+            assert facts.is_target_kept, facts
+
+
+def test_an_undo_changes_no_queue_before_its_run_is_saved_and_fills_only_a_prepared_queue():
+    for facts in PHASES:
+        assert (choose_phase(facts) == "begin") == (not facts.is_saved), facts
+        if facts.is_saved:
+            assert (choose_phase(facts) != "prepare") == (facts.is_prepared and facts.has_target), facts
+
+
+def test_an_undo_closes_an_open_page_then_copies_signals_then_messages_and_finishes_last():
+    for facts in PHASES:
+        if facts.is_saved and facts.is_prepared and facts.has_target:
+            work = [("page", facts.has_open_page), ("signals", facts.lacks_signals), ("page", facts.has_more_messages)]
+            first = next((phase for phase, is_left in work if is_left), "finish")
+            assert choose_phase(facts) == first, facts

@@ -1,0 +1,84 @@
+"""The first and last steps of an undo, which give the target its definition, its limits and its subscriptions."""
+
+from __future__ import annotations
+
+from raftq.api.repairs import undo_signals
+from raftq.api.repairs.purge_cache import PurgedQueue
+from raftq.api.repairs.queue_copy import DefinitionCopier
+from raftq.api.repairs.targets import Target
+from raftq.api.repairs.undo_runs import UndoRun
+from raftq.api.repairs.undo_step import NOT_KEPT, UndoStep
+from raftq.api.request.audit import RequestActivity
+from raftq.api.request.reads import up_to_date_view
+
+
+async def prepare(step: UndoStep, run: UndoRun, definition: DefinitionCopier) -> None:
+    """Define the queue, or complete the definition of a queue that a running program has created again."""
+    info = step.target_info()
+    replica = step.ctx.node.replica
+    # An earlier attempt of this step may have created the queue.
+    run.defines_queue = run.defines_queue or info is None or step.restores_definition
+
+    if info is None:
+        if not await _create_target(step, run, definition):
+            return
+    elif run.defines_queue:
+        await definition.restore_defaults(info, replica.stale().archive_mode(info.key).mode, replica.wall_ms())
+
+    if run.defines_queue:
+        step.ctx.changed = True
+        await definition.copy_metadata()
+
+    run.is_prepared = True
+    await step.store.save(run)
+
+
+async def _create_target(step: UndoStep, run: UndoRun, definition: DefinitionCopier) -> bool:
+    """Create the queue, and save at once that it is this undo's. Return False if another step has saved first.
+
+    A later step cannot tell who has created the queue. So after an interruption here, the undo does not own it.
+    """
+    has_created = await definition.create(step.ctx.node.replica.wall_ms())
+
+    await up_to_date_view(step.ctx)
+    target = Target(step.ctx, step.to_key)
+    run.created_index = target.created_index if has_created else None
+    run.has_signals = False
+    if not run.may_have_enqueued:  # otherwise the old mark must show the next step that those copies are gone
+        run.target = target.mark
+    return await step.store.save(run)
+
+
+async def finish(step: UndoStep, run: UndoRun, queue: PurgedQueue, definition: DefinitionCopier) -> None:
+    if run.takes != "parts":
+        await _complete_definition(step, run, queue, definition)
+        _report_left_out(step, run, queue)
+
+    run.is_done = True
+    step.drop_rebuilt_queue()
+    if await step.store.save(run):
+        action = "undid a purge" if step.event.kind == "purged" else "undid a deletion"
+        step.ctx.activity = RequestActivity(action, {"messages": run.report.messages, "purge": step.event.purge_id})
+
+
+async def _complete_definition(step: UndoStep, run: UndoRun, queue: PurgedQueue, definition: DefinitionCopier) -> None:
+    if run.defines_queue and (info := step.target_info()) is not None:
+        await definition.restore_size_limits(info)
+
+    if run.defines_queue or step.event.kind == "queue-deleted":
+        await definition.copy_subscriptions()
+        definition.report_history()
+    else:
+        run.report.leave_out("redrive", queue.source.is_redriving)
+
+
+def _report_left_out(step: UndoStep, run: UndoRun, queue: PurgedQueue) -> None:
+    if queue.source.info.options.get("result_ms"):
+        run.report.leave_out("result", detail="any that it had: the archive does not keep them")
+    undo_signals.report_unarchived(step, run, queue)
+
+    missing = max(step.purge.messages - run.passed, 0)
+    run.report.leave_out("body" if step.purge.state in NOT_KEPT else "gap", missing)
+
+    by_others = run.report.counts.pop("repeated", 0) - run.enqueued_before
+    run.report.leave_out("repeated", max(by_others, 0))
