@@ -11,7 +11,7 @@ import msgspec
 
 from raftq.chaos.clusters.cluster import Cluster, authorization
 from raftq.chaos.history import Sample
-from raftq.client.connection.transport import AiohttpTransport, Exchange, Lost, NotSent
+from raftq.client.connection.http.transport import AiohttpTransport, Exchange, Lost, NotSent
 
 _SECONDS = 1.0
 _ROLE = re.compile(r'^raftq_role\{.*role="(\w+)".*\} 1', re.MULTILINE)

@@ -16,7 +16,7 @@ import uvloop
 from raftq.bench.cluster import Cluster, wait_until
 from raftq.bench.load_generator import SPAWN
 from raftq.client.client import AsyncClient
-from raftq.client.connection.transport import AiohttpTransport
+from raftq.client.connection.http.transport import AiohttpTransport
 from raftq.client.worker.worker import Worker
 
 #: The workers start this far apart, so that their polls do not all end at once.

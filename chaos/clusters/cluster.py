@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Literal, NamedTuple
 
 from raftq.client.connection.environment import Access
-from raftq.client.connection.transport import Headers
+from raftq.client.connection.http.transport import Headers
 
 #: The kinds of fault that a cluster may be able to inject:
 #: - links: cut network links, also in one direction.

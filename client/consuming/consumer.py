@@ -20,11 +20,11 @@ from contextlib import suppress
 from typing import Any, NamedTuple, NoReturn, Protocol
 
 from raftq.client.connection.ack_with_lease import AckFieldSupport
-from raftq.client.connection.cluster_identity import ClusterIdentity, ClusterLeft, only_in
 from raftq.client.connection.event_loop_binding import running_loop
+from raftq.client.connection.http.traffic import TRANSFER_FRACTION, LeaseBudget, SlowTransfer
+from raftq.client.connection.nodes.cluster_identity import ClusterIdentity, ClusterLeft, only_in
 from raftq.client.connection.request_ids import unique_id
 from raftq.client.connection.request_retries import RequestSender
-from raftq.client.connection.traffic import TRANSFER_FRACTION, LeaseBudget, SlowTransfer
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.consuming.leases import CLOSE_SECONDS, Leases, WorkSpec
 from raftq.client.consuming.settlements import REQUEST_SECONDS, CarriedAcks

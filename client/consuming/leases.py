@@ -21,8 +21,8 @@ from weakref import WeakSet
 
 import msgspec
 
-from raftq.client.connection.cluster_identity import ClusterIdentity
-from raftq.client.connection.traffic import LeaseBudget
+from raftq.client.connection.http.traffic import LeaseBudget
+from raftq.client.connection.nodes.cluster_identity import ClusterIdentity
 from raftq.client.consuming.settlements import Action, Settle, Settlements, Verb
 from raftq.client.consuming.suspension import suspended_seconds
 from raftq.client.encoding.codec import PayloadCodec

@@ -14,7 +14,7 @@ from typing import Any, Literal
 
 import msgspec
 
-from raftq.client.connection.cluster_identity import ClusterIdentity, ClusterLeft, only_in
+from raftq.client.connection.nodes.cluster_identity import ClusterIdentity, ClusterLeft, only_in
 from raftq.client.connection.request_coalescing import Coalescer, Coalescers, PendingCall, fail_calls
 from raftq.client.errors import NotApplied, OutcomeUnknown, Refused, is_foreign
 from raftq.client.models import Settled

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from itertools import compress
 from typing import Any
 
-from raftq.client.connection.cluster_identity import ClusterIdentity
+from raftq.client.connection.nodes.cluster_identity import ClusterIdentity
 from raftq.client.errors import NODE_TYPES, Refused
 from raftq.client.models import Results, Settled
 from raftq.client.transactions import receipts_of

@@ -14,8 +14,8 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from raftq.client.connection.http.transport import Lost, Socket
 from raftq.client.connection.request_ids import RequestOptions, request_fields
-from raftq.client.connection.transport import Lost, Socket
 from raftq.client.encoding.body_encoding import as_new_message, encode_hook, prepare_messages
 from raftq.client.encoding.codec import PayloadCodec
 from raftq.client.encoding.recipients import recipients

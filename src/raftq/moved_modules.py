@@ -44,6 +44,18 @@ _MOVED = {
         "shared_probes",
         "transport",
     ),
+    "client.connection.http": (
+        "connection_pool",
+        "direct_connection",
+        "direct_pool",
+        "loop_lag",
+        "open_sockets",
+        "plain_http",
+        "resolver",
+        "traffic",
+        "transport",
+    ),
+    "client.connection.nodes": ("cluster_identity", "discovery", "failure_detector", "proxy_watch", "shared_probes"),
     "client.consuming": ("consumer", "current_delivery", "delivery", "leases", "progress_record", "settlements"),
     "client.encoding": ("body_encoding", "codec", "recipients", "tracebacks", "tracing"),
     "client.operations": ("archive", "backups", "replays", "stream"),
@@ -112,7 +124,7 @@ _NEW_NAMES |= {
 }
 _NEW_NAMES |= {
     "raftq.api.monitoring.causes": "raftq.api.diagnosis",
-    "raftq.client.connection.enqueue_connection": "raftq.client.connection.direct_pool",
+    "raftq.client.connection.enqueue_connection": "raftq.client.connection.http.direct_pool",
     "raftq.client.worker.arguments.pydantic_types": "raftq.client.encoding.pydantic_types",
     "raftq.client.worker.handler_methods": "raftq.client.worker.enqueuing.method_objects",
     "raftq.client.worker.pydantic_types": "raftq.client.encoding.pydantic_types",

@@ -11,7 +11,7 @@ import pytest
 from raftq import Delivery, Forbidden, Unavailable
 from raftq.celery.broadcasts import Broadcasts
 from raftq.celery.receiver import BACKOFF_SECONDS, LAST_ATTEMPT, Receiver
-from raftq.client.connection.transport import NotSent
+from raftq.client.connection.http.transport import NotSent
 from raftq.client.worker.failures import poison
 from tests.celery.helpers import packed
 from tests.client.memory_node import MemoryNode

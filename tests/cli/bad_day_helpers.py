@@ -16,7 +16,7 @@ from raftq import AsyncClient, NewMessage
 from raftq.api.repairs import purge_cache, queue_copy
 from raftq.api.repairs.targets import Target
 from raftq.api.trackers.member_reports import MemberReport
-from raftq.client.connection.transport import AiohttpTransport
+from raftq.client.connection.http.transport import AiohttpTransport
 from raftq.client.errors import NotFound
 from raftq.node.exit_codes import Exit
 from raftq.queues import message_format

@@ -12,7 +12,7 @@ from types import ModuleType
 from typing import NamedTuple
 
 from raftq import AsyncClient, NewMessage, Schedule, Worker
-from raftq.client.connection.transport import AiohttpTransport, Response
+from raftq.client.connection.http.transport import AiohttpTransport, Response
 from raftq.queues import message_format
 from raftq.replication.replica import PeerStatus
 from tests.api.archive.conftest import Cluster

@@ -11,7 +11,7 @@ from structlog.testing import capture_logs
 from raftq import AsyncClient, NewMessage
 from raftq.api.trackers.member_reports import MemberReport
 from raftq.cli.backups import restore_queue, stranded_messages
-from raftq.client.connection.loop_lag import LoopLag
+from raftq.client.connection.http.loop_lag import LoopLag
 from raftq.queues.features.queue_export import QueueCopy
 from raftq.queues.machine import Machine
 from tests.api.archive.conftest import Cluster

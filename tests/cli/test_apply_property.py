@@ -15,7 +15,7 @@ from raftq.cli.apply.declarations import Declarations
 from raftq.cli.apply.export import read_cluster
 from raftq.cli.apply.plan import make_plan
 from raftq.cli.apply.sources import Sources
-from raftq.client.connection.transport import AiohttpTransport, Exchange, Response
+from raftq.client.connection.http.transport import AiohttpTransport, Exchange, Response
 from raftq.client.json_text_client import JsonTextClient
 from raftq.queues.commands import Expire
 from tests.client.fake_nodes import IMPATIENT, Node

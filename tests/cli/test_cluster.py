@@ -15,7 +15,7 @@ from raftq.api.trackers.member_reports import MemberReport
 from raftq.cli.cluster import cluster_members
 from raftq.cli.cluster.restart_safety import check_restarts
 from raftq.cli.common import copy_progress
-from raftq.client.connection.transport import AiohttpTransport
+from raftq.client.connection.http.transport import AiohttpTransport
 from raftq.client.models import Cluster, ClusterNode, Restart, Restarts
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.folder_lock import FolderLock

@@ -11,8 +11,8 @@ from ssl import SSLContext
 import msgspec
 
 from raftq.client.client import AsyncClient
+from raftq.client.connection.http.transport import AiohttpTransport, Exchange, Lost, NotSent, Response, Socket
 from raftq.client.connection.request_retries import Patience
-from raftq.client.connection.transport import AiohttpTransport, Exchange, Lost, NotSent, Response, Socket
 from raftq.client.errors import NODE_TYPES
 from raftq.replication.replica import Status
 from tests.api.fake_node import LocalNode

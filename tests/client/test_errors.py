@@ -8,8 +8,8 @@ import pytest
 from aiohttp import web
 
 from raftq.client.client import AsyncClient
+from raftq.client.connection.http.transport import Response
 from raftq.client.connection.response_outcomes import classify_response
-from raftq.client.connection.transport import Response
 from raftq.client.errors import NotFound, OutcomeUnknown, RaftqError, Refused
 from raftq.client.models import NewMessage
 from tests.client.connection.helpers import Clock

@@ -14,7 +14,7 @@ from functools import partial
 from types import ModuleType
 from unittest import mock
 
-from raftq.client.connection import direct_pool
+from raftq.client.connection.http import direct_pool
 from tests.pairs import plan, properties, scenario, services
 from tests.pairs.tables import PLAIN, TABLES
 

@@ -14,8 +14,8 @@ from unittest import mock
 import msgspec
 
 from raftq import AsyncClient, Enqueue, OutcomeUnknown, Schedule, outbox
-from raftq.client.connection.direct_connection import DirectConnection
-from raftq.client.connection.transport import AiohttpTransport, Exchange, Lost, Response
+from raftq.client.connection.http.direct_connection import DirectConnection
+from raftq.client.connection.http.transport import AiohttpTransport, Exchange, Lost, Response
 from raftq.client.worker.declaring.schedules import DeclaredSchedules
 from raftq.outbox.schema import TABLE
 from raftq.testing import Recorder

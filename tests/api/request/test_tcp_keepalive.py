@@ -9,8 +9,8 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from raftq import AsyncClient
-from raftq.client.connection.direct_pool import DirectPool
-from raftq.client.connection.open_sockets import OpenSockets
+from raftq.client.connection.http.direct_pool import DirectPool
+from raftq.client.connection.http.open_sockets import OpenSockets
 from raftq.common.tls_trust import TrustStore
 from raftq.replication.network import addresses
 from tests.api.conftest import Client

@@ -8,8 +8,10 @@ from urllib.parse import urlsplit
 
 from raftq import Client
 from raftq.client.blocking.background_loop import BackgroundLoop
-from raftq.client.connection import direct_attempt, direct_pool, discovery, plain_http
+from raftq.client.connection import direct_attempt
 from raftq.client.connection.direct_attempt import DirectAttempt
+from raftq.client.connection.http import direct_pool, plain_http
+from raftq.client.connection.nodes import discovery
 from raftq.node.local.polling import wait_until
 from tests.client.fake_nodes import IMPATIENT, running
 

@@ -11,7 +11,7 @@ import warnings
 from concurrent.futures import ThreadPoolExecutor
 
 from raftq import Client, NewMessage
-from raftq.client.connection.transport import AiohttpTransport
+from raftq.client.connection.http.transport import AiohttpTransport
 
 warnings.filterwarnings("ignore", ".*fork", DeprecationWarning)
 PARENT = os.getpid()

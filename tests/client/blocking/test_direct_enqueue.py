@@ -23,8 +23,9 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 
 from raftq import Batching, NewMessage, OutcomeUnknown, RaftqError, Unavailable
 from raftq.client.blocking.background_loop import BackgroundLoop
-from raftq.client.connection import direct_attempt, plain_http
-from raftq.client.connection.direct_connection import DirectConnection
+from raftq.client.connection import direct_attempt
+from raftq.client.connection.http import plain_http
+from raftq.client.connection.http.direct_connection import DirectConnection
 from raftq.client.connection.request_retries import RequestSender
 from raftq.common.tls_trust import create_context
 from raftq.node.credentials.certificate_authority import CertificateAuthority

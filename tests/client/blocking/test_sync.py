@@ -356,7 +356,7 @@ async def test_a_child_works_if_it_was_forked_during_the_first_call_of_another_t
 importing, forking = threading.Event(), threading.Event()
 
 def hold_the_import(event, arguments):
-    if event == "exec" and getattr(arguments[0], "co_filename", "").endswith("connection/resolver.py"):
+    if event == "exec" and getattr(arguments[0], "co_filename", "").endswith("connection/http/resolver.py"):
         importing.set()
         forking.wait()
 

@@ -8,7 +8,7 @@ from functools import wraps
 import msgspec
 
 from raftq import AsyncClient, NewMessage, Patience, Unavailable
-from raftq.client.connection.transport import Lost, Response
+from raftq.client.connection.http.transport import Lost, Response
 from tests.client.fake_nodes import answer
 from tests.client.worker.virtual_time import run
 

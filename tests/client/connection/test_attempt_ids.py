@@ -8,7 +8,7 @@ import pytest
 
 from raftq import AsyncClient, NewMessage, OutcomeUnknown, Patience, Refused
 from raftq.client.connection.attempt_ids import ATTEMPT_HEADER
-from raftq.client.connection.transport import Exchange, Headers, Lost
+from raftq.client.connection.http.transport import Exchange, Headers, Lost
 from raftq.client.lease_guard.process import Guard
 from raftq.queues.commands import Attempt, CheckAttempts
 from raftq.queues.features import attempts

@@ -12,7 +12,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
-from raftq.client.connection.transport import AiohttpTransport, Exchange, Lost
+from raftq.client.connection.http.transport import AiohttpTransport, Exchange, Lost
 from raftq.node.credentials.certificate_authority import CertificateAuthority
 from tests.support.waiting import until
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from raftq import AsyncClient, Patience, Unavailable, Worker
-from raftq.client.connection.transport import AiohttpTransport, Exchange, NotSent, Response
+from raftq.client.connection.http.transport import AiohttpTransport, Exchange, NotSent, Response
 from raftq.client.models import Cluster, ClusterNode
 from tests.client.fake_nodes import answer
 

@@ -11,8 +11,8 @@ from types import ModuleType
 import pytest
 
 from raftq.client.client import AsyncClient
+from raftq.client.connection.http.transport import NotSent
 from raftq.client.connection.request_retries import Patience
-from raftq.client.connection.transport import NotSent
 from raftq.client.consuming import leases
 from raftq.client.errors import RaftqError, Unavailable
 from raftq.client.models import NewMessage

@@ -8,9 +8,9 @@ import pytest
 
 from raftq import NotFound, OutcomeUnknown, Refused
 from raftq.client.connection.api_request import ApiRequest, AttemptFailure
-from raftq.client.connection.discovery import Discovery
+from raftq.client.connection.http.transport import Lost, NotSent, Response
+from raftq.client.connection.nodes.discovery import Discovery
 from raftq.client.connection.retry_state import RetryState
-from raftq.client.connection.transport import Lost, NotSent, Response
 from raftq.client.errors import is_foreign
 from tests.client.connection.failure_detector_helpers import HELLO, NODES, A, B, C, Nodes, virtual
 

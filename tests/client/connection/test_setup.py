@@ -16,7 +16,7 @@ import truststore
 from opentelemetry.sdk.trace import TracerProvider
 
 from raftq import AsyncClient, Worker
-from raftq.client.connection.transport import AiohttpTransport, Distrusted, Exchange
+from raftq.client.connection.http.transport import AiohttpTransport, Distrusted, Exchange
 from raftq.client.lease_guard import guard
 from tests.client.fake_nodes import running
 from tests.replication.certificates import Authority

@@ -13,7 +13,7 @@ import pytest
 
 from raftq import AsyncClient, Busy, LeaseLost, NewMessage, NotFound, OutcomeUnknown, Refused, Unavailable, Worker
 from raftq.client.connection import ack_with_lease
-from raftq.client.connection.transport import Exchange, Lost, NotSent, Response
+from raftq.client.connection.http.transport import Exchange, Lost, NotSent, Response
 from tests.client.fake_nodes import carried_acks, problem, unknown_ack_field
 from tests.client.memory_node import URL, MemoryNode
 from tests.client.worker import virtual_time

@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from raftq import OutcomeUnknown
-from raftq.client.connection.traffic import SlowTransfer
+from raftq.client.connection.http.traffic import SlowTransfer
 from raftq.client.consuming.consumer import Consumer
 from tests.client.worker import virtual_time
 from tests.client.worker.virtual_time import MemoryClient, now, until

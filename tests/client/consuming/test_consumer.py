@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from raftq.client.client import AsyncClient
+from raftq.client.connection.http.transport import Exchange
 from raftq.client.connection.request_retries import Patience
-from raftq.client.connection.transport import Exchange
 from raftq.client.consuming import consumer as consumer_module
 from raftq.client.consuming import leases
 from raftq.client.consuming.consumer import Consumer

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from raftq import AsyncClient, NewMessage, Refused
 from raftq.api.routes.messages import large_json, large_msgpack, message_content
-from raftq.client.connection.transport import Exchange, Lost, Response
+from raftq.client.connection.http.transport import Exchange, Lost, Response
 from raftq.client.encoding.body_encoding import encode
 from raftq.client.encoding.text_bodies import with_text_bodies
 from raftq.client.models import NextMessage

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from raftq.client.client import AsyncClient
-from raftq.client.connection.transport import AiohttpTransport, Exchange, Response
+from raftq.client.connection.http.transport import AiohttpTransport, Exchange, Response
 from raftq.client.files import output_file, sidecar
 from raftq.common import fsync
 from tests.client.fake_nodes import IMPATIENT

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from raftq.client.connection.transport import Exchange
+from raftq.client.connection.http.transport import Exchange
 from raftq.client.files.file_to_queue import FileWriter
 from raftq.client.files.queue_to_file import FileReader
 from tests.client.fake_nodes import Fault, client_of

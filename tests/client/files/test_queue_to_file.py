@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from raftq.client.client import AsyncClient
-from raftq.client.connection.transport import AiohttpTransport, Exchange, Response
+from raftq.client.connection.http.transport import AiohttpTransport, Exchange, Response
 from raftq.client.errors import FileInUse, FileRefused
 from raftq.client.files.queue_to_file import CHECK_SECONDS, FileReader, ReadState
 from raftq.client.files.sidecar import Sidecar

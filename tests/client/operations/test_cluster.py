@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 from raftq.client.client import AsyncClient
+from raftq.client.connection.http.transport import AiohttpTransport, Exchange, Lost, Response
 from raftq.client.connection.request_retries import Patience
-from raftq.client.connection.transport import AiohttpTransport, Exchange, Lost, Response
 from raftq.client.errors import NotFound, OutcomeUnknown, Refused, Unavailable
 from raftq.replication.replica import ChangeRefused
 from tests.api.fake_node import LocalBackup

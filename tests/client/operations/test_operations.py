@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftq.client.client import AsyncClient
-from raftq.client.connection.transport import Response
+from raftq.client.connection.http.transport import Response
 from raftq.client.errors import NotFound, Refused
 from raftq.client.models import NewMessage
 from tests.client.fake_nodes import Node, ScriptedTransport

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 import pytest
 
 from raftq.client.client import AsyncClient
-from raftq.client.connection.transport import AiohttpTransport, Exchange, Response, Socket
+from raftq.client.connection.http.transport import AiohttpTransport, Exchange, Response, Socket
 from raftq.client.errors import Refused
 from tests.client.fake_nodes import IMPATIENT, Node, ScriptedTransport, Take, answer
 

@@ -14,7 +14,7 @@ from types import SimpleNamespace
 import aiohttp.connector
 
 from raftq.client.blocking.background_loop import BackgroundLoop
-from raftq.client.connection import direct_connection
+from raftq.client.connection.http import direct_connection
 from raftq.replication.replica import PeerStatus
 from tests.api.fake_node import LocalNode
 from tests.client.fake_nodes import Node

@@ -7,8 +7,8 @@ from contextlib import ExitStack, suppress
 from raftq import Client, Enqueue, NewMessage, OutcomeUnknown, Unavailable
 from raftq.celery.broker import Broker
 from raftq.celery.settings import Settings
-from raftq.client.connection import transport
 from raftq.client.connection.direct_attempt import DirectAttempt
+from raftq.client.connection.http import transport
 
 #: Only aiohttp sends this.
 _OF_AIOHTTP = b"Accept-Encoding: gzip, deflate"

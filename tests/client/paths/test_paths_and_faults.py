@@ -14,8 +14,8 @@ import pytest
 
 from raftq import AsyncClient, NewMessage, NotFound, OutcomeUnknown, Unavailable
 from raftq.api.trackers.member_reports import MemberReport
-from raftq.client.connection import direct_pool
-from raftq.client.connection.transport import AiohttpTransport
+from raftq.client.connection.http import direct_pool
+from raftq.client.connection.http.transport import AiohttpTransport
 from raftq.replication.network.wire import Recovery
 from tests.client.blocking.direct_enqueue_helpers import http_response
 from tests.client.paths.network_helpers import Clock, Network

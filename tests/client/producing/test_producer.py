@@ -11,8 +11,8 @@ import msgspec
 import pytest
 
 from raftq.client.client import AsyncClient
+from raftq.client.connection.http.transport import Exchange
 from raftq.client.connection.request_retries import Patience
-from raftq.client.connection.transport import Exchange
 from raftq.client.errors import Busy, OutcomeUnknown, Refused, Unavailable
 from raftq.client.models import EnqueuedMessage, NewMessage
 from raftq.client.producing.producer import Batching, Producer

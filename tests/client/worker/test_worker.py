@@ -19,7 +19,7 @@ import pytest
 
 from raftq.api.routes.messages.message_content import ATTRIBUTES_BYTES_MAX, ATTRIBUTES_MAX
 from raftq.client.client import AsyncClient
-from raftq.client.connection.transport import Exchange, NotSent, Response
+from raftq.client.connection.http.transport import Exchange, NotSent, Response
 from raftq.client.connection.worker_identity import process_name
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.encoding import tracing

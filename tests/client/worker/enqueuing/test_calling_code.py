@@ -20,7 +20,7 @@ import uvloop
 from greenlet import greenlet
 
 from raftq import Client, OutcomeUnknown, Worker
-from raftq.client.connection import transport
+from raftq.client.connection.http import transport
 from raftq.client.worker import delivery
 from raftq.client.worker.delivery import WorkerLoop
 from raftq.client.worker.enqueuing import await_guard

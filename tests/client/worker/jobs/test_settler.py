@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from raftq import Delivery, NewMessage, NextMessage, PauseQueue, Refused, Rejected, Worker
-from raftq.client.connection.transport import NotSent
+from raftq.client.connection.http.transport import NotSent
 from raftq.client.worker.failures.settings_cache import SettingsCache
 from tests.client.memory_node import MemoryNode
 from tests.client.worker.helpers import QUEUE, at_work, enqueued

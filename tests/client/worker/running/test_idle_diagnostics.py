@@ -8,7 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from raftq.client.client import AsyncClient
-from raftq.client.connection.transport import AiohttpTransport, Exchange, Response
+from raftq.client.connection.http.transport import AiohttpTransport, Exchange, Response
 from raftq.client.models import NewMessage
 from raftq.client.worker.metrics import DeliveryCounts
 from raftq.client.worker.running import idle_diagnostics

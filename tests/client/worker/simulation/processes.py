@@ -16,7 +16,7 @@ import msgspec
 
 from raftq import AsyncClient
 from raftq.chaos.simulation.event_loop import Clock, NodeLoop
-from raftq.client.connection.transport import Lost, NotSent, Response
+from raftq.client.connection.http.transport import Lost, NotSent, Response
 from raftq.client.errors import OutcomeUnknown, Unavailable
 from raftq.client.worker.calls.hanging_jobs import HangWatch
 from raftq.client.worker.processes import pool  # noqa: F401 - imported before its clocks are replaced

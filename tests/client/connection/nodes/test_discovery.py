@@ -2,7 +2,7 @@ from __future__ import annotations
 
 from collections import Counter
 
-from raftq.client.connection.discovery import Discovery
+from raftq.client.connection.nodes.discovery import Discovery
 from raftq.client.models import Cluster, ClusterNode
 
 A, B, C = "http://a:1", "http://b:1", "http://c:1"

@@ -14,9 +14,9 @@ import aiohttp
 import pytest
 from yarl import URL
 
-from raftq.client.connection import direct_pool, plain_http
-from raftq.client.connection.direct_connection import DirectConnection
-from raftq.client.connection.transport import AiohttpTransport, Exchange, Lost, NotSent
+from raftq.client.connection.http import direct_pool, plain_http
+from raftq.client.connection.http.direct_connection import DirectConnection
+from raftq.client.connection.http.transport import AiohttpTransport, Exchange, Lost, NotSent
 from tests.support.direct_enqueues import idle_connections
 from tests.support.waiting import until
 
@@ -79,7 +79,7 @@ async def test_the_cookie_of_a_load_balancer_is_sent_back(server):
 
 @pytest.mark.parametrize("has_aiohttp", [True, False])
 async def test_the_first_cookies_of_a_load_balancer_reach_the_second_request(server, monkeypatch, has_aiohttp):
-    monkeypatch.setattr("raftq.client.connection.transport._has_aiohttp", lambda: has_aiohttp)
+    monkeypatch.setattr("raftq.client.connection.http.transport._has_aiohttp", lambda: has_aiohttp)
     cookies = b"Set-Cookie: a=1; Expires=Fri, 01 Jan 2100 00:00:00 GMT; Path=/\r\nset-cookie: b=2; Path=/"
     server.response = CREATED.replace(b"Created", b"Created\r\n" + cookies + b"\r\nSet-Cookie: c=3; Path=/other")
     await server.send(host="localhost")
@@ -230,7 +230,7 @@ async def test_an_enqueue_to_a_node_that_is_gone_is_not_sent(server):
 
 
 async def test_an_idle_connection_is_closed(server, monkeypatch):
-    monkeypatch.setattr("raftq.client.connection.plain_http.IDLE_SECONDS_MAX", 0.5)  # must outlast the request
+    monkeypatch.setattr("raftq.client.connection.http.plain_http.IDLE_SECONDS_MAX", 0.5)  # must outlast the request
     assert await server.is_direct()
     await until(lambda: server.writers[-1].is_closing())
 

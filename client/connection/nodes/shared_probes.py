@@ -16,7 +16,7 @@ import math
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from raftq.client.connection.discovery import Probe
+from raftq.client.connection.nodes.discovery import Probe
 from raftq.client.models import Cluster
 
 

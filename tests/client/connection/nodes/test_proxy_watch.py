@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from raftq import AsyncClient, NewMessage, Patience, Unavailable
-from raftq.client.connection.transport import Lost, NotSent
+from raftq.client.connection.http.transport import Lost, NotSent
 from tests.client.fake_nodes import answer
 from tests.client.worker.virtual_time import now, run
 

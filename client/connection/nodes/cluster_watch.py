@@ -7,24 +7,9 @@ from collections.abc import Callable
 from contextvars import Context
 from functools import partial
 
-from raftq.client.connection.api_request import ApiRequest, AttemptFailure
-from raftq.client.connection.cluster_identity import CLUSTER_HEADER, Succession
-from raftq.client.connection.decision import CLOSED, Where
-from raftq.client.connection.discovery import Discovery
+from raftq.client.connection.api_request import CLOSED, ApiRequest, AttemptFailure
 from raftq.client.connection.event_loop_binding import EventLoopBinding
-from raftq.client.connection.failure_detector import FailureDetector
-from raftq.client.connection.proxy_watch import ProxyWatch
-from raftq.client.connection.request_headers import LEADER_HEADER
-from raftq.client.connection.response_outcomes import (
-    classify_response,
-    cluster_view,
-    corrected_url,
-    is_gateway_error,
-    may_be_another_server,
-    stranger_failure,
-)
-from raftq.client.connection.shared_probes import SharedProbes
-from raftq.client.connection.transport import (
+from raftq.client.connection.http.transport import (
     AiohttpTransport,
     Distrusted,
     Exchange,
@@ -33,6 +18,21 @@ from raftq.client.connection.transport import (
     NotSent,
     Response,
     Transport,
+)
+from raftq.client.connection.nodes.cluster_identity import Succession
+from raftq.client.connection.nodes.discovery import Discovery
+from raftq.client.connection.nodes.failure_detector import FailureDetector
+from raftq.client.connection.nodes.proxy_watch import ProxyWatch
+from raftq.client.connection.nodes.shared_probes import SharedProbes
+from raftq.client.connection.response_outcomes import (
+    CLUSTER_HEADER,
+    LEADER_HEADER,
+    classify_response,
+    cluster_view,
+    corrected_url,
+    is_gateway_error,
+    may_be_another_server,
+    stranger_failure,
 )
 from raftq.client.errors import Refused
 from raftq.client.models import Cluster
@@ -159,10 +159,13 @@ class ClusterWatch:
         self.discovery.record_failure(url, connected=failure.connected)
         self.discovery.update_soon()
 
-    async def find_leader(self, where: Where, failure: AttemptFailure, url: str) -> None:
-        """Find the node for the next attempt after `url` has failed."""
+    async def find_leader(self, failure: AttemptFailure, url: str, *, has_replacement: bool) -> None:
+        """Find the node for the next attempt after `url` has failed.
+
+        has_replacement: the failure detector has already found another leader.
+        """
         is_redirected = failure.leader is not None and await self.discovery.follow_redirect(failure.leader)
-        if not is_redirected and where != "replacement":
+        if not is_redirected and not has_replacement:
             self.discovery.record_failure(url, connected=failure.connected)
             await self.discovery.refresh()
         await self.probe_leader()

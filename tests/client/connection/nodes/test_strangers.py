@@ -6,7 +6,7 @@ import math
 import pytest
 
 from raftq import AsyncClient, OutcomeUnknown, Patience, Unavailable
-from raftq.client.connection.transport import NotSent, Response
+from raftq.client.connection.http.transport import NotSent, Response
 from tests.client.connection.failure_detector_helpers import HELLO, A, B, C, Nodes, virtual
 
 REMEDY = f"restart this program with the URL {B}"

@@ -7,9 +7,9 @@ import asyncio
 import pytest
 
 from raftq.client.client import AsyncClient
-from raftq.client.connection.loop_lag import ALLOWANCE_SECONDS_MAX, HOLD_SECONDS, SAMPLE_SECONDS, LoopLag
+from raftq.client.connection.http.loop_lag import ALLOWANCE_SECONDS_MAX, HOLD_SECONDS, SAMPLE_SECONDS, LoopLag
+from raftq.client.connection.http.transport import AiohttpTransport
 from raftq.client.connection.request_retries import Patience
-from raftq.client.connection.transport import AiohttpTransport
 from raftq.client.errors import Unavailable
 
 

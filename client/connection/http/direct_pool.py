@@ -18,10 +18,10 @@ from contextvars import Context
 from typing import Final
 from urllib.parse import SplitResult
 
-from raftq.client.connection import plain_http
-from raftq.client.connection.direct_connection import DirectConnection, open_connection
-from raftq.client.connection.open_sockets import OpenSockets
-from raftq.client.connection.resolver import AddressCache, addresses_of
+from raftq.client.connection.http import plain_http
+from raftq.client.connection.http.direct_connection import DirectConnection, open_connection
+from raftq.client.connection.http.open_sockets import OpenSockets
+from raftq.client.connection.http.resolver import AddressCache, addresses_of
 from raftq.common.tls_trust import TrustStore
 
 #: On a slower network, a lone enqueue gains nothing by a connection of its own. See `DirectPool.take_quickly`.

@@ -33,9 +33,9 @@ from contextvars import Context
 from dataclasses import dataclass, field
 from typing import TypeGuard, TypeVar
 
-from raftq.client.connection.discovery import Discovery, Probe
-from raftq.client.connection.traffic import Traffic
-from raftq.client.connection.transport import Lost, Socket
+from raftq.client.connection.http.traffic import Traffic
+from raftq.client.connection.http.transport import Lost, Socket
+from raftq.client.connection.nodes.discovery import Discovery, Probe
 from raftq.client.models import Cluster
 from raftq.common.urls import node_url
 

@@ -10,10 +10,10 @@ from weakref import WeakKeyDictionary
 
 import aiohttp
 
-from raftq.client.connection import plain_http
-from raftq.client.connection.open_sockets import OpenSockets
-from raftq.client.connection.resolver import create_resolver
-from raftq.client.connection.traffic import current_traffic
+from raftq.client.connection.http import plain_http
+from raftq.client.connection.http.open_sockets import OpenSockets
+from raftq.client.connection.http.resolver import create_resolver
+from raftq.client.connection.http.traffic import current_traffic
 
 if TYPE_CHECKING:
     from aiohttp.client_proto import ResponseHandler

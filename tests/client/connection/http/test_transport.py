@@ -10,7 +10,7 @@ from contextlib import suppress
 
 import pytest
 
-from raftq.client.connection.transport import AiohttpTransport, Distrusted, Exchange, Lost, NotSent
+from raftq.client.connection.http.transport import AiohttpTransport, Distrusted, Exchange, Lost, NotSent
 from tests.client.fake_nodes import running
 
 Handle = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]

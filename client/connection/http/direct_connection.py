@@ -24,9 +24,9 @@ from urllib.parse import urlsplit
 
 import aiohappyeyeballs
 
-from raftq.client.connection import plain_http
-from raftq.client.connection.open_sockets import OpenSockets
-from raftq.client.connection.traffic import SilenceTimeout, Traffic
+from raftq.client.connection.http import plain_http
+from raftq.client.connection.http.open_sockets import OpenSockets
+from raftq.client.connection.http.traffic import SilenceTimeout, Traffic
 from raftq.common.tls_trust import TrustStore
 
 _READ_BYTES: Final = 16 * 1024

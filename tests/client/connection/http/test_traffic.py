@@ -6,9 +6,9 @@ from types import SimpleNamespace
 import pytest
 
 from raftq import NewMessage
-from raftq.client.connection import traffic as traffic_module
 from raftq.client.connection.api_request import LARGE_BYTES
-from raftq.client.connection.traffic import SilenceTimeout, Traffic, _KernelCounts
+from raftq.client.connection.http import traffic as traffic_module
+from raftq.client.connection.http.traffic import SilenceTimeout, Traffic, _KernelCounts
 from tests.client.connection.failure_detector_helpers import A, Nodes, virtual
 from tests.client.worker.virtual_time import now
 

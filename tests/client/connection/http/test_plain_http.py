@@ -11,8 +11,8 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from raftq.client.connection import resolver
-from raftq.client.connection.transport import AiohttpTransport, Exchange, Lost, NotSent
+from raftq.client.connection.http import resolver
+from raftq.client.connection.http.transport import AiohttpTransport, Exchange, Lost, NotSent
 
 OK = b"HTTP/1.1 200 OK\r\ncontent-type: a/b\r\nContent-Length: 2\r\n\r\nok"
 

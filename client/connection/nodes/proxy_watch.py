@@ -24,9 +24,9 @@ from collections.abc import Awaitable, Callable
 from contextvars import Context
 from typing import NamedTuple, TypeVar
 
-from raftq.client.connection.failure_detector import INTERVAL_SECONDS_MIN, Abandoned, can_serve
-from raftq.client.connection.traffic import Traffic
-from raftq.client.connection.transport import PingableSocket, traffic_of
+from raftq.client.connection.http.traffic import Traffic
+from raftq.client.connection.http.transport import PingableSocket, traffic_of
+from raftq.client.connection.nodes.failure_detector import INTERVAL_SECONDS_MIN, Abandoned, can_serve
 from raftq.client.models import Cluster
 
 T = TypeVar("T")

@@ -10,7 +10,7 @@ from contextlib import suppress
 import pytest
 
 from raftq import OutcomeUnknown, RaftqError
-from raftq.client.connection.transport import Lost, NotSent, Response
+from raftq.client.connection.http.transport import Lost, NotSent, Response
 from tests.client.connection.failure_detector_helpers import HELLO, NODES, A, B, C, Nodes, virtual
 from tests.client.fake_nodes import problem
 from tests.client.worker.virtual_time import now

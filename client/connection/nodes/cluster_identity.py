@@ -24,14 +24,12 @@ from contextvars import Context, ContextVar
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
-from raftq.client.connection.transport import Response
+from raftq.client.connection.http.transport import Response
+from raftq.client.connection.response_outcomes import CLUSTER_HEADER, PROVISIONAL, is_recorded
 from raftq.client.errors import NODE_TYPES, Refused
 from raftq.client.log import Log
 from raftq.client.models import Cluster
 
-CLUSTER_HEADER = "Rq-Cluster"
-#: The header starts with this until a node is a recorded member of any cluster.
-_PROVISIONAL = "none."
 #: Only young clusters are likely to issue equal receipts, so the latest leases are enough.
 _REMEMBERED_LEASES_MAX = 4096
 #: Much longer than an election, during which a rehearsed recovery must not take the clients of production.
@@ -104,12 +102,7 @@ class ClusterIdentity:
 
 
 def _folders(members: str) -> set[str]:
-    return set(members.removeprefix(_PROVISIONAL).split("."))
-
-
-def is_recorded(members: str) -> bool:
-    """Return whether a node with this header is a member of any cluster. One that is still joining is not."""
-    return bool(members) and not members.startswith(_PROVISIONAL)
+    return set(members.removeprefix(PROVISIONAL).split("."))
 
 
 class ClusterLeft(Refused):

@@ -7,8 +7,8 @@ import asyncio
 import pytest
 
 from raftq.client.client import AsyncClient
-from raftq.client.connection.shared_probes import SharedProbes
-from raftq.client.connection.transport import Exchange, NotSent, Response
+from raftq.client.connection.http.transport import Exchange, NotSent, Response
+from raftq.client.connection.nodes.shared_probes import SharedProbes
 from raftq.client.models import Cluster
 from tests.client.connection.failure_detector_helpers import NODES, Nodes, virtual
 from tests.client.fake_nodes import ScriptedTransport, answer

@@ -11,7 +11,7 @@ import pytest
 
 from raftq import AsyncClient, Patience, RaftqError, Unavailable
 from raftq.client.connection import request_retries
-from raftq.client.connection.transport import NotSent
+from raftq.client.connection.http.transport import NotSent
 from tests.client.connection.failure_detector_helpers import HELLO, NODES, A, B, C, Nodes, virtual
 from tests.client.fake_nodes import problem
 from tests.client.worker.virtual_time import now

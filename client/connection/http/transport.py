@@ -20,16 +20,16 @@ from urllib.parse import SplitResult, urlsplit
 
 from raftq.client.connection import environment
 from raftq.client.connection.event_loop_binding import delaying_forks
-from raftq.client.connection.loop_lag import LoopLag
-from raftq.client.connection.traffic import SilenceTimeout, Traffic, current_traffic
+from raftq.client.connection.http.loop_lag import LoopLag
+from raftq.client.connection.http.traffic import SilenceTimeout, Traffic, current_traffic
 from raftq.client.encoding.tracing import no_new_http_trace
 from raftq.common.tls_trust import TrustStore, extension_hint, handshake_failure_reason
 
 if TYPE_CHECKING:
     import aiohttp
 
-    from raftq.client.connection.connection_pool import ConnectionPool
-    from raftq.client.connection.direct_connection import DirectConnection
+    from raftq.client.connection.http.connection_pool import ConnectionPool
+    from raftq.client.connection.http.direct_connection import DirectConnection
 else:
 
     class _ImportOnUse:
@@ -385,8 +385,8 @@ class _OpenSession:
 
     def __init__(self, trust: TrustStore) -> None:
         with delaying_forks():
-            from raftq.client.connection.direct_pool import DirectPool
-            from raftq.client.connection.open_sockets import OpenSockets
+            from raftq.client.connection.http.direct_pool import DirectPool
+            from raftq.client.connection.http.open_sockets import OpenSockets
 
         self.loop = asyncio.get_running_loop()
         self._sockets = OpenSockets()
@@ -407,7 +407,7 @@ class _OpenSession:
     def open_aiohttp(self) -> aiohttp.ClientSession:
         if self.session is None:
             with delaying_forks():
-                from raftq.client.connection.connection_pool import ConnectionPool
+                from raftq.client.connection.http.connection_pool import ConnectionPool
 
             self._pool = ConnectionPool(self._sockets)
             self.session = aiohttp.ClientSession(connector=self._pool)

@@ -29,7 +29,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Container, Sequence
 from contextlib import suppress
 
-from raftq.client.connection.cluster_identity import ClusterIdentity
+from raftq.client.connection.nodes.cluster_identity import ClusterIdentity
 from raftq.client.log import Log, RateLimitedLog
 from raftq.client.models import Cluster
 from raftq.common.urls import DEFAULT_URL, FALLBACK_URLS, DefaultUrl, node_url
