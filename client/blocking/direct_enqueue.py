@@ -1,7 +1,8 @@
 """Sends a blocking `enqueue` from the calling thread, which saves two thread switches.
 
 The caller announces its call to the `Producer`, sends the first attempt, and withdraws the call after a plain success.
-Until then the event loop can adopt the call, which then continues like any other. `client/DESIGN.md` has the reasons.
+Until then the event loop can adopt the call, which then continues like any other.
+`client/connection/DESIGN.md` has the reasons.
 """
 
 from __future__ import annotations

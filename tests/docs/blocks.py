@@ -7,7 +7,15 @@ from pathlib import Path
 from typing import NamedTuple
 
 ROOT = Path(__file__).parents[2]
-_PATTERNS = ("*.md", "docs/**/*.md", "contributing/*.md", "examples/*.md", "[!.]*/[A-Z]*.md", "api/*/DESIGN.md")
+_PATTERNS = (
+    "*.md",
+    "docs/**/*.md",
+    "contributing/*.md",
+    "examples/*.md",
+    "[!.]*/[A-Z]*.md",
+    "api/*/DESIGN.md",
+    "client/*/DESIGN.md",
+)
 PAGES = sorted({page for pattern in _PATTERNS for page in ROOT.glob(pattern)})
 
 _BLOCK = re.compile(r"^ *```(\w+)\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
