@@ -128,6 +128,8 @@ MENU = {
         "contributing/releasing",
         *(f"{design.parent.name}/DESIGN" for design in sorted(ROOT.glob("*/DESIGN.md"))),
         "api/repairs/DESIGN",
+        "client/connection/DESIGN",
+        "client/worker/DESIGN",
     ),
 }
 #: The site's search finds only what users of today's release need.
