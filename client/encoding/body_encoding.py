@@ -1,28 +1,22 @@
-"""Serializes message bodies and job results, and prepares new messages for sending.
-
-Bodies and results are JSON values. They may contain dataclasses, dates, Decimal, UUID, enums, subclasses of JSON's
-types and of dates, and pydantic models, which are recognised by their `model_dump` method.
-"""
+"""Encodes requests, results and progress within the limits of nodes, and prepares new messages for sending."""
 
 from __future__ import annotations
 
 import json
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from contextvars import ContextVar
 from datetime import datetime
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 from msgspec import structs
 
-from raftq.client.encoding.pydantic_types import has_iterators
 from raftq.client.encoding.recipients import addressed, recipient_of
 from raftq.client.encoding.tracing import outgoing_attributes
 from raftq.client.errors import one_line
-from raftq.client.log import Log
 from raftq.client.models import EncodedSignal, NewMessage, NextMessage, following
+from raftq.client.values.writing import DumpingOnce, encode_hook, to_json_value
 from raftq.requests import DELAY_SECONDS_MAX
 
 M = TypeVar("M", bound=NewMessage)
@@ -34,175 +28,6 @@ ATTRIBUTES_MAX = 64
 ATTRIBUTES_BYTES_MAX = 8192
 #: Maximum number of follow-up messages in one `then` list that nodes accept.
 THEN_MAX = 10
-#: The placeholder that pydantic writes for the value of a `SecretStr`.
-_MASK = "**********"
-
-_log = Log("raftq.client")
-
-
-class DecodedText(str):
-    """Plaintext that a codec has decoded, but that happens to start with the prefix of encoded values.
-
-    This subclass keeps such text from being mistaken for a value that is still encoded.
-    """
-
-    __slots__ = ()
-
-
-class DecodedBytes(bytes):
-    """Like `DecodedText`, for a binary body."""
-
-    __slots__ = ()
-
-
-class _Dump(NamedTuple):
-    #: Keeps the model's id from being reused.
-    model: Any
-    value: Any = None
-    #: A generator that has raised would look complete the next time.
-    error: BaseException | None = None
-
-
-#: By the ids of the models.
-Dumps = dict[int, _Dump]
-
-
-class DumpingOnce:
-    """Within this block, each model is dumped once. A nested block is part of the outer one.
-
-    One operation may serialize a value several times, to check and to measure it. A second dump would lack whatever can
-    be read only once: a generator, a field of the type `Iterable`, or a stream that the model's own serializer reads.
-
-    shared: the dumps of an operation that consists of several blocks.
-    """
-
-    #: None after the block, since the context keeps it, as do the tasks that began in it.
-    dumps: Dumps | None = None
-
-    def __init__(self, shared: Dumps | None = None) -> None:
-        self._shared = shared
-
-    def __enter__(self) -> Dumps:
-        dumps = _current_dumps()
-        if dumps is None:
-            self.dumps = dumps = {} if self._shared is None else self._shared
-            _block.set(self)
-        return dumps
-
-    def __exit__(self, *_: object) -> None:
-        self.dumps = None
-
-
-_block: ContextVar[DumpingOnce | None] = ContextVar("dumping_once", default=None)
-
-
-def _current_dumps() -> Dumps | None:
-    block = _block.get()
-    return None if block is None else block.dumps
-
-
-def _dump(model: Any) -> Any:
-    """Return the JSON form of a model, which the caller must not change."""
-    dumps = _current_dumps()
-    if dumps is None:
-        return model.model_dump(mode="json")
-
-    if id(model) not in dumps:
-        try:
-            dumps[id(model)] = _Dump(model, model.model_dump(mode="json"))
-        except BaseException as error:
-            dumps[id(model)] = _Dump(model, error=error)
-
-    first = dumps[id(model)]
-    if first.error is not None:
-        raise first.error
-    return first.value
-
-
-def encode_hook(value: Any) -> Any:
-    """msgspec's `enc_hook`: convert a value that msgspec does not support.
-
-    Raises TypeError for an unsupported type. Any error in the program's own `model_dump` is converted to a ValueError,
-    because it could be a SystemExit, which would stop the event loop.
-    """
-    if isinstance(value, DecodedText | DecodedBytes | EncodedSignal):
-        return str(value) if isinstance(value, str) else bytes(value)
-    if type(value).__module__ == "pydantic.networks":  # such as HttpUrl, outside a model
-        return str(value)
-    try:
-        is_model = not isinstance(value, type) and getattr(value, "model_dump", None) is not None
-        if is_model:
-            dumped = _dump(value)
-            _warn_of_losses(type(value), dumped)
-            return dumped
-    except BaseException as error:
-        raise ValueError(f"{type(value).__name__} cannot be converted: {one_line(error)}") from error
-    # Subclasses, such as Django's SafeString or NumPy's float64. `str()` would call their own `__str__`.
-    for convert in (str.__str__, int.__int__, float.__float__):
-        with suppress(TypeError):
-            return convert(value)
-
-    from raftq.client.encoding import time_subclasses  # few programs need it
-
-    if (base := time_subclasses.base_class(type(value))) is not None:
-        return time_subclasses.as_base(value, base)
-    raise TypeError(f"a body cannot contain {type(value).__name__}: use bytes or a JSON value")
-
-
-def _warn_of_losses(model: type, dumped: Any) -> None:
-    if _has_mask(dumped):
-        _log.warning_once(
-            f"a value of {model.__name__} is serialized as {_MASK!r}. If it is a SecretStr, its receiver cannot get "
-            "the secret: declare it as `str`, and protect it with a codec"
-        )
-
-    with suppress(Exception):  # an annotation is arbitrary code
-        if has_iterators(model):
-            _log.warning_once(
-                f"{model.__name__} has an Iterable or Generator field, which pydantic reads only once. It is empty "
-                "when the same object is sent again, and its items may change unnoticed: declare it as `list`"
-            )
-
-
-def to_json_value(value: Any) -> Any:
-    """Convert the value to JSON's types, with text as keys."""
-    try:
-        return msgspec.to_builtins(value, enc_hook=encode_hook, str_keys=True)
-    except TypeError:  # with `str_keys`, msgspec refuses a key whose `__str__` returns a subclass, as SafeString's does
-        return msgspec.to_builtins(_with_plain_keys(msgspec.to_builtins(value, enc_hook=encode_hook)), str_keys=True)
-
-
-def repeatable(body: Any, check: Callable[[Any], object]) -> Any:
-    """Call `check`, which may serialize the body. Return the body, or its JSON form if a part is used up."""
-    with DumpingOnce() as dumps:
-        check(body)
-        if not dumps:
-            return body
-
-        try:
-            plain = to_json_value(body)
-        except TypeError:  # sending it reports that
-            return body
-
-    with suppress(ValueError):  # a model's serializer may have closed its stream
-        if to_json_value(body) == plain:
-            return body
-    return plain
-
-
-def _with_plain_keys(value: Any) -> Any:
-    if isinstance(value, dict):
-        return {str.__str__(key) if isinstance(key, str) else key: _with_plain_keys(it) for key, it in value.items()}
-    return [_with_plain_keys(item) for item in value] if isinstance(value, list | tuple) else value
-
-
-def _has_mask(dumped: Any) -> bool:
-    """Search the JSON text, which is much faster than a traversal in Python."""
-    try:
-        return f'"{_MASK}"'.encode() in msgspec.json.encode(dumped)
-    except (TypeError, ValueError):  # the caller's encoder converts or refuses such a value
-        return False
-
 
 _encode = msgspec.msgpack.Encoder(enc_hook=encode_hook).encode
 

@@ -16,13 +16,14 @@ import msgspec
 
 from raftq.client.connection.http.transport import Lost, Socket
 from raftq.client.connection.request_ids import RequestOptions, request_fields
-from raftq.client.encoding.body_encoding import as_new_message, encode_hook, prepare_messages
+from raftq.client.encoding.body_encoding import as_new_message, prepare_messages
 from raftq.client.encoding.codec import PayloadCodec
 from raftq.client.encoding.recipients import recipients
 from raftq.client.encoding.text_bodies import with_text_bodies
 from raftq.client.errors import Busy, OutcomeUnknown, RaftqError, Unavailable, error_for_refusal
 from raftq.client.models import Enqueued, EnqueuedMessage, Leased, LeasedMessage, NewMessage, Results
 from raftq.client.operations.settle import SettleOperations
+from raftq.client.values.writing import encode_hook
 
 T = TypeVar("T")
 

@@ -12,20 +12,22 @@ from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
 
 import msgspec
 
 from raftq.client.consuming.current_delivery import current_delivery, in_bulk_call
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.consuming.progress_record import NO_RESULT
-from raftq.client.encoding.body_encoding import DumpingOnce
 from raftq.client.encoding.codec import CodecFailure
 from raftq.client.errors import Refused, is_invalid_for_node, one_line
 from raftq.client.log import Log
-from raftq.client.worker.arguments.checkpoint_results import ResultType, changed_type
+from raftq.client.values.writing import DumpingOnce
 from raftq.client.worker.delivery import HandlerDelivery, Rejected
 from raftq.client.worker.threads.thread_pool import LAZY, has_type, name_of
+
+if TYPE_CHECKING:
+    from raftq.client.worker.arguments.checkpoint_results import ResultType
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -215,6 +217,8 @@ class _Checkpoint:
         return not self._needs_result and has_type(result, Future)
 
     def inspect_function(self) -> None:
+        from raftq.client.worker.arguments.checkpoint_results import ResultType  # few programs need it
+
         if inspect.isgeneratorfunction(self.function) or inspect.isasyncgenfunction(self.function):
             raise Rejected(
                 f"checkpoint {self._name!r} does not call {name_of(self.function)}, because calling a generator "
@@ -284,7 +288,7 @@ class _Checkpoint:
 
     def checked_outside_job(self, result: Any) -> Any:
         """Return the result unchanged, but warn of what a job would do with it, so that unit tests show it."""
-        from raftq.client.encoding.one_time_values import dump_uses_up, trial_dump  # few programs need it
+        from raftq.client.values.one_time_values import dump_uses_up, trial_dump  # few programs need it
 
         if dump_uses_up(result):
             return result
@@ -301,6 +305,8 @@ class _Checkpoint:
 
     def compared(self, result: Any, converted: Any) -> Any:
         """Return `converted`, and warn if a value of `result` has lost its type in it."""
+        from raftq.client.worker.arguments.checkpoint_results import changed_type
+
         if self._needs_result and (change := changed_type(result, converted)):
             self._warn(
                 f"checkpoint {self._name!r}: in a job, {change}. Call a function whose return annotation names the "

@@ -83,9 +83,6 @@ _MOVED = {
     "node.settings": ("addresses", "config", "config_file", "config_sources", "config_table"),
     "client.worker.arguments": (
         "parameters",
-        "type_conversion",
-        "dumped_fields",
-        "json_round_trip",
         "kind_routing",
         "checkpoint_results",
     ),
@@ -125,10 +122,13 @@ _NEW_NAMES |= {
 _NEW_NAMES |= {
     "raftq.api.monitoring.causes": "raftq.api.diagnosis",
     "raftq.client.connection.enqueue_connection": "raftq.client.connection.http.direct_pool",
-    "raftq.client.worker.arguments.pydantic_types": "raftq.client.encoding.pydantic_types",
+    "raftq.client.worker.arguments.pydantic_types": "raftq.client.values.type_facts",
+    "raftq.client.worker.dumped_fields": "raftq.client.values.dumped_fields",
     "raftq.client.worker.handler_methods": "raftq.client.worker.enqueuing.method_objects",
-    "raftq.client.worker.pydantic_types": "raftq.client.encoding.pydantic_types",
+    "raftq.client.worker.json_round_trip": "raftq.client.values.losses",
+    "raftq.client.worker.pydantic_types": "raftq.client.values.type_facts",
     "raftq.client.worker.signals": "raftq.client.worker.os_signals",
+    "raftq.client.worker.type_conversion": "raftq.client.values.reading",
     "raftq.client.worker.unseen_signals": "raftq.client.worker.arguments.wait_for_warnings",
 }
 

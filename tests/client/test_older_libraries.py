@@ -9,7 +9,7 @@ from types import ModuleType
 import pytest
 
 from raftq import outbox
-from raftq.client.worker.arguments.type_conversion import reader, reader_with_paths
+from raftq.client.values.reading import reader, reader_with_paths
 
 
 def test_pydantic_1_is_refused_only_for_its_own_types(monkeypatch):

@@ -17,10 +17,12 @@ from typing import Any
 import msgspec
 
 from raftq.client.consuming.progress_record import NO_RESULT
-from raftq.client.encoding.body_encoding import encode_hook, encode_limited
-from raftq.client.worker.arguments.json_round_trip import first_difference, union_members
+from raftq.client.encoding.body_encoding import encode_limited
+from raftq.client.values.losses import first_difference
+from raftq.client.values.reading import BODY_TYPES, reader_with_paths
+from raftq.client.values.type_facts import union_members
+from raftq.client.values.writing import encode_hook
 from raftq.client.worker.arguments.parameters import check_intact, resolve_annotation, signature_of
-from raftq.client.worker.arguments.type_conversion import BODY_TYPES, reader_with_paths
 from raftq.requests import PROGRESS_BYTES_MAX
 
 _TYPE_KEY = "raftq_type"

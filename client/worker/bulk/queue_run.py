@@ -13,10 +13,10 @@ from typing import Any, NamedTuple
 from raftq.client.consuming.consumer import Consumer
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.consuming.leases import WorkSpec
-from raftq.client.encoding.body_encoding import Dumps
 from raftq.client.errors import RaftqError, failure_text
 from raftq.client.log import Log, RateLimitedLog
 from raftq.client.pauses import asks_for_group_pause, requested_pause_seconds
+from raftq.client.values.writing import Dumps
 from raftq.client.worker.arguments import kind_routing
 from raftq.client.worker.bulk.crash_recovery import CrashRecovery
 from raftq.client.worker.bulk.handler import BulkHandler, record_outcomes

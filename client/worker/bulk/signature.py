@@ -11,8 +11,8 @@ from typing import Any, Union, get_args, get_origin
 
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.sync import SyncDelivery
+from raftq.client.values.reading import result_reader
 from raftq.client.worker.arguments.parameters import BodyConverter, Parameters, resolve_annotation, signature_of
-from raftq.client.worker.arguments.type_conversion import result_reader
 from raftq.client.worker.bulk.result import BulkResult
 from raftq.client.worker.delivery import HandlerDelivery
 from raftq.client.worker.threads.thread_pool import name_of

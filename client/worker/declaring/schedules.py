@@ -18,12 +18,12 @@ from msgspec import structs
 
 from raftq.client.client import AsyncClient
 from raftq.client.consuming.delivery import Delivery
-from raftq.client.encoding.body_encoding import encode_hook, repeatable, to_json_value
 from raftq.client.errors import Busy, Forbidden, NotFound, OutcomeUnknown, Refused, Unavailable, is_foreign
 from raftq.client.log import Log, RateLimitedLog
 from raftq.client.models import NextMessage
 from raftq.client.settings import Schedule, ScheduleState
 from raftq.client.validation import queue_name
+from raftq.client.values.writing import encode_hook, repeatable, to_json_value
 from raftq.client.worker.enqueuing.method_objects import target_of
 from raftq.client.worker.enqueuing.worker_client import WorkerClient
 from raftq.client.worker.failures import queue_setup

@@ -8,10 +8,10 @@ from typing import Any, NamedTuple
 
 from msgspec import UNSET, structs
 
-from raftq.client.encoding.body_encoding import repeatable
 from raftq.client.encoding.codec import LOOKS_ENCODED, is_encoded
 from raftq.client.encoding.recipients import Recipient, addressed, recipient_of
 from raftq.client.models import Attribute, NewMessage, NextMessage
+from raftq.client.values.writing import repeatable
 from raftq.client.worker.arguments import wait_for_warnings
 from raftq.client.worker.arguments.kind_routing import with_kind
 from raftq.client.worker.arguments.parameters import RESULT_MARK, BodyConverter

@@ -17,7 +17,7 @@ from django.db import DatabaseError, connections, router, transaction
 
 from raftq.client.connection.request_ids import unique_id
 from raftq.client.encoding import tracing
-from raftq.client.encoding.body_encoding import encode_hook
+from raftq.client.values.writing import encode_hook
 from raftq.django.commit_callbacks import after_commit
 from raftq.django.jobs import Job, new_result
 from raftq.django.models import OutboxTask

@@ -10,7 +10,7 @@ from types import ModuleType
 from raftq.cli.check.decorators import Layer, layers
 from raftq.cli.check.report import Problem
 from raftq.client.errors import one_line
-from raftq.client.worker.arguments.error_texts import safe_name
+from raftq.client.values.error_texts import safe_name
 from raftq.client.worker.delivery import Rejected
 from raftq.django.jobs import Job
 from raftq.django.task_modules import apps_with_tasks

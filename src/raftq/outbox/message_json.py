@@ -20,11 +20,11 @@ from raftq.client.encoding.body_encoding import (
     as_new_message,
     is_too_deep,
     prepare_messages,
-    to_json_value,
 )
 from raftq.client.encoding.recipients import with_codec_marks
 from raftq.client.models import NewMessage, NextMessage
 from raftq.client.validation import queue_name
+from raftq.client.values.writing import to_json_value
 from raftq.client.worker.enqueuing.enqueue_target import EnqueueTarget
 from raftq.requests import ID_BYTES_MAX
 

@@ -14,6 +14,7 @@ from raftq.client.encoding import body_encoding
 from raftq.client.models import NewMessage
 from raftq.client.settings import Schedule
 from raftq.client.transactions import Enqueue
+from raftq.client.values.writing import encode_hook
 from raftq.outbox import message_json
 
 JSON = {"Content-Type": "application/json"}
@@ -142,4 +143,4 @@ def test_a_subclass_that_can_dump_itself_keeps_that_encoding():
         def model_dump(self, mode):
             return {"text": "dumped"}
 
-    assert body_encoding.encode_hook(Model("plain")) == {"text": "dumped"}
+    assert encode_hook(Model("plain")) == {"text": "dumped"}

@@ -19,9 +19,9 @@ from hypothesis import strategies as st
 
 from raftq import JobFailed, Worker
 from raftq.client.log import Log
-from raftq.client.worker.arguments import partial_updates
-from raftq.client.worker.arguments.similar_classes import SimilarClasses
-from raftq.client.worker.tasks import results, signature
+from raftq.client.values import advice, check
+from raftq.client.values.similar_classes import SimilarClasses
+from raftq.client.worker.tasks import signature
 from raftq.queues import versions
 from raftq.testing import Recorder
 from tests.client.worker.helpers import at_work
@@ -91,7 +91,7 @@ class Report:
 
 @pytest.fixture(autouse=True)
 def _forget_warnings(monkeypatch):
-    for module in results, signature, partial_updates:
+    for module in check, signature, advice:
         monkeypatch.setattr(module, "_log", Log("raftq.worker"))
 
 

@@ -13,12 +13,12 @@ from contextlib import suppress
 from copy import deepcopy
 from typing import Annotated, Any, NoReturn
 
-from raftq.client.encoding.body_encoding import to_json_value
-from raftq.client.encoding.one_time_values import dump_uses_up, trial_dump
-from raftq.client.encoding.pydantic_types import validators_of
-from raftq.client.worker.arguments.key_probes import Holder, KeyProbe, holders_in
-from raftq.client.worker.arguments.records import records_in
-from raftq.client.worker.arguments.type_conversion import task_reader
+from raftq.client.values.key_probes import Holder, KeyProbe, holders_in
+from raftq.client.values.one_time_values import dump_uses_up, trial_dump
+from raftq.client.values.reading import task_reader
+from raftq.client.values.records import records_in
+from raftq.client.values.type_facts import validators_of
+from raftq.client.values.writing import to_json_value
 
 
 class _Arrived(BaseException):

@@ -15,10 +15,9 @@ from typing import Any
 
 import msgspec
 
-from raftq.client.encoding import pydantic_types
 from raftq.client.integrations import imported
 from raftq.client.log import Log, RateLimitedLog
-from raftq.client.worker.arguments.dumped_fields import accepting_dumped_fields
+from raftq.client.values import type_facts
 
 #: Types that a body can have without conversion.
 BODY_TYPES = (dict, list, str, int, float, bool, bytes, type(None))
@@ -77,7 +76,7 @@ def task_reader(kind: Any) -> Callable[[Any], Any]:
     """
     import msgspec.inspect
 
-    if pydantic_types.has_rules(kind):
+    if type_facts.has_rules(kind):
         return reader(kind)
 
     for custom in _custom_types(msgspec.inspect.type_info(kind), set()):
@@ -95,7 +94,7 @@ def _decode_custom(kind: type, value: Any) -> Any:
 
 def _replaced_time_class(kind: Any) -> Any:
     """Return the class of dates or times whose instances an annotation takes, as freezegun's classes do, or None."""
-    from raftq.client.encoding import time_subclasses  # few programs need it
+    from raftq.client.values import time_subclasses  # few programs need it
 
     base = time_subclasses.base_class(kind) if isinstance(kind, type) else None
     return base if base is not None and issubclass(base, kind) else None
@@ -107,7 +106,7 @@ def is_path_type(kind: Any) -> bool:
 
 def _with_pydantic_rules(kind: Any, convert: Callable[[Any], Any]) -> Callable[[Any], Any]:
     """Return msgspec's converter `convert`, or pydantic's if the type contains rules that msgspec would skip."""
-    if not imported("pydantic") or not pydantic_types.has_rules(kind):
+    if not imported("pydantic") or not type_facts.has_rules(kind):
         return convert
     try:
         validate = _pydantic_reader(kind)
@@ -119,7 +118,7 @@ def _with_pydantic_rules(kind: Any, convert: Callable[[Any], Any]) -> Callable[[
         name = getattr(kind, "__name__", kind)
         _log.warning(f"pydantic cannot validate {name}, so its constraints and validators are ignored: {why}")
         return convert
-    if not any(isinstance(part, msgspec.Meta) for part in pydantic_types.parts(kind)):
+    if not any(isinstance(part, msgspec.Meta) for part in type_facts.parts(kind)):
         return validate
 
     def read(body: Any) -> Any:
@@ -135,20 +134,22 @@ def _pydantic_reader(kind: Any) -> Callable[[Any], Any] | None:
     The converter accepts both field names, which raftq writes, and aliases, which other programs write. Accepting both
     needs pydantic 2.11 or later.
     """
+    from raftq.client.values.dumped_fields import accepting_dumped_fields  # only programs with pydantic need it
+
     pydantic: Any = sys.modules["pydantic"]
     if not hasattr(pydantic, "TypeAdapter"):
-        if any(hasattr(part, "__get_validators__") for part in pydantic_types.parts(kind)):
+        if any(hasattr(part, "__get_validators__") for part in type_facts.parts(kind)):
             raise TypeError("raftq cannot read the types of pydantic 1: upgrade to pydantic 2, or use a dataclass")
         return None
     try:
         adapter = pydantic.TypeAdapter(kind)
     except pydantic.errors.PydanticSchemaGenerationError:
         return None
-    needs_decoding = any(part is bytes or part is Decimal for part in pydantic_types.parts(kind))
+    needs_decoding = any(part is bytes or part is Decimal for part in type_facts.parts(kind))
     options = {"by_name": True} if "by_name" in inspect.signature(adapter.validate_python).parameters else {}
 
     def read(body: Any) -> Any:
-        decoded = pydantic_types.decoded(kind, body) if needs_decoding else body
+        decoded = type_facts.decoded(kind, body) if needs_decoding else body
         try:
             return adapter.validate_python(decoded, **options)
         except ValueError as error:

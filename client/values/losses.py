@@ -14,15 +14,13 @@ from collections import deque
 from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime
 from enum import Enum
-from types import NoneType, UnionType
 from typing import Any
 
 import msgspec
 
-from raftq.client.encoding.body_encoding import to_json_value
+from raftq.client.values.type_facts import JSON_TYPES, union_members
+from raftq.client.values.writing import to_json_value
 
-#: The types that survive JSON unchanged, even without a type annotation.
-_JSON_TYPES = (dict[str, Any], list[Any], str, int, float, NoneType)
 _SEQUENCES = (list, tuple, deque)
 
 
@@ -111,7 +109,7 @@ def _is_untyped(declared: Any, depth: int = 8) -> bool:
     `depth` limits the search in a recursive type.
     """
     return depth > 0 and all(
-        option in _JSON_TYPES or (_class_of(option) in (dict, list) and _is_untyped(typing.get_args(option), depth - 1))
+        option in JSON_TYPES or (_class_of(option) in (dict, list) and _is_untyped(typing.get_args(option), depth - 1))
         for option in union_members(declared)
     )
 
@@ -162,26 +160,6 @@ def _item_type(sequence: Any, index: int) -> Any:
     elif _class_of(sequence) is not tuple or ... in kinds:
         index = 0
     return kinds[index] if index < len(kinds) else Any
-
-
-def union_members(declared: Any) -> Iterator[Any]:
-    """Yield the members of a union or of a tuple of types, with type aliases and `Annotated` unwrapped."""
-    origin = typing.get_origin(declared)
-    if declared is Any or declared is object or isinstance(declared, typing.TypeVar):
-        yield from _JSON_TYPES
-    elif isinstance(declared, tuple) or origin in (typing.Union, UnionType):
-        for member in declared if isinstance(declared, tuple) else typing.get_args(declared):
-            yield from union_members(member)
-    elif origin in (typing.Annotated, typing.Final):
-        yield from union_members(typing.get_args(declared)[0])
-    elif origin is typing.Literal:
-        yield from map(type, typing.get_args(declared))
-    elif hasattr(declared, "__supertype__"):  # a NewType
-        yield from union_members(declared.__supertype__)
-    elif hasattr(declared, "__value__"):  # an alias made by a `type` statement
-        yield from union_members(declared.__value__)
-    else:
-        yield NoneType if declared is None else declared
 
 
 def _class_of(option: Any) -> Any:

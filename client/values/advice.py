@@ -8,10 +8,10 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any
 
-from raftq.client.encoding.body_encoding import to_json_value
 from raftq.client.log import Log
-from raftq.client.worker.arguments.records import records_in
-from raftq.client.worker.arguments.unset_fields import without_unset
+from raftq.client.values.records import records_in
+from raftq.client.values.unset_fields import without_unset
+from raftq.client.values.writing import to_json_value
 
 _log = Log("raftq.worker")
 

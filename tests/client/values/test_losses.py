@@ -22,11 +22,11 @@ from pydantic import BaseModel, ConfigDict, Field, SecretStr
 from pydantic.alias_generators import to_camel
 
 from raftq import AsyncClient, Delivery, NextMessage, Worker
-from raftq.client.encoding.body_encoding import encode_hook
 from raftq.client.encoding.codec import MARK
-from raftq.client.worker.arguments import json_round_trip
+from raftq.client.values import losses
+from raftq.client.values.reading import result_reader
+from raftq.client.values.writing import encode_hook
 from raftq.client.worker.arguments.parameters import BodyConverter
-from raftq.client.worker.arguments.type_conversion import result_reader
 from tests.client.fake_nodes import Node
 from tests.client.worker import pydantic_features
 from tests.client.worker.arguments.helpers import Salted
@@ -468,8 +468,8 @@ async def test_a_value_returned_after_the_ack_is_reported_as_missing(
 
 
 def test_only_the_values_that_changed_are_compared_with_their_types(monkeypatch: pytest.MonkeyPatch) -> None:
-    compare = Mock(wraps=json_round_trip._differences)
-    monkeypatch.setattr(json_round_trip, "_differences", compare)
+    compare = Mock(wraps=losses._differences)
+    monkeypatch.setattr(losses, "_differences", compare)
     body = {"day": date(2026, 1, 1), "rows": [{"number": number} for number in range(1000)]}
     assert BodyConverter(Mapping[str, Any]).mismatch(body) is None
     assert compare.call_count == 2
@@ -477,8 +477,8 @@ def test_only_the_values_that_changed_are_compared_with_their_types(monkeypatch:
 
 @pytest.mark.parametrize("kind", [list, list[dict], list[dict[str, Any]] | None])
 def test_untyped_rows_with_dates_are_not_compared_one_by_one(kind: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    compare = Mock(wraps=json_round_trip._differences)
-    monkeypatch.setattr(json_round_trip, "_differences", compare)
+    compare = Mock(wraps=losses._differences)
+    monkeypatch.setattr(losses, "_differences", compare)
     rows: list[Any] = [{"id": number, "day": date(2030, 1, 1)} for number in range(100)]
     assert BodyConverter(kind).mismatch(rows) is None
     assert compare.call_count == 1

@@ -15,9 +15,9 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from raftq.client.encoding import pydantic_types
-from raftq.client.worker.arguments.error_texts import join, unknown_name
-from raftq.client.worker.arguments.records import field_names
+from raftq.client.values import type_facts
+from raftq.client.values.error_texts import join, unknown_name
+from raftq.client.values.records import field_names
 
 #: The keys and indexes of an `AliasPath`, after its first key.
 _Steps = tuple[str | int, ...]
@@ -60,7 +60,10 @@ def _unless_used(
     kind: Any, read: Callable[[Any], Any], body: Any, unread: _Unread, holders: list[dict[str, Any]]
 ) -> Iterator[str]:
     """Yield the key's path unless any code uses it. If its value is moved elsewhere, yield what is dropped of that."""
-    from raftq.client.worker.arguments.key_probes import KeyProbe, unarrived_keys  # few bodies have such a key
+    from raftq.client.values.key_probes import (
+        KeyProbe,  # few bodies have such a key
+        unarrived_keys,  # few bodies have such a key
+    )
 
     def is_read(probe: KeyProbe, key: str) -> bool:
         """pydantic itself looks up a declared name, also for a member of a union that then does not fit."""
@@ -96,8 +99,8 @@ def _unread_keys(body: Any, value: Any, declared: Collection[str], path: str) ->
                 yield _Unread(join(path, unknown_name(key)), key, body, dict)
     elif (readers := _readers(value.__class__)) is not None:
         found = list(_in_record(body, value, readers, declared, path))
-        if found and pydantic_types.validators_of(value.__class__):
-            from raftq.client.worker.arguments.validator_input import unused_input  # few bodies have an unknown key
+        if found and type_facts.validators_of(value.__class__):
+            from raftq.client.values.validator_input import unused_input  # few bodies have an unknown key
 
             unused, originals = unused_input(body, value, frozenset(readers))
             found = [
@@ -151,7 +154,7 @@ def declared_names(kind: Any) -> frozenset[str]:
     This reads no `__annotations__`: from Python 3.14 on, that raises NameError for a name under `TYPE_CHECKING`.
     """
     names = set[str]()
-    for part in pydantic_types.parts(kind, in_models=True):
+    for part in type_facts.parts(kind, in_models=True):
         if isinstance(part, type):
             names.update(_readers(part) or (), field_names(part) or ())
             names.update(getattr(part, "__required_keys__", ()), getattr(part, "__optional_keys__", ()))
@@ -175,8 +178,8 @@ def _readers(kind: type) -> _Readers | None:
 
 
 def _pydantic_readers(kind: type) -> _Readers:
-    readers: _Readers = {key: [] for key in pydantic_types.computed_keys(kind)}
-    for name, field in pydantic_types.fields_of(kind).items():
+    readers: _Readers = {key: [] for key in type_facts.computed_keys(kind)}
+    for name, field in type_facts.fields_of(kind).items():
         for alias in *getattr(field.validation_alias, "choices", [field.validation_alias]), field.alias, name:
             if alias is not None:
                 key, *steps = [alias] if isinstance(alias, str) else alias.path

@@ -18,6 +18,8 @@ from typing import Any
 
 import msgspec
 
+#: The types that survive JSON unchanged, even without a type annotation.
+JSON_TYPES = (dict[str, Any], list[Any], str, int, float, NoneType)
 #: The packages that define pydantic's constraints, validators and field definitions.
 _PACKAGES = frozenset(("pydantic", "pydantic_core", "annotated_types"))
 #: Attributes with which a class, or the metadata of an `Annotated` type, configures pydantic.
@@ -54,6 +56,26 @@ def parts(kind: Any, *, in_models: bool = False) -> Iterator[Any]:
             pending += fields.values()
             yield from (field.default for field in getattr(part, "__dataclass_fields__", {}).values())
             yield from (value for base in part.__mro__ for value in vars(base).values() if not callable(value))
+
+
+def union_members(declared: Any) -> Iterator[Any]:
+    """Yield the members of a union or of a tuple of types, with type aliases and `Annotated` unwrapped."""
+    origin = typing.get_origin(declared)
+    if declared is Any or declared is object or isinstance(declared, typing.TypeVar):
+        yield from JSON_TYPES
+    elif isinstance(declared, tuple) or origin in (typing.Union, UnionType):
+        for member in declared if isinstance(declared, tuple) else typing.get_args(declared):
+            yield from union_members(member)
+    elif origin in (typing.Annotated, typing.Final):
+        yield from union_members(typing.get_args(declared)[0])
+    elif origin is typing.Literal:
+        yield from map(type, typing.get_args(declared))
+    elif hasattr(declared, "__supertype__"):  # a NewType
+        yield from union_members(declared.__supertype__)
+    elif hasattr(declared, "__value__"):  # an alias made by a `type` statement
+        yield from union_members(declared.__value__)
+    else:
+        yield NoneType if declared is None else declared
 
 
 def fields_of(kind: type) -> dict[str, Any]:

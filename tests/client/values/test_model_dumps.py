@@ -15,11 +15,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftq import BulkResult, JobFailed, NewMessage, Rejected, Worker, acheckpoint, checkpoint
-from raftq.client.encoding import body_encoding
-from raftq.client.encoding.body_encoding import DumpingOnce, encode_limited, to_json_value
-from raftq.client.encoding.one_time_values import dump_uses_up
+from raftq.client.encoding.body_encoding import encode_limited
 from raftq.client.log import Log
-from raftq.client.worker.tasks import results
+from raftq.client.values import check, writing
+from raftq.client.values.one_time_values import dump_uses_up
+from raftq.client.values.writing import DumpingOnce, to_json_value
 from raftq.testing import Recorder
 from tests.client.worker.memory_worker import drain, with_memory_node
 
@@ -171,8 +171,8 @@ one_time_models = pytest.mark.parametrize(
 
 @pytest.fixture(autouse=True)
 def _forget_warnings(monkeypatch):
-    monkeypatch.setattr(results, "_log", Log("raftq.worker"))
-    monkeypatch.setattr(body_encoding, "_log", Log("raftq.client"))
+    monkeypatch.setattr(check, "_log", Log("raftq.worker"))
+    monkeypatch.setattr(writing, "_log", Log("raftq.client"))
 
 
 def annotated(function, **annotations):

@@ -7,12 +7,12 @@ from contextlib import suppress
 from types import UnionType
 from typing import Any, Union, get_origin
 
-from raftq.client.encoding import pydantic_types
-from raftq.client.encoding.body_encoding import to_json_value
-from raftq.client.encoding.one_time_values import dump_uses_up, trial_dump
-from raftq.client.worker.arguments.json_round_trip import union_members
-from raftq.client.worker.arguments.records import field_names, records_in
-from raftq.client.worker.arguments.type_conversion import task_reader
+from raftq.client.values import type_facts
+from raftq.client.values.one_time_values import dump_uses_up, trial_dump
+from raftq.client.values.reading import task_reader
+from raftq.client.values.records import field_names, records_in
+from raftq.client.values.type_facts import union_members
+from raftq.client.values.writing import to_json_value
 
 
 class SimilarClasses:
@@ -24,7 +24,7 @@ class SimilarClasses:
         #: A class that has occurred -> the other members that no tag rules out.
         self._rivals: dict[type, list[type]] = {}
 
-        for part in pydantic_types.parts(kind, in_models=True):
+        for part in type_facts.parts(kind, in_models=True):
             if get_origin(part) in (Union, UnionType):
                 members = dict.fromkeys(filter(_is_record, union_members(part)))
                 for member in members if len(members) > 1 else ():
@@ -55,8 +55,8 @@ class SimilarClasses:
 
 
 def _have_different_tags(first: type, second: type) -> bool:
-    tags = pydantic_types.tags_of(first)
-    other_tags = pydantic_types.tags_of(second)
+    tags = type_facts.tags_of(first)
+    other_tags = type_facts.tags_of(second)
     return any(tags[name].isdisjoint(other_tags[name]) for name in tags.keys() & other_tags.keys())
 
 

@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import Any
 
-from raftq.client.encoding.body_encoding import to_json_value
-from raftq.client.worker.arguments.records import records_in
+from raftq.client.values.records import records_in
+from raftq.client.values.writing import to_json_value
 
 #: An object in a JSON value.
 Holder = dict[str, Any]

@@ -14,13 +14,15 @@ from typing import Any
 
 import msgspec
 
-from raftq.client.encoding import pydantic_types
 from raftq.client.log import Log
-from raftq.client.worker.arguments.error_texts import describe
-from raftq.client.worker.arguments.ignored_fields import declared_names
-from raftq.client.worker.arguments.json_round_trip import first_difference
-from raftq.client.worker.arguments.records import objects_in, records_in
-from raftq.client.worker.tasks.values import Change, ValueType, first_change, to_json, to_plain
+from raftq.client.values import type_facts
+from raftq.client.values.changes import Change, first_change
+from raftq.client.values.dropped_fields import declared_names
+from raftq.client.values.error_texts import describe
+from raftq.client.values.losses import first_difference
+from raftq.client.values.records import objects_in, records_in
+from raftq.client.values.value_type import ValueType
+from raftq.client.values.writing import to_json, to_plain
 from raftq.requests import RESULT_BYTES_MAX
 
 _ADVICE = (
@@ -83,7 +85,7 @@ def _writes(value: Any, stored: Any) -> bool:
     """Return whether a value writes this JSON, apart from what is not read: computed fields, and the order of a set."""
     objects = list(objects_in(value))
     set_sizes = {len(each) for each in objects if isinstance(each, set | frozenset)}
-    computed = {key for kind in set(map(type, objects)) for key in pydantic_types.computed_keys(kind)}
+    computed = {key for kind in set(map(type, objects)) for key in type_facts.computed_keys(kind)}
 
     def normalized(part: Any) -> Any:
         if isinstance(part, dict):

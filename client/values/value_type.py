@@ -1,0 +1,94 @@
+"""`ValueType`: converts one argument or result of a task to JSON and back, and finds what that would change."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from enum import Enum
+from functools import cached_property
+from typing import Any, get_origin
+
+import msgspec
+
+from raftq.client.values import type_facts
+from raftq.client.values.changes import first_change, is_json_scalar
+from raftq.client.values.dropped_fields import ignored_fields
+from raftq.client.values.reading import is_path_type, task_reader
+from raftq.client.values.records import field_names, has_complete_eq
+from raftq.client.values.similar_classes import SimilarClasses
+from raftq.client.values.type_facts import union_members
+from raftq.client.values.unset_fields import without_unset
+from raftq.client.values.writing import encode_hook, to_plain
+
+
+class ValueType:
+    """An annotation. One that cannot be converted counts as `Any`, which takes plain JSON values."""
+
+    def __init__(self, kind: Any = Any, why_untyped: str = "") -> None:
+        self.kind = kind
+        self._classes = [get_origin(member) or member for member in union_members(kind)]
+        self.why_untyped = why_untyped
+        try:
+            self._read = task_reader(kind)
+        except TypeError as error:
+            self.kind = Any
+            self.why_untyped = str(error)
+
+    @cached_property
+    def has_paths(self) -> bool:
+        return any(map(is_path_type, type_facts.parts(self.kind)))
+
+    @cached_property
+    def _has_models(self) -> bool:
+        return type_facts.has_rules(self.kind)
+
+    @cached_property
+    def similar_classes(self) -> SimilarClasses:
+        return SimilarClasses(self.kind)
+
+    @cached_property
+    def has_classes_of_program(self) -> bool:
+        classes = (part for part in type_facts.parts(self.kind) if isinstance(part, type))
+        return self._has_models or any(field_names(each) is not None or issubclass(each, Enum) for each in classes)
+
+    @cached_property
+    def _has_complete_eq(self) -> bool:
+        classes = (part for part in type_facts.parts(self.kind, in_models=True) if isinstance(part, type))
+        return all(has_complete_eq(each) for each in classes if field_names(each) is not None)
+
+    def may_change(self, value: Any) -> bool:
+        """Return False for a value of an annotated class that consists only of JSON's and msgspec's own types."""
+        return self.has_classes_of_program or self.has_paths or type(value) not in self._classes
+
+    def is_unchanged(self, sent: Any, received: Any) -> bool:
+        """For a large value, `==` is many times as fast as `first_change`."""
+        with suppress(Exception):
+            if self._has_complete_eq and received == sent:
+                return True
+        return first_change(sent, received, "") is None
+
+    def first_dropped_field(self, plain: Any, value: Any, path: str) -> str | None:
+        """Return the path of a field that `read` has not taken from `plain`."""
+        is_unconverted = value is plain or (not self.has_classes_of_program and value == plain)
+        return None if is_unconverted else next(ignored_fields(self.kind, self._read, plain, value, (), path), None)
+
+    def write(self, value: Any) -> Any:
+        """Return the JSON form of an argument. Raises like `to_plain`."""
+        plain = to_plain(value)
+        if self._has_models:
+            with suppress(Exception):  # a union or a validator may need the unset fields
+                sparse = without_unset(value, plain)
+                if sparse != plain and first_change(value, self.read(sparse), "") is None:
+                    return sparse
+        return plain
+
+    def loses_class(self, sent: Any, received: Any) -> bool:
+        """An annotated subclass of dict, such as a Counter, would arrive as an equal plain dict."""
+        return isinstance(sent, dict) and type(sent) in self._classes and not isinstance(received, type(sent))
+
+    def read(self, plain: Any) -> Any:
+        """Return the value for its JSON form. Raises what the type's validators raise."""
+        if not is_json_scalar(plain):
+            plain = msgspec.to_builtins(plain, enc_hook=encode_hook)  # a copy, which a validator or the job may change
+        elif type(plain) is self.kind:
+            return plain
+        return plain if self.kind is Any else self._read(plain)
