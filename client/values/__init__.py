@@ -1,1 +1,10 @@
-"""Turns an argument, a body, a result or a checkpoint into JSON and back."""
+"""Turns an argument, a body, a result or a checkpoint into JSON and back. A value takes these steps:
+
+1. `value_type.py` holds what its annotation declares, from `type_facts.py` and `records.py`.
+2. `hand_over.py` copies it with `writing.py` when the program gives it to raftq. Only that copy is sent.
+3. `reading.py` converts the JSON back, as its receiver will.
+4. Three comparisons ask whether anything differs (`changes.py`), whether a part differs where it has its declared type
+   (`losses.py`), and whether a key of the JSON was left unread (`dropped_fields.py`).
+5. A difference makes an enqueue raise, or a job wait. For a result, whose work is done, only `check.py` may refuse.
+6. `advice.py` warns of the rest. `guards.py` keeps a warning, and a check that fails, from changing an outcome.
+"""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import OrderedDict, deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from datetime import datetime, time
 from numbers import Number
 from types import NoneType
@@ -40,7 +40,7 @@ class Change(NamedTuple):
 
     @property
     def is_of_class(self) -> bool:
-        """Whether a record would arrive as another record. Otherwise `first_change` compares their fields."""
+        """Whether a record would arrive as another record. Otherwise `changes` compares their fields."""
         return field_names(type(self.sent)) is not None and field_names(type(self.received)) is not None
 
     def __str__(self) -> str:
@@ -52,23 +52,31 @@ class Change(NamedTuple):
         )
 
 
-def first_change(sent: Any, received: Any, path: str, counts: Callable[[Change], bool] | None = None) -> Change | None:
+def first_change(sent: Any, received: Any, path: str) -> Change | None:
+    is_same_scalar = type(sent) in _SCALARS and type(received) in _SCALARS and sent == received
+    return None if is_same_scalar else next(changes(sent, received, path), None)
+
+
+def changes(sent: Any, received: Any, path: str = "") -> Iterator[Change]:
     """Compare part by part, since `==` may skip fields, or compare identities. Lists and tuples count as equal.
 
-    counts: returns False for a change that is to be skipped.
+    `Order(prices=[Decimal(1)])` and `Order(prices=["1"])` yield `Change("prices[]", Decimal(1), "1")`.
     """
-    if type(sent) in _SCALARS and type(received) in _SCALARS and sent == received:
-        return None
-
     parts = _parts(sent, received, path)
     if parts is None:
-        found = None if _is_equal(sent, received) else Change(path, sent, received)
-        return found if found is not None and (counts is None or counts(found)) else None
+        if not _is_equal(sent, received):
+            yield Change(path, sent, received)
+        return
 
-    for part in parts:
-        if (change := first_change(*part, counts)) is not None:
-            return change
-    return None
+    for before, after, place in parts:
+        is_same_scalar = type(before) in _SCALARS and type(after) in _SCALARS and before == after
+        if not is_same_scalar:
+            yield from changes(before, after, place)
+
+
+def has_other_class(sent: Any, received: Any) -> bool:
+    """Return whether a record at any depth has become another record."""
+    return any(change.is_of_class for change in changes(sent, received))
 
 
 def _parts(sent: Any, received: Any, path: str) -> Iterable[tuple[Any, Any, str]] | None:

@@ -1,84 +1,93 @@
-"""Checks the results of a task: before a worker stores one, and after a reader or the next step has converted it.
+"""Decides whether a result may be stored. Its job has already run, so a refusal destroys it.
 
-A result is refused only if it would arrive as another declared class, or if reading it would change a field. Any other
-difference is logged once, such as that of a serializer which rounds, since the program may rely on it. A conversion to
-or from JSON that an annotation, or its absence, asks for is not logged.
+A result is refused if it would arrive as another declared class, or if reading it would change a field. What its own
+JSON loses, as by a serializer that rounds, is refused only if a next step or a checkpoint depends on it.
 """
 
 from __future__ import annotations
 
 import functools
-from collections.abc import Iterator
-from contextlib import suppress
-from typing import Any
+from collections.abc import Callable, Iterator
+from typing import Any, Literal
 
 import msgspec
 
-from raftq.client.log import Log
-from raftq.client.values import type_facts
-from raftq.client.values.changes import Change, first_change
-from raftq.client.values.dropped_fields import declared_names
-from raftq.client.values.error_texts import describe
-from raftq.client.values.losses import first_difference
+from raftq.client.values import advice, type_facts
+from raftq.client.values.changes import has_other_class
+from raftq.client.values.guards import OnlyRefusals, ValueWouldChange
+from raftq.client.values.hand_over import HandedOver
+from raftq.client.values.losses import LOSSES, first_difference
+from raftq.client.values.reading import reader
 from raftq.client.values.records import objects_in, records_in
-from raftq.client.values.value_type import ValueType
+from raftq.client.values.value_type import ValueType, own_type
 from raftq.client.values.writing import to_json, to_plain
 from raftq.requests import RESULT_BYTES_MAX
 
-_ADVICE = (
+#: Who reads a result. A batch reads plain JSON, which is right even if the annotation would read it as another class.
+Receiver = Literal["caller", "next step", "batch"]
+
+_CURE = (
     "Give similar classes a tag field, such as `kind: Literal[...]`, and let no validator change a value that it has "
     "already converted"
 )
 
-_log = Log("raftq.worker")
 
+def check_result(name: str, result: HandedOver, declared: ValueType | None, receiver: Receiver) -> None:
+    """Raises ValueWouldChange, and nothing else. The settlement reports a result that is too large or no JSON.
 
-def checked_result(name: str, value_type: ValueType, result: Any, *, may_refuse: bool) -> Any:
-    """Return the result in the form in which the client sends it. Raises ValueError if it would arrive wrong.
-
-    The settlement reports a result that is too large or no JSON.
+    declared: the return annotation of a task, or None for a handler.
     """
-    if result is None or value_type.kind is Any or not value_type.may_change(result):
-        return result
+    is_intact = False
+    if declared is not None and declared.kind is not Any:
+        with OnlyRefusals():
+            is_intact = _read_back(name, result.value, result.copy, declared, receiver)
+    elif declared is not None and receiver != "caller":
+        _check_as_own_classes(name, result.value, receiver)
 
-    try:
-        text = to_json(result)
-    except Exception:  # the program's serializers may raise anything
-        return result
+    if receiver == "next step":
+        if not is_intact:
+            check_intact(result.value, to_plain)
+        if declared is None:
+            advice.warn_of_loss(name, result.value)
+        advice.warn_of_unset_fields(name, result.value)
+
+
+def _check_as_own_classes(name: str, result: Any, receiver: Receiver) -> None:
+    """Check each record of a result without an annotation, as if its receiver declared the record's class."""
+    with OnlyRefusals():
+        for record in records_in(result, nested=False):
+            with OnlyRefusals():
+                if (own := own_type(record.__class__)) is not None:
+                    _read_back(name, record, record, own, receiver)
+
+
+def _read_back(name: str, value: Any, sent: Any, declared: ValueType, receiver: Receiver) -> bool:
+    """Take the receiver's steps with what is `sent`. Return whether the value is known to arrive equal."""
+    if not declared.may_change(value):
+        return False
+
+    text = to_json(sent)
     if len(text) > RESULT_BYTES_MAX:
-        return result
+        return False
 
+    plain = msgspec.json.decode(text)
     try:
-        plain = msgspec.json.decode(text)
-        received = value_type.read(plain)
-        is_equal = value_type.is_unchanged(result, received)
-    except Exception as error:  # so may its validators and comparisons
-        why = describe(error, declared_names(value_type.kind))
-        _log.warning_once(f"the result of {name} does not fit its annotation, so result() may raise: {why}", key=name)
-        return result
-
-    if is_equal:
-        return plain if value_type.has_paths else result  # the client cannot encode paths
+        received = declared.read(plain)
+        if declared.is_unchanged(value, received):
+            return True
+    except Exception as error:  # the program's validators and comparisons may raise anything
+        advice.warn_of_misfit(name, value, declared, error)
+        return False
 
     path = None
-    is_misread = False
-    with suppress(Exception):
-        path = first_difference(value_type.kind, result, received)
-        is_misread = path is not None and _is_misread(result, plain, received)
-    if is_misread and may_refuse:
-        raise ValueError(f"`{path}` would arrive as another class, or with another value. {_ADVICE}")
+    with OnlyRefusals():
+        path = first_difference(declared.kind, value, received)
+        may_refuse = path is not None and receiver != "batch"
+        if may_refuse and (has_other_class(value, received) or not _writes(received, plain)):
+            raise ValueWouldChange(f"`{path}` would arrive as another class, or with another value. {_CURE}")
 
-    with suppress(Exception):
-        change = first_change(result, received, "result", _is_comparable if path else _is_unexpected)
-        if change is not None:
-            _log.warning_once(f"the result of {name} does not arrive as it was returned: {change}")
-    return result
-
-
-def _is_misread(result: Any, plain: Any, received: Any) -> bool:
-    """Return whether a record has got another class, or the value would no longer write the JSON that it came from."""
-    has_other_class = first_change(result, received, "", lambda change: change.is_of_class) is not None
-    return has_other_class or not _writes(received, plain)
+    advice.warn_of_change(name, value, received, has_loss=path is not None)
+    return False
 
 
 def _writes(value: Any, stored: Any) -> bool:
@@ -100,46 +109,44 @@ def _writes(value: Any, stored: Any) -> bool:
     return bool(normalized(to_plain(value)) == normalized(stored))
 
 
-def check_untyped_result(name: str, result: Any, *, may_refuse: bool) -> None:
-    """Check each record of a result without an annotation, as if the next step declared its class."""
-    for record in records_in(result, nested=False):
-        with suppress(_Untyped):
-            checked_result(name, _own_type(record.__class__), record, may_refuse=may_refuse)
+def check_intact(result: Any, write: Callable[[Any], Any]) -> None:
+    """Raises ValueWouldChange, and nothing else, if the JSON of an object in the result loses a value.
+
+    write: returns an object's JSON form.
+    """
+    with OnlyRefusals():
+        for value in _items_of(result):
+            with OnlyRefusals():
+                _check_object(value, write)
 
 
-class _Untyped(Exception):
-    """JSON cannot be converted into a class. As an exception, this is not cached."""
+def _check_object(value: Any, write: Callable[[Any], Any]) -> None:
+    if (read := _reader_of(value.__class__)) is None:
+        return
+
+    received = read(write(value))
+    if received == value:  # much cheaper than the full comparison, and a class's own `==` may allow a loss
+        return
+    if path := first_difference(value.__class__, value, received):
+        raise ValueWouldChange(f"{type(value).__name__}: `{path}` would arrive with another value. {LOSSES}")
+
+
+def _items_of(result: Any) -> Iterator[Any]:
+    """Yield what lies in the result's dicts, lists and tuples, and is no JSON itself."""
+    pending = [result]
+    seen = set[int]()
+    for value in pending:
+        if isinstance(value, dict | list | tuple):
+            if id(value) not in seen:  # a list may contain itself
+                seen.add(id(value))
+                pending += value.values() if isinstance(value, dict) else value
+        elif not isinstance(value, str | int | float | bytes | None):
+            yield value
 
 
 @functools.lru_cache(maxsize=256)
-def _own_type(kind: type) -> ValueType:
+def _reader_of(kind: type) -> Callable[[Any], Any] | None:
     try:
-        value_type = ValueType(kind)
-    except Exception as error:  # an annotation is arbitrary code
-        raise _Untyped from error
-    if value_type.why_untyped:
-        raise _Untyped
-    return value_type
-
-
-def _is_comparable(change: Change) -> bool:
-    return not isinstance(change.received, Iterator)
-
-
-def _is_unexpected(change: Change) -> bool:
-    is_private = change.path.rpartition(".")[2].startswith("_")
-    has_wrong_type = change.path == "result" and not isinstance(change.sent, dict | list)  # as bytes for `-> str`
-    return _is_comparable(change) and (is_private or has_wrong_type or not change.is_conversion)
-
-
-def warn_of_doubts(what: str, value_type: ValueType, plain: Any, value: Any) -> None:
-    """Warn if `value`, which was read from a result, may differ from what its job has returned."""
-    if value_type.why_untyped and isinstance(plain, str | list | dict):
-        _log.warning_once(f"{what} stays plain JSON, since its annotation cannot be used: {value_type.why_untyped}")
-
-    if (classes := value_type.similar_classes.first_doubt(value)) is not None:
-        chosen, other = (each.__name__ for each in classes)
-        _log.warning_once(
-            f"{what} is read as {chosen}, but {other} has the same JSON, so the job may have returned that: give the "
-            "classes a tag field, such as `kind: Literal[...]`"
-        )
+        return reader(kind)
+    except (TypeError, NameError):
+        return None

@@ -60,10 +60,7 @@ def _unless_used(
     kind: Any, read: Callable[[Any], Any], body: Any, unread: _Unread, holders: list[dict[str, Any]]
 ) -> Iterator[str]:
     """Yield the key's path unless any code uses it. If its value is moved elsewhere, yield what is dropped of that."""
-    from raftq.client.values.key_probes import (
-        KeyProbe,  # few bodies have such a key
-        unarrived_keys,  # few bodies have such a key
-    )
+    from raftq.client.values.key_probes import KeyProbe, unarrived_keys  # few bodies have such a key
 
     def is_read(probe: KeyProbe, key: str) -> bool:
         """pydantic itself looks up a declared name, also for a member of a union that then does not fit."""

@@ -37,6 +37,10 @@ def accepting_dumped_fields(read: Callable[[Any], Any], adapter: Any) -> Callabl
 
 
 def _computed_names(schema: Any) -> set[str]:
+    """Return the names and aliases of the computed fields at any depth of a core schema.
+
+    `{"schema": {"computed_fields": [{"type": "computed-field", "property_name": "total"}]}}` gives `{"total"}`.
+    """
     names = set[str]()
     pending = [schema]
     seen = set[int]()
@@ -58,7 +62,11 @@ def _as_json_text(refused: Any, value: Any) -> Any:
 
 
 def _changed(value: Any, path: Sequence[Any], change: Callable[[Any], Any]) -> Any:
-    """Return a copy of the JSON value, in which `change` was applied at the path of a validation error."""
+    """Return a copy of the JSON value, in which `change` was applied at the path of a validation error.
+
+    Such a path also names the members of unions. With `("lines", 0, "Refund")` and a change that removes `total`,
+    `{"lines": [{"id": 1, "total": 2}]}` becomes `{"lines": [{"id": 1}]}`.
+    """
     if not path:
         return change(value)
     step, *rest = path

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import Any
 
+from raftq.client.values.changes import has_other_class
 from raftq.client.values.records import records_in
 from raftq.client.values.writing import to_json_value
 
@@ -79,8 +80,9 @@ class KeyProbe:
         except Exception:
             return True
 
-        if _has_other_class(value, without_key):
-            return False
+        with suppress(Exception):  # from the `==` of the program's classes
+            if has_other_class(value, without_key):
+                return False
 
         first = _state_of(value)
         other = _state_of(without_key)
@@ -114,12 +116,6 @@ def unarrived_keys(part: Any, value: Any) -> dict[str, list[Holder]]:
 def _named(path: tuple[str | int, ...], leaf: Any) -> tuple[str | None, str]:
     """Return the innermost key of a leaf, and its value as text."""
     return next((step for step in reversed(path) if isinstance(step, str)), None), repr(leaf)
-
-
-def _has_other_class(first: Any, second: Any) -> bool:
-    classes = [type(record) for record in records_in(first)]
-    other_classes = [type(record) for record in records_in(second)]
-    return len(classes) == len(other_classes) and classes != other_classes
 
 
 def _state_of(value: Any) -> dict[object, str]:

@@ -23,6 +23,11 @@ from raftq.client.values.writing import to_json_value
 
 _SEQUENCES = (list, tuple, deque)
 
+LOSSES = (
+    "JSON loses excluded fields, masked secrets, NaN, infinity, the input of one-way serializers, and which of two "
+    "similar types of a union was meant. Validators and __post_init__ run again. Change the type, or send plain values"
+)
+
 
 def first_difference(declared: Any, sent: Any, received: Any) -> str | None:
     """Return the path of the first value that differs, such as `$.users[0].password`, or None.
@@ -34,6 +39,8 @@ def first_difference(declared: Any, sent: Any, received: Any) -> str | None:
 
 def _differences(declared: Any, sent: Any, received: Any, path: str, *, in_record: bool) -> Iterator[str]:
     """Yield the paths at which `received` differs from `sent`.
+
+    If `list[User]` is declared and `password` is excluded, `[User(password="a")]` and `[User()]` yield `$[0].password`.
 
     in_record: the value is a field of a dataclass, Struct or pydantic model. Its validators have then already run on
     the sending side, so any difference is a loss. Elsewhere, the receiver's validators may legitimately change the

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
+from functools import cached_property
 from typing import Any
 
 import msgspec
@@ -19,11 +20,20 @@ def dump_uses_up(value: Any) -> bool:
     return _hold_one_time_value(_models_in(value))
 
 
+def holds_iterator(value: Any) -> bool:
+    """Return whether a model in the value has an iterator that is no stream, outside of its private attributes."""
+    fields = [[vars(model), model.__pydantic_extra__] for model, _ in _models_in(value)]
+    classes = map(type, _foreign_parts(fields))
+    return any(issubclass(each, Iterator) and not hasattr(each, "read") for each in classes)
+
+
 @contextmanager
-def trial_dump(value: Any) -> Iterator[bool]:
+def trial_dump(value: Any, *, may_cache: bool = True) -> Iterator[bool]:
     """Yield whether a check may dump the value. Afterwards, drop the iterators and streams that its models have cached.
 
     A computed field may create one in a `cached_property`. The dump uses it up, so the program needs a new one.
+
+    may_cache: if False, drop every `cached_property` that the dump has computed, since the value may still change.
     """
     models = list(_models_in(value))
     names_before = [(model, set(vars(model))) for model, _ in models]
@@ -33,12 +43,16 @@ def trial_dump(value: Any) -> Iterator[bool]:
         for model, names in names_before:
             for name in vars(model).keys() - names:
                 cached = vars(model)[name]
-                if any(map(_is_read_once, _foreign_parts(cached))) or dump_uses_up(cached):
+                may_be_outdated = not may_cache and isinstance(getattr(type(model), name, None), cached_property)
+                if may_be_outdated or any(map(_is_read_once, _foreign_parts(cached))) or dump_uses_up(cached):
                     del vars(model)[name]
 
 
 def _models_in(value: Any) -> Iterator[tuple[Any, list[Any]]]:
-    """Yield each model in a value, also nested ones, with the objects in it that msgspec cannot encode."""
+    """Yield each model in a value, also nested ones, with the objects in it that msgspec cannot encode.
+
+    For `[Book(pages=[Page(lines=generator)])]`: the book with `[page]`, and then the page with `[generator]`.
+    """
     models = list(filter(_is_model, _foreign_parts(value)))
     seen = set[int]()
     for model in models:

@@ -1,4 +1,4 @@
-"""Inspects types and models for those features of pydantic that need special care, without importing pydantic.
+"""Finds out what a type declares, including the features of pydantic that need special care. It imports no pydantic.
 
 msgspec would take `PositiveInt` or a pydantic dataclass for an ordinary `int` or dataclass, and skip their constraints,
 validators and defaults.
@@ -10,7 +10,7 @@ import dataclasses
 import functools
 import typing
 from base64 import b64decode
-from collections.abc import Generator, Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from decimal import Decimal
 from types import NoneType, UnionType
@@ -40,6 +40,8 @@ def parts(kind: Any, *, in_models: bool = False) -> Iterator[Any]:
     """Yield the type and all that it consists of: arguments, metadata, and the field types, defaults and validators of
     classes.
 
+    `list[Annotated[int, Gt(0)]]` yields itself, `list`, `Annotated[int, Gt(0)]`, `Annotated`, `int`, `Gt(0)` and None.
+
     in_models: also yield the parts of the fields of pydantic models.
     """
     pending = [kind]
@@ -59,7 +61,10 @@ def parts(kind: Any, *, in_models: bool = False) -> Iterator[Any]:
 
 
 def union_members(declared: Any) -> Iterator[Any]:
-    """Yield the members of a union or of a tuple of types, with type aliases and `Annotated` unwrapped."""
+    """Yield the members of a union or of a tuple of types, with type aliases and `Annotated` unwrapped.
+
+    `Annotated[int, Gt(0)] | Literal["all"] | None` yields `int`, `str` and `NoneType`.
+    """
     origin = typing.get_origin(declared)
     if declared is Any or declared is object or isinstance(declared, typing.TypeVar):
         yield from JSON_TYPES
@@ -109,19 +114,13 @@ def tags_of(kind: type) -> dict[str, set[Any]]:
     return {name: set(typing.get_args(literal)) for name, literal in literals.items()}
 
 
-@functools.lru_cache(maxsize=1024)
-def has_iterators(kind: type) -> bool:
-    """Return whether a model, or one within it, has a field that pydantic makes an iterator."""
-    classes = (part for part in parts(kind, in_models=True) if isinstance(part, type))
-    annotations = (field.annotation for each in classes for field in fields_of(each).values())
-    return any(part is Iterable or part is Generator for annotation in annotations for part in parts(annotation))
-
-
 def decoded(kind: Any, value: Any) -> Any:
     """Return the JSON value with the texts decoded that pydantic would read differently than msgspec wrote them.
 
     Outside of pydantic models, raftq writes bytes as base64, and pydantic would take that text for the bytes
     themselves. It writes a Decimal as text, which pydantic would convert to the float of `float | Decimal`.
+
+    For `list[bytes]`, the value `["YQ=="]` becomes `[b"a"]`.
     """
     origin = typing.get_origin(kind) or kind
     arguments = typing.get_args(kind)

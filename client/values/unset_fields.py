@@ -11,7 +11,11 @@ from typing import Any, Literal, get_origin
 
 
 def without_unset(value: Any, plain: Any) -> Any:
-    """Return `plain`, the JSON form of `value`, without the fields that the worker's defaults restore."""
+    """Return `plain`, the JSON form of `value`, without the fields that the worker's defaults restore.
+
+    For `Patch(user=User(name="a"))`, `{"user": {"name": "a", "email": null}, "note": null}` becomes
+    `{"user": {"name": "a"}}`.
+    """
     if getattr(type(value), "__pydantic_root_model__", False):
         return without_unset(value.root, plain)
     if isinstance(value, list | tuple) and isinstance(plain, list):

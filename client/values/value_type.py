@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from enum import Enum
-from functools import cached_property
+from functools import cached_property, lru_cache
 from typing import Any, get_origin
 
 import msgspec
@@ -92,3 +92,19 @@ class ValueType:
         elif type(plain) is self.kind:
             return plain
         return plain if self.kind is Any else self._read(plain)
+
+
+def own_type(kind: type) -> ValueType | None:
+    """Return the type of a record that no annotation describes, or None if JSON cannot be converted into its class."""
+    with suppress(Exception):  # an annotation is arbitrary code
+        return _usable_type(kind)
+    return None
+
+
+@lru_cache(maxsize=256)
+def _usable_type(kind: type) -> ValueType:
+    """A failure is not cached, since its cause may be a name that is not defined yet."""
+    value_type = ValueType(kind)
+    if value_type.why_untyped:
+        raise TypeError(value_type.why_untyped)
+    return value_type

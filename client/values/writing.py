@@ -6,7 +6,6 @@ models, which are recognised by their `model_dump` method.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
 from pathlib import PurePath
@@ -17,7 +16,7 @@ import msgspec
 from raftq.client.errors import one_line
 from raftq.client.log import Log
 from raftq.client.models import EncodedSignal
-from raftq.client.values.type_facts import has_iterators
+from raftq.client.values.guards import advice
 
 #: The placeholder that pydantic writes for the value of a `SecretStr`.
 _MASK = "**********"
@@ -86,15 +85,22 @@ def _current_dumps() -> Dumps | None:
     return None if block is None else block.dumps
 
 
+def _dump_anew(model: Any) -> Any:
+    dumped = model.model_dump(mode="json")
+    _warn_of_mask(type(model).__name__, dumped)
+    _warn_of_iterator(type(model).__name__, model)
+    return dumped
+
+
 def _dump(model: Any) -> Any:
     """Return the JSON form of a model, which the caller must not change."""
     dumps = _current_dumps()
     if dumps is None:
-        return model.model_dump(mode="json")
+        return _dump_anew(model)
 
     if id(model) not in dumps:
         try:
-            dumps[id(model)] = _Dump(model, model.model_dump(mode="json"))
+            dumps[id(model)] = _Dump(model, _dump_anew(model))
         except BaseException as error:
             dumps[id(model)] = _Dump(model, error=error)
 
@@ -117,9 +123,7 @@ def encode_hook(value: Any) -> Any:
     try:
         is_model = not isinstance(value, type) and getattr(value, "model_dump", None) is not None
         if is_model:
-            dumped = _dump(value)
-            _warn_of_losses(type(value), dumped)
-            return dumped
+            return _dump(value)
     except BaseException as error:
         raise ValueError(f"{type(value).__name__} cannot be converted: {one_line(error)}") from error
     # Subclasses, such as Django's SafeString or NumPy's float64. `str()` would call their own `__str__`.
@@ -134,19 +138,27 @@ def encode_hook(value: Any) -> Any:
     raise TypeError(f"a body cannot contain {type(value).__name__}: use bytes or a JSON value")
 
 
-def _warn_of_losses(model: type, dumped: Any) -> None:
-    if _has_mask(dumped):
-        _log.warning_once(
-            f"a value of {model.__name__} is serialized as {_MASK!r}. If it is a SecretStr, its receiver cannot get "
-            "the secret: declare it as `str`, and protect it with a codec"
-        )
+@advice(_log, is_cheap=True)
+def _warn_of_mask(name: str, dumped: Any) -> str | None:
+    """Search the JSON text, which is much faster than a traversal in Python."""
+    if f'"{_MASK}"'.encode() not in msgspec.json.encode(dumped):
+        return None
+    return (
+        f"a value of {name} is serialized as {_MASK!r}. If it is a SecretStr, its receiver cannot get the secret: "
+        "declare it as `str`, and protect it with a codec"
+    )
 
-    with suppress(Exception):  # an annotation is arbitrary code
-        if has_iterators(model):
-            _log.warning_once(
-                f"{model.__name__} has an Iterable or Generator field, which pydantic reads only once. It is empty "
-                "when the same object is sent again, and its items may change unnoticed: declare it as `list`"
-            )
+
+@advice(_log)
+def _warn_of_iterator(name: str, model: Any) -> str | None:
+    from raftq.client.values.one_time_values import holds_iterator  # only programs with models need it
+
+    if not holds_iterator(model):
+        return None
+    return (
+        f"{name} holds an iterator, which pydantic also makes of each Iterable or Generator field. It is empty when "
+        "the same object is sent again, and its items may change unnoticed: declare it as `list`, and pass a list"
+    )
 
 
 def to_json_value(value: Any) -> Any:
@@ -157,36 +169,10 @@ def to_json_value(value: Any) -> Any:
         return msgspec.to_builtins(_with_plain_keys(msgspec.to_builtins(value, enc_hook=encode_hook)), str_keys=True)
 
 
-def repeatable(body: Any, check: Callable[[Any], object]) -> Any:
-    """Call `check`, which may serialize the body. Return the body, or its JSON form if a part is used up."""
-    with DumpingOnce() as dumps:
-        check(body)
-        if not dumps:
-            return body
-
-        try:
-            plain = to_json_value(body)
-        except TypeError:  # sending it reports that
-            return body
-
-    with suppress(ValueError):  # a model's serializer may have closed its stream
-        if to_json_value(body) == plain:
-            return body
-    return plain
-
-
 def _with_plain_keys(value: Any) -> Any:
     if isinstance(value, dict):
         return {str.__str__(key) if isinstance(key, str) else key: _with_plain_keys(it) for key, it in value.items()}
     return [_with_plain_keys(item) for item in value] if isinstance(value, list | tuple) else value
-
-
-def _has_mask(dumped: Any) -> bool:
-    """Search the JSON text, which is much faster than a traversal in Python."""
-    try:
-        return f'"{_MASK}"'.encode() in msgspec.json.encode(dumped)
-    except (TypeError, ValueError):  # the caller's encoder converts or refuses such a value
-        return False
 
 
 def to_plain(value: Any) -> Any:
@@ -194,11 +180,16 @@ def to_plain(value: Any) -> Any:
     return msgspec.json.decode(to_json(value))
 
 
-def _encode_other(value: Any) -> Any:
-    if isinstance(value, PurePath) or is_lazy_text(value):
+def encode_text_too(value: Any) -> Any:
+    """Like `encode_hook`, with paths and lazy strings as text."""
+    if issubclass(type(value), PurePath) or is_lazy_text(value):
         return str.__str__(str(value))  # Django's may return a subclass
+    return encode_hook(value)
+
+
+def _encode_other(value: Any) -> Any:
     try:
-        return encode_hook(value)
+        return encode_text_too(value)
     except TypeError:
         from raftq.client.values import time_subclasses  # few programs need it
 

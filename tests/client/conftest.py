@@ -6,6 +6,7 @@ import pytest
 
 from raftq.client.client import AsyncClient
 from raftq.client.connection import request_retries
+from raftq.client.values import guards
 from tests.client.fake_nodes import Node, client_of, running
 
 
@@ -13,6 +14,13 @@ from tests.client.fake_nodes import Node, client_of, running
 def unhurried(monkeypatch: pytest.MonkeyPatch) -> None:
     """On a busy machine a request may take more than 2 s, and the client would log that."""
     monkeypatch.setattr(request_retries, "SLOW_SECONDS", 25.0)
+
+
+@pytest.fixture(autouse=True)
+def _forget_advice(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Many tests give their tasks and classes the same names."""
+    monkeypatch.setattr(guards, "_counts", {})
+    monkeypatch.setattr(guards, "_warned", set())
 
 
 @pytest.fixture

@@ -59,7 +59,13 @@ def in_bulk(scenario: Scenario, numbers: list[int]) -> None:
 
 
 def in_chunks(scenario: Scenario, numbers: list[int]) -> None:
-    scenario.job.enqueue_many([scenario.message(n) for n in numbers], atomic=False)
+    def messages() -> Iterator[Any]:
+        for n in numbers:
+            body = scenario.body(n)
+            yield scenario.job.message(body, **scenario.options(n))
+            getattr(body, "__dict__", {}).clear()  # as a program does that reuses its object
+
+    scenario.job.enqueue_many(messages(), atomic=False)
 
 
 def _in_forked_child(work: Callable[[], object]) -> None:

@@ -18,11 +18,12 @@ import msgspec
 
 from raftq.client.consuming.progress_record import NO_RESULT
 from raftq.client.encoding.body_encoding import encode_limited
+from raftq.client.values.check import check_intact
 from raftq.client.values.losses import first_difference
 from raftq.client.values.reading import BODY_TYPES, reader_with_paths
 from raftq.client.values.type_facts import union_members
 from raftq.client.values.writing import encode_hook
-from raftq.client.worker.arguments.parameters import check_intact, resolve_annotation, signature_of
+from raftq.client.worker.arguments.parameters import resolve_annotation, signature_of
 from raftq.requests import PROGRESS_BYTES_MAX
 
 _TYPE_KEY = "raftq_type"
@@ -37,7 +38,7 @@ class ResultType:
 
     def encode(self, result: Any) -> bytes:
         """Return the result as msgpack. Raises TypeError or ValueError if it would not come back intact."""
-        check_intact(result)
+        check_intact(result, _json_without_paths)
         data = _encode(result)
         if data == NO_RESULT:
             raise ValueError("it equals the marker of a call without a saved result")
@@ -86,6 +87,11 @@ def changed_type(returned: Any, received: Any) -> str | None:
         elif isinstance(before, dict | list | tuple):
             pending += zip(before, after, strict=False)
     return None
+
+
+def _json_without_paths(value: Any) -> Any:
+    """Raises TypeError for an object with a path, which only the annotation of its function then checks."""
+    return msgspec.json.decode(msgspec.json.encode(value, enc_hook=encode_hook))
 
 
 def _encode(result: Any) -> bytes:

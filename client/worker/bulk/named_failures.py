@@ -13,10 +13,12 @@ class NamedFailures:
     """Collects from its creation until `close`.
 
     closeness: returns 2 for a body or a delivery of the call, 1 for an equal body, and otherwise 0.
+    wants_results: whether the result of any message of the call is stored or passed on.
     """
 
-    def __init__(self, closeness: Callable[[object], int]) -> None:
+    def __init__(self, closeness: Callable[[object], int], *, wants_results: bool) -> None:
         self._closeness = closeness
+        self._wants_results = wants_results
         #: The results that were created in the context of the call, by their `id`.
         self._results: dict[int, object] = {}
         self.certain: list[tuple[object, BaseException]] = []
@@ -29,9 +31,12 @@ class NamedFailures:
         _running.discard(self)
 
 
-def on_new_result(result: object) -> None:
+def on_new_result(result: object) -> bool:
+    """Return False if the current call is known to need no results."""
     if (call := _current.get(None)) is not None and call in _running:
         call._results[id(result)] = result
+        return call._wants_results
+    return True
 
 
 def on_failure(result: object, message: object, error: BaseException) -> None:

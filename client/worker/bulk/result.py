@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from raftq.client.worker.bulk import named_failures
+
+if TYPE_CHECKING:
+    from raftq.client.values.reused_results import NamedResult
 
 R = TypeVar("R")
 
@@ -29,8 +32,8 @@ class BulkResult(Generic[R]):
 
     def __init__(self) -> None:
         self._failures: list[tuple[object, BaseException]] = []
-        self._results: list[tuple[object, R]] = []
-        named_failures.on_new_result(self)
+        self._results: list[NamedResult] = []
+        self._are_results_wanted = named_failures.on_new_result(self)
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         """A result from a process pool brings failures that the call has not seen."""
@@ -58,9 +61,17 @@ class BulkResult(Generic[R]):
 
         Args:
             message: The body or the `Delivery`.
-            result: The job's result, or None.
+            result: The job's result, or None. You may reuse one object for several messages: each gets the value
+                that it had at its call.
         """
-        self._results.append((message, result))
+        from raftq.client.values import reused_results  # only bulk handlers need it
+
+        if self._are_results_wanted:
+            previous = self._results[-1] if self._results else None
+            self._results.append(reused_results.with_copy(message, result, previous))
+        else:
+            self._results.append(reused_results.NamedResult(message, result))
 
     def __repr__(self) -> str:
-        return f"<BulkResult failures={self._failures!r} results={self._results!r}>"
+        results = [(named.message, named.result) for named in self._results]
+        return f"<BulkResult failures={self._failures!r} results={results!r}>"

@@ -23,7 +23,8 @@ from raftq.client.log import Log, RateLimitedLog
 from raftq.client.models import NextMessage
 from raftq.client.settings import Schedule, ScheduleState
 from raftq.client.validation import queue_name
-from raftq.client.values.writing import encode_hook, repeatable, to_json_value
+from raftq.client.values.hand_over import repeatable
+from raftq.client.values.writing import encode_hook, to_json_value
 from raftq.client.worker.enqueuing.method_objects import target_of
 from raftq.client.worker.enqueuing.worker_client import WorkerClient
 from raftq.client.worker.failures import queue_setup

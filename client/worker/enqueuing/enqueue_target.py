@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sized
+from contextlib import nullcontext
+from copy import copy
 from types import NoneType
 from typing import Any, NamedTuple
 
@@ -11,7 +13,8 @@ from msgspec import UNSET, structs
 from raftq.client.encoding.codec import LOOKS_ENCODED, is_encoded
 from raftq.client.encoding.recipients import Recipient, addressed, recipient_of
 from raftq.client.models import Attribute, NewMessage, NextMessage
-from raftq.client.values.writing import repeatable
+from raftq.client.values.hand_over import copy_of_body, repeatable
+from raftq.client.values.writing import DumpingOnce
 from raftq.client.worker.arguments import wait_for_warnings
 from raftq.client.worker.arguments.kind_routing import with_kind
 from raftq.client.worker.arguments.parameters import RESULT_MARK, BodyConverter
@@ -65,15 +68,27 @@ class EnqueueTarget(NamedTuple):
             raise TypeError(f"each message needs its own {option}: pass {self.name}.message(body, {option}=...)")
         self._check_options("enqueue_many", options, EnqueueManyOptions)
         atomic = options.pop("atomic", True)
-        messages = []
-        for body in bodies:
+
+        # The bodies of a list cannot change in between, so they may share a model that can be dumped only once.
+        with DumpingOnce() if isinstance(bodies, list | tuple) else nullcontext():
+            messages = [self._copied_message(body, options) for body in bodies]
+        return (lambda client: client.queue(self.queue).enqueue_many(messages, atomic=atomic)) if messages else None
+
+    def _copied_message(self, body: Any, options: dict[str, Any]) -> NextMessage:
+        """Return a message with a copy of the body, since a generator may reuse its object for the next body."""
+        with DumpingOnce():
             if isinstance(body, NextMessage):
-                messages.append(_with_options(body, options))
+                message = _with_options(body, options)
             elif isinstance(body, NewMessage):
                 raise TypeError(f"{self.name}.enqueue_many() takes no NewMessage: pass {self.name}.message(body, ...)")
             else:
-                messages.append(self.message(body, **options))
-        return (lambda client: client.queue(self.queue).enqueue_many(messages, atomic=atomic)) if messages else None
+                message = self.message(body, **options)
+            copied_body = copy_of_body(message.body)
+
+        if copied_body is not message.body:
+            message = copy(message)  # unlike `structs.replace`, this does not validate the options again
+            message.body = copied_body
+        return message
 
     def message(self, /, *bodies: Any, **options: Any) -> NextMessage:
         """Return a message to be sent later. Raises the same errors as `prepare_enqueue`."""

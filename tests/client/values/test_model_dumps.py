@@ -16,8 +16,6 @@ from hypothesis import strategies as st
 
 from raftq import BulkResult, JobFailed, NewMessage, Rejected, Worker, acheckpoint, checkpoint
 from raftq.client.encoding.body_encoding import encode_limited
-from raftq.client.log import Log
-from raftq.client.values import check, writing
 from raftq.client.values.one_time_values import dump_uses_up
 from raftq.client.values.writing import DumpingOnce, to_json_value
 from raftq.testing import Recorder
@@ -167,12 +165,6 @@ one_time_models = pytest.mark.parametrize(
     ],
     ids=["generator", "iterable", "stream", "computed"],
 )
-
-
-@pytest.fixture(autouse=True)
-def _forget_warnings(monkeypatch):
-    monkeypatch.setattr(check, "_log", Log("raftq.worker"))
-    monkeypatch.setattr(writing, "_log", Log("raftq.client"))
 
 
 def annotated(function, **annotations):

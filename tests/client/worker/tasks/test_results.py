@@ -18,10 +18,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftq import JobFailed, Worker
-from raftq.client.log import Log
-from raftq.client.values import advice, check
 from raftq.client.values.similar_classes import SimilarClasses
-from raftq.client.worker.tasks import signature
 from raftq.queues import versions
 from raftq.testing import Recorder
 from tests.client.worker.helpers import at_work
@@ -87,12 +84,6 @@ class Page(pydantic.BaseModel):
 @dataclass
 class Report:
     path: Path
-
-
-@pytest.fixture(autouse=True)
-def _forget_warnings(monkeypatch):
-    for module in check, signature, advice:
-        monkeypatch.setattr(module, "_log", Log("raftq.worker"))
 
 
 def returning(worker, annotation, value, **options):
