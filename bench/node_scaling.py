@@ -18,7 +18,7 @@ from raftq.bench.report import BenchmarkResult, Row, Table, describe_rounds, pri
 from raftq.bench.request_scripts import Script
 from raftq.bench.system_stats import cpu_seconds, medians
 from raftq.bench.thresholds import at_most
-from raftq.client.connection.nodes.discovery import MANY_NODES
+from raftq.client.connection.nodes.node_choice import MANY_NODES
 from raftq.client.connection.request_retries import LEADER_ONLY_REQUESTS_MAX
 
 CONNECTIONS = 64

@@ -159,7 +159,9 @@ class _Discovery(Protocol):
     """What `Succession` needs of `Discovery`."""
 
     cluster: ClusterIdentity
-    seeds: list[str]
+
+    @property
+    def seeds(self) -> list[str]: ...
 
     @property
     def is_cut_off(self) -> bool: ...

@@ -369,7 +369,7 @@ async def test_a_job_in_a_thread_knows_the_nodes_that_its_worker_has_discovered(
 
     @worker.handler(QUEUE)
     def work(_: int) -> None:
-        client._caller.discovery._known.append("http://127.0.0.1:1")
+        client._caller.discovery._table.members.append("http://127.0.0.1:1")
         known.extend(worker._client._separate_client()._wrapped._caller.discovery.nodes())
 
     await worker.run(signals=False, until_empty=True)
