@@ -1,15 +1,18 @@
-"""The soak's raftq worker. A job fails if its body has an error text."""
+"""The soak's raftq worker. Each job keeps a line of its log, and fails if its body has an error text."""
 
 from __future__ import annotations
 
+import logging
 import secrets
 
 from raftq import Worker, checkpoint
 
-worker = Worker(retries=0, dead_letter_queue="dead", processes=1)
+worker = Worker(retries=0, dead_letter_queue="dead", processes=1, keep_log=True)
+log = logging.getLogger(__name__)
 
 
 def _run(body: dict) -> int:
+    log.warning("running %s", secrets.token_hex(20))
     if "error" in body:
         raise ValueError(body["error"])
     return 1
