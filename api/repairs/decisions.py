@@ -175,7 +175,7 @@ def choose_pass(facts: PassFacts) -> Literal["saved", "gap", "parts", "new"]:
 class PhaseFacts(NamedTuple):
     """How far an unfinished pass of an undo is."""
 
-    #: Whether the saved state belongs to this run, and not to an earlier one.
+    #: Whether the saved state belongs to this pass, and not to an earlier pass or run.
     is_saved: bool
     is_prepared: bool
     has_target: bool

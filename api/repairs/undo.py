@@ -170,7 +170,7 @@ async def _advance(step: UndoStep, run: UndoRun, queue: PurgedQueue, copies: lis
     target = step.target_info()
     saved = step.store.latest
     facts = PhaseFacts(
-        is_saved=saved is not None and saved.start_index == run.start_index,
+        is_saved=saved is not None and not saved.is_done and saved.start_index == run.start_index,
         is_prepared=run.is_prepared,
         has_target=target is not None,
         lacks_signals=not run.has_signals and (bool(queue.source.signals) or undo_signals.has_live_signals(step)),
