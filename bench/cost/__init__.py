@@ -6,4 +6,7 @@ waiting, and differ between builds of Python.
 
 Start with `__main__.py`. `loads.py` defines the loads, and `http_messages.py` their requests. `cluster.py` drives the
 nodes, which run `nodes.py` with `clock.c` preloaded. `baseline.py` compares the counts with `baseline.json`.
+
+It also counts the bytecodes of the Python client and worker, which exclude native code. `client_loads.py` defines these
+loads, and `clients.py` runs each in a `client_process.py`.
 """

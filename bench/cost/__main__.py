@@ -1,6 +1,6 @@
-"""Counts the instructions per message of each load, and compares them with a baseline.
+"""Counts the instructions of nodes and the bytecodes of clients and workers, and compares them with a baseline.
 
-Exits with 1 if a count has grown by more than 5 %. Needs Linux, a C compiler, and valgrind with its headers.
+Exits with 1 if a count has grown by more than 5 %. Needs Linux. Nodes need a C compiler, and valgrind with its headers.
 """
 
 from __future__ import annotations
@@ -16,6 +16,8 @@ from pathlib import Path
 
 from raftq.bench.connection import BenchmarkError
 from raftq.bench.cost import baseline
+from raftq.bench.cost.client_loads import CLIENT_LOADS
+from raftq.bench.cost.clients import count_clients
 from raftq.bench.cost.cluster import CountedCluster
 from raftq.bench.cost.loads import LOADS, PRIMER, Load
 from raftq.common import defects
@@ -28,7 +30,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--secure", action="store_true", help="use TLS, and a token for each connection")
     parser.add_argument("--save", action="store_true", help="write the counts into the baseline")
     parser.add_argument("--baseline", type=Path, help="the file to compare with, or to save into")
-    parser.add_argument("--source", type=Path, help="another checkout of raftq, whose nodes are counted")
+    parser.add_argument("--source", type=Path, help="another checkout of raftq, which is counted instead")
     parser.add_argument("--port", type=int, default=18950, help="the first of six ports (default: %(default)s)")
     parser.add_argument("node_flags", nargs="*", help="flags for the nodes, after --, such as --archive-seconds=0")
     options = parser.parse_args()
@@ -36,12 +38,15 @@ def parse_arguments() -> argparse.Namespace:
         parser.error(f"{options.source} is not a checkout of raftq: it has no src/raftq")
     try:
         options.loads = [load for load in LOADS if re.search(options.only, load.name)]
+        options.client_loads = [load for load in CLIENT_LOADS if re.search(options.only, load.name)]
     except re.error as error:
         parser.error(f"--only is not a regular expression: {error}")
-    if options.secure:  # the SQS requests have no valid signature
+    if options.secure:  # the SQS requests have no valid signature, and the clients' node has no TLS
+        options.client_loads = []
         options.loads = [load for load in options.loads if "SQS" not in load.name]
-    if not options.loads:
-        parser.error(f"no load matches {options.only!r}. The loads are: {'; '.join(load.name for load in LOADS)}")
+    if not options.loads and not options.client_loads:
+        names = [load.name for load in LOADS] + [load.name for load in CLIENT_LOADS]
+        parser.error(f"no load matches {options.only!r}. The loads are: {'; '.join(names)}")
     return options
 
 
@@ -64,15 +69,8 @@ def count(cluster: CountedCluster, loads: Sequence[Load]) -> baseline.Results:
     }
 
 
-def main() -> int:
-    options = parse_arguments()
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
-    path = options.baseline or (baseline.BYTECODES if options.functions else baseline.INSTRUCTIONS)
-    if options.secure and not options.baseline:
-        path = Path("build", f"secure-{path.name}")
-    before = baseline.read(path)
+def count_nodes(options: argparse.Namespace) -> baseline.Results:
     with (
-        defects.forbid(),
         tempfile.TemporaryDirectory() as folder,
         closing(
             CountedCluster(Path(folder), options.port, by_function=options.functions, secure=options.secure)
@@ -84,10 +82,30 @@ def main() -> int:
     for load in options.loads:
         if load not in loads:
             print(f"skipped, because these nodes refuse its requests: {load.name}", file=sys.stderr)
-    print(
-        f"{'Bytecodes' if options.functions else 'Instructions'} per message" + (f", against {path}" if before else "")
-    )
-    print(baseline.table(results, before, by_function=options.functions))
+    return results
+
+
+def main() -> int:
+    options = parse_arguments()
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+    path = options.baseline or (baseline.BYTECODES if options.functions else baseline.INSTRUCTIONS)
+    if options.secure and not options.baseline:
+        path = Path("build", f"secure-{path.name}")
+    before = baseline.read(path)
+    against = f", against {path}" if before else ""
+
+    results: baseline.Results = {}
+    with defects.forbid():
+        if options.loads:
+            results = count_nodes(options)
+            print(f"{'Bytecodes' if options.functions else 'Instructions'} per message{against}")
+            print(baseline.table(results, before, by_function=options.functions), flush=True)
+        if options.client_loads:
+            of_clients = count_clients(options.client_loads, options.source, by_function=options.functions)
+            print(f"Bytecodes per call or job{against}")
+            print(baseline.table(of_clients, before, by_function=options.functions))
+            results |= of_clients
+
     if options.save:
         baseline.write(path, before | results if options.only else results)
     elif grown := baseline.grown_loads(results, before):

@@ -11,6 +11,8 @@ import pytest
 
 from raftq.bench.connection import BenchmarkError
 from raftq.bench.cost import baseline, nodes
+from raftq.bench.cost.client_loads import CLIENT_LOADS, ClientLoad
+from raftq.bench.cost.clients import count_clients
 from raftq.bench.cost.cluster import COUNT_MS, STEP_MS, CountedCluster
 from raftq.bench.cost.loads import LOADS
 from raftq.common.free_ports import free_port_range
@@ -40,7 +42,18 @@ def test_counts_of_another_python_are_not_compared(tmp_path: Path, capsys: pytes
 
 def test_the_baseline_has_every_load() -> None:
     saved = json.loads(baseline.INSTRUCTIONS.read_text())["loads"]
-    assert {name: tuple(roles) for name, roles in saved.items()} == {load.name: load.roles for load in LOADS}
+    roles = {load.name: load.roles for load in LOADS} | {load.name: (load.role,) for load in CLIENT_LOADS}
+    assert {name: tuple(counted) for name, counted in saved.items()} == roles
+
+
+@pytest.mark.bench
+@pytest.mark.skipif(sys.platform != "linux", reason="make cost runs only on Linux")
+@pytest.mark.parametrize("load", CLIENT_LOADS, ids=lambda load: load.run.__name__)
+def test_the_count_of_a_client_repeats_and_includes_its_connection(load: ClientLoad) -> None:
+    first, second = (count_clients([load], None, by_function=True)[load.name][load.role] for _ in range(2))
+
+    assert abs(baseline.growth(second, first)) < 0.02
+    assert any("request_head" in function or "aiohttp/" in function for function in first)
 
 
 def test_a_checkpoint_is_due_only_at_the_end_of_each_count(monkeypatch: pytest.MonkeyPatch) -> None:
