@@ -3,9 +3,9 @@
 `node_choice.py` chooses the node for a request from these records.
 
 One seed URL is enough to start. Several seeds are first queried all at once, so that a silent one delays nothing. Each
-response from `/v1/cluster` replaces the list of nodes, so all nodes of a cluster can be replaced over time. The seeds
-are kept as a last resort. All of this state is only a hint: a node that is not the leader says so, and the client tries
-another.
+response from `/v1/cluster` that names a leader replaces the list of nodes, so all nodes of a cluster can be replaced
+over time. The seeds are kept as a last resort. All of this state is only a hint: a node that is not the leader says so,
+and the client tries another.
 
 Nodes advertise each other by their `api_url`. If the client cannot reach the leader at that URL, for example because
 Docker publishes other ports or a route has failed, it asks another node to forward its requests. After a
@@ -46,6 +46,8 @@ _FIRST_BYPASS_SECONDS = 3.0
 _BYPASS_SECONDS = 30.0
 #: A timeout counts as repeated if the previous timeout is at most this old.
 _REPEATED_TIMEOUT_SECONDS = 120.0
+#: Responses that name no leader extend the list of nodes only to this length.
+_MEMBERS_MAX = 64
 
 _log = RateLimitedLog(Log("raftq.client"))
 
@@ -382,7 +384,8 @@ class Discovery:
         # Skip members without a URL: a node that has just started does not know the URLs of its peers yet.
         advertised = {node.id: node_url(node.api_url) for node in cluster.nodes if node.api_url}
         urls = {node: url for node, url in advertised.items() if self._is_allowed(url)}
-        self._table.members = list(urls.values()) or self._table.members
+        has_leader = cluster.leader is not None
+        self._table.members = _next_members(self._table.members, list(urls.values()), has_leader=has_leader)
         self._forget_outdated_records()
 
         counts = Counter(urls.values())
@@ -391,7 +394,7 @@ class Discovery:
             self.proxies |= set(self.seeds) - counts.keys()
         self._is_list_complete = len(advertised) == len(cluster.nodes)
         self._table.can_spread = not any((node.version or "").startswith("0.1.") for node in cluster.nodes)
-        if cluster.leader is not None:
+        if has_leader:
             self.term = max(self.term, cluster.term)
         return urls
 
@@ -411,6 +414,16 @@ class Discovery:
 
     def _is_allowed(self, url: str) -> bool:
         return url in self.seeds or url.startswith("https:") or not self._secure
+
+
+def _next_members(known: list[str], listed: list[str], *, has_leader: bool) -> list[str]:
+    """A node without a leader may have just started, or may have been removed. So its list only adds to the known."""
+    if has_leader:
+        return listed or known
+
+    added = [url for url in dict.fromkeys(listed) if url not in known]
+    room = max(_MEMBERS_MAX - len(known), 0)
+    return [*known, *added[:room]]
 
 
 async def _query_until(accept: Callable[[Cluster], bool], urls: Sequence[str], probe: Probe) -> bool:

@@ -2,6 +2,9 @@ from __future__ import annotations
 
 from collections import Counter
 
+from hypothesis import given
+from hypothesis import strategies as st
+
 from raftq.client.connection.nodes.discovery import Discovery
 from raftq.client.models import Cluster, ClusterNode
 
@@ -141,3 +144,38 @@ async def test_many_requests_are_spread_evenly_over_five_nodes_without_the_leade
     await discovery.refresh()
     assert Counter(discovery.choose(spread=True) for _ in range(8)) == dict.fromkeys({*urls} - {B}, 2)
     assert discovery.choose() == B
+
+
+async def test_a_node_that_has_just_started_does_not_make_the_client_forget_the_others() -> None:
+    views = Views(a=cluster(B, A, B, C))
+    discovery = Discovery([A], views)
+    await discovery.refresh()
+    views.views = {A: cluster(None, A)}
+    await discovery.refresh()
+
+    discovery.record_failure(B)
+    views.views = {C: cluster(C, B, C)}
+    await discovery.refresh()
+    assert discovery.choose() == C
+
+
+@given(st.lists(st.tuples(st.booleans(), st.sets(st.integers(0, 500), min_size=1, max_size=9)), max_size=40))
+def test_only_a_response_that_names_a_leader_removes_nodes(responses) -> None:
+    discovery = Discovery([A], Views())
+    for has_leader, numbers in responses:
+        urls = [f"http://n{number}:1" for number in sorted(numbers)]
+        before = set(discovery.nodes())
+        discovery.update_leader(cluster(urls[0] if has_leader else None, *urls))
+        if has_leader:
+            assert set(discovery.nodes()) == {A, *urls}
+        else:
+            assert before <= set(discovery.nodes()) <= before | set(urls)
+
+
+def test_responses_without_a_leader_add_only_a_bounded_number_of_nodes() -> None:
+    discovery = Discovery([A], Views())
+    discovery.update_leader(cluster(B, A, B, C))
+    for number in range(1000):
+        discovery.update_leader(cluster(None, f"http://n{number}:1"))
+    assert discovery.nodes()[:4] == [A, B, C, "http://n0:1"]
+    assert len(discovery.nodes()) < 100
