@@ -283,6 +283,8 @@ class AiohttpTransport:
             return Response(error.status, error.headers or {}, b"")
         except aiohttp.ClientConnectorCertificateError as error:
             raise _distrusted(url, error) from error
+        except aiohttp.ClientConnectorSSLError as error:
+            raise _failed_handshake(url, error) from error
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             raise _unreachable(url, error) from error
 
@@ -312,9 +314,7 @@ class AiohttpTransport:
         except aiohttp.ClientConnectorCertificateError as error:
             raise _distrusted(exchange.url, error) from error
         except aiohttp.ClientConnectorSSLError as error:
-            if getattr(error.os_error, "reason", None) not in _PLAIN_HTTP_ERRORS:
-                raise NotSent(f"cannot reach {exchange.url}: {_cause(error)}") from error
-            raise Distrusted(f"{exchange.url} does not use HTTPS: write http:// if that is intended") from error
+            raise _failed_handshake(exchange.url, error) from error
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError, aiohttp.InvalidURL) as error:
             raise _unreachable(exchange.url, error) from error
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
@@ -528,6 +528,12 @@ def _unreachable(url: str, error: Exception) -> NotSent:
     variable = environment.proxy_variable(url)
     hint = "" if variable is None else f" (the client ignores {variable}, and connects directly)"
     return NotSent(f"cannot reach {url}: {_cause(error)}{hint}")
+
+
+def _failed_handshake(url: str, error: aiohttp.ClientConnectorSSLError) -> NotSent:
+    if getattr(error.os_error, "reason", None) in _PLAIN_HTTP_ERRORS:
+        return Distrusted(f"{url} does not use HTTPS: write http:// if that is intended")
+    return NotSent(f"cannot reach {url}: {_cause(error)}")
 
 
 def _distrusted(url: str, error: Exception) -> Distrusted:

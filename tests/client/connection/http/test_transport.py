@@ -144,6 +144,8 @@ async def test_https_to_a_port_without_tls_names_the_scheme(transport: AiohttpTr
         port = server.sockets[0].getsockname()[1]
         with pytest.raises(Distrusted, match=r"does not use HTTPS: write http://"):
             await transport.send(Exchange("GET", f"https://127.0.0.1:{port}/x", {}, None, 5.0))
+        with pytest.raises(Distrusted, match=r"does not use HTTPS: write http://"):
+            await transport.connect(f"https://127.0.0.1:{port}/x", {}, "protocol")
 
 
 @pytest.mark.parametrize(
