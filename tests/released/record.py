@@ -17,6 +17,7 @@ from packaging.version import Version
 
 from raftq.queues.versions import VERSION_MAX
 from tests.released import client_models, machine_rules, openapi_names, surface
+from tests.released.oracle import comparison
 from tests.storage.formats import real_archive, real_cluster, real_node
 from tools.releases import CHANGELOG, VERSION_FILE, checked_out_release, git
 
@@ -116,6 +117,7 @@ def main(next_version: str) -> None:
 
     for name, lines in lists.items():
         _extend_list(LISTS / name, lines)
+    comparison.empty_list()
     _copy_frame_decoder(version)
     _register_release(version)
     _begin_version(version, next_version)

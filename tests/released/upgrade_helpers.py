@@ -119,15 +119,20 @@ class Nodes:
         return str(named.pop())
 
 
-@pytest.fixture(params=TESTED)
-def old(request: pytest.FixtureRequest, tmp_path: Path) -> Installation:
-    archive, source = tmp_path / "source.tar", tmp_path / "source"
-    command = ["git", "archive", f"--output={archive}", RELEASES[request.param]]
+def export_release(version: str, source: Path) -> Path:
+    """Write the files of a release from the history into the new folder `source`, and return that folder."""
+    archive = source.with_suffix(".tar")
+    command = ["git", "archive", f"--output={archive}", RELEASES[version]]
     if subprocess.run(command, cwd=ROOT, capture_output=True, check=False).returncode:
-        pytest.skip(f"needs the commit {RELEASES[request.param]}: run `git fetch --unshallow`")
+        pytest.skip(f"needs the commit {RELEASES[version]}: run `git fetch --unshallow`")
     source.mkdir()
     subprocess.run(["tar", "-xf", archive, "-C", source], check=True)
-    installation = Installation(source, tmp_path / "old")
+    return source
+
+
+@pytest.fixture(params=TESTED)
+def old(request: pytest.FixtureRequest, tmp_path: Path) -> Installation:
+    installation = Installation(export_release(request.param, tmp_path / "source"), tmp_path / "old")
     assert request.param in installation.run("raftq --version", "")
     return installation
 
