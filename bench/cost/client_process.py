@@ -27,9 +27,11 @@ from types import CodeType, FrameType
 from typing import Any, Final
 
 ROUND_TRIP_SECONDS: Final = 0.005
+#: Each turn of an event loop takes this long, since asyncio fires only the timers that are in the past.
+TURN_SECONDS: Final = 1e-6
 #: An idle event loop skips ahead only to a timer that is this near. Others are timeouts or periodic work.
 SKIP_SECONDS_MAX: Final = 0.05
-#: The waiting is done by these files.
+#: These files wait, so their counts vary.
 UNCOUNTED_FILES: Final = (__file__, selectors.__file__)
 #: Without it, two event loops would wait for each other to sleep.
 _WATCHING: Final = threading.Lock()
@@ -38,7 +40,8 @@ Events = list[tuple[selectors.SelectorKey, int]]
 
 
 class Clock:
-    seconds = 1000.0
+    #: Ahead of the real clock. Otherwise the lease guard, which is another process, sees a blocked event loop.
+    seconds = 1e9
 
 
 class BytecodeCounter:
@@ -83,6 +86,7 @@ class SteadySelector(selectors.DefaultSelector):
     awaited: Final[defaultdict[int, set[int]]] = defaultdict(set)
 
     def select(self, timeout: float | None = None) -> Events:
+        Clock.seconds += TURN_SECONDS
         awaited = self.awaited[threading.get_ident()]
         wait_until_other_threads_sleep()
         events = [(key, mask) for key, mask in super().select(0) if key.fd not in awaited]
