@@ -22,7 +22,7 @@ def serve(run, worker, task):
     with run.seen.catching("run"):
         asyncio.run(asyncio.wait_for(worker.run(), DEADLINE_SECONDS))
     for job in jobs:
-        status = job.status()
+        status = run.client.job(job.queue, job.id)
         run.seen.arrived("jobs", (status.state, status.failures))
 
 

@@ -193,30 +193,30 @@ class Cell(BaseModel):
     value: str | int | float | Decimal | datetime | date | None
 
 
-add("model_cell_dt", Cell, lambda: Cell(value=A_TIME))
-add("model_cell_dec", Cell, lambda: Cell(value=Decimal("1.50")))
+add("model_cell_datetime", Cell, lambda: Cell(value=A_TIME))
+add("model_cell_decimal", Cell, lambda: Cell(value=Decimal("1.50")))
 
 
 class FloatOrDecimal(BaseModel):
     value: float | Decimal
 
 
-add("model_float_or_dec", FloatOrDecimal, lambda: FloatOrDecimal(value=Decimal("1.50")))
+add("model_float_or_decimal", FloatOrDecimal, lambda: FloatOrDecimal(value=Decimal("1.50")))
 
 
 class DateOrDatetime(BaseModel):
     start: date | datetime
 
 
-add("model_date_or_dt_midnight", DateOrDatetime, lambda: DateOrDatetime(start=datetime(2026, 3, 1)))
-add("model_date_or_dt_noon", DateOrDatetime, lambda: DateOrDatetime(start=datetime(2026, 3, 1, 12)))
+add("model_date_or_datetime_midnight", DateOrDatetime, lambda: DateOrDatetime(start=datetime(2026, 3, 1)))
+add("model_date_or_datetime_noon", DateOrDatetime, lambda: DateOrDatetime(start=datetime(2026, 3, 1, 12)))
 
 
 class DatetimeOrDate(BaseModel):
     start: datetime | date
 
 
-add("model_dt_or_date", DatetimeOrDate, lambda: DatetimeOrDate(start=date(2026, 3, 1)))
+add("model_datetime_or_date", DatetimeOrDate, lambda: DatetimeOrDate(start=date(2026, 3, 1)))
 
 
 class Score(BaseModel):
@@ -236,7 +236,7 @@ class Page(BaseModel, Generic[Item]):
 
 add("model_generic", Page[Price], lambda: Page[Price](items=[Price(amount=1)], total=1))
 add("model_generic_bare", Page[Price], lambda: Page(items=[Price(amount=1)], total=1))
-add("model_generic_unparam", Page, lambda: Page(items=[Price(amount=1)], total=1))
+add("model_generic_without_parameter", Page, lambda: Page(items=[Price(amount=1)], total=1))
 
 
 class Success(BaseModel):
@@ -249,8 +249,8 @@ class Failure(BaseModel):
     error: str
 
 
-add("model_ok_err", Success | Failure, lambda: Failure(id=1, error="x"))
-add("model_ok_err2", Success | Failure, lambda: Success(id=1))
+add("model_union_second", Success | Failure, lambda: Failure(id=1, error="x"))
+add("model_union_first", Success | Failure, lambda: Success(id=1))
 
 
 class Person(BaseModel):
@@ -263,8 +263,8 @@ class PersonWithBio(Person):
 
 
 add("model_base_or_detail", Person | PersonWithBio, lambda: PersonWithBio(id=1, name="a"))
-add("model_base_or_detail2", PersonWithBio | Person, lambda: Person(id=1, name="a"))
-add("model_sub", Person, lambda: PersonWithBio(id=1, name="a", bio="b"))
+add("model_detail_or_base", PersonWithBio | Person, lambda: Person(id=1, name="a"))
+add("model_subclass", Person, lambda: PersonWithBio(id=1, name="a", bio="b"))
 add("model_dict_for_model", Person, lambda: {"id": 1, "name": "a"})
 add("model_for_dict", dict, lambda: Person(id=1, name="a"))
 add("model_or_dict", Person | dict, lambda: {"id": 1, "name": "a"})
@@ -277,7 +277,7 @@ class Envelope(BaseModel):
     data: Person | dict | None = None
 
 
-add("model_env_model", Envelope, lambda: Envelope(status="ok", data=Person(id=1, name="a")))
+add("model_envelope_model", Envelope, lambda: Envelope(status="ok", data=Person(id=1, name="a")))
 
 
 class AnyEnvelope(BaseModel):
@@ -285,7 +285,7 @@ class AnyEnvelope(BaseModel):
     data: Any = None
 
 
-add("model_env_any", AnyEnvelope, lambda: AnyEnvelope(status="ok", data=Person(id=1, name="a")))
+add("model_envelope_any", AnyEnvelope, lambda: AnyEnvelope(status="ok", data=Person(id=1, name="a")))
 add("model_basemodel", BaseModel, lambda: Person(id=1, name="a"))
 
 
@@ -308,7 +308,7 @@ class WithBase64(BaseModel):
     data: Base64Bytes
 
 
-add("model_b64", WithBase64, lambda: WithBase64(data=b"/wA="))
+add("model_base64", WithBase64, lambda: WithBase64(data=b"/wA="))
 
 
 class Base64BothWays(BaseModel):
@@ -316,7 +316,7 @@ class Base64BothWays(BaseModel):
     data: bytes
 
 
-add("model_bytes_cfg", Base64BothWays, lambda: Base64BothWays(data=b"\xff\0a"))
+add("model_base64_both_ways", Base64BothWays, lambda: Base64BothWays(data=b"\xff\0a"))
 
 
 class Base64OneWay(BaseModel):
@@ -324,7 +324,7 @@ class Base64OneWay(BaseModel):
     data: bytes
 
 
-add("model_bytes_ser_only", Base64OneWay, lambda: Base64OneWay(data=b"\xff\0a"))
+add("model_base64_one_way", Base64OneWay, lambda: Base64OneWay(data=b"\xff\0a"))
 
 
 class FormattedTime(BaseModel):
@@ -404,7 +404,7 @@ class SerializationAlias(BaseModel):
     user_id: int = Field(0, serialization_alias="userId")
 
 
-add("model_seralias", SerializationAlias, lambda: SerializationAlias(user_id=5))
+add("model_serialization_alias", SerializationAlias, lambda: SerializationAlias(user_id=5))
 
 
 class Escaped(BaseModel):
