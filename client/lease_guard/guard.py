@@ -55,17 +55,19 @@ class SharedLeases:
 
     Adding a delivery needs no system call. Each process writes only its own fields, which `process.py` defines.
 
-    file: a file returned by `shared_file`.
+    file: a file returned by `shared_file`. It grows with the number of leases.
     """
 
     def __init__(self, file: IO[bytes]) -> None:
-        self._memory = mmap.mmap(file.fileno(), MEMORY_BYTES)
+        self._descriptor = os.dup(file.fileno())
+        weakref.finalize(self, os.close, self._descriptor)
+        self._memory = mmap.mmap(self._descriptor, MEMORY_BYTES)
         self._free = list(range(MEMORY_BYTES - RECORD_BYTES, 0, -RECORD_BYTES))
         self._end = self._number = 0
         self._heartbeat_at = monotonic()
 
     def add(self, text: str, lease_seconds: float, until: float, limit: float) -> GuardSlot | None:
-        """Store a lease in a free record of the shared memory. Return None if no record is free or `text` is too long.
+        """Store a lease in a free record of the shared memory. Return None if there is no room, or `text` is too long.
 
         text: the queue name, a space and the receipt. For a pending lease request, the request's JSON replaces the
         receipt.
@@ -73,8 +75,11 @@ class SharedLeases:
         limit: the monotonic time after which the guard stops extending the lease, or 0 for no limit.
         """
         encoded = text.encode()
+        if not self._free:
+            self._grow()
         if not self._free or len(encoded) > TEXT_BYTES:
             return None
+
         self._number += 1
         slot = GuardSlot(self._free.pop(), self._number)
         text_at = slot.offset + HELD.size
@@ -84,6 +89,14 @@ class SharedLeases:
             self._end = slot.offset + RECORD_BYTES
             self.heartbeat()
         return slot
+
+    def _grow(self) -> None:
+        """Both mappings show the same file, so another thread may still write to the old one."""
+        size = len(self._memory)
+        with suppress(OSError):  # such as a full disk. The further leases are then not guarded
+            if os.pwrite(self._descriptor, bytes(MEMORY_BYTES), size) == MEMORY_BYTES:
+                self._memory = mmap.mmap(self._descriptor, size + MEMORY_BYTES)
+                self._free += range(len(self._memory) - RECORD_BYTES, size - 1, -RECORD_BYTES)
 
     def extend(self, slot: GuardSlot, until: float) -> None:
         _TIME.pack_into(self._memory, slot.offset + _UNTIL_AT, until)

@@ -37,6 +37,8 @@ CHECK_SECONDS_MAX = 1.0
 WARNING_SECONDS_MIN = 10.0
 #: Maximum timeout of a request to a node.
 REQUEST_TIMEOUT_SECONDS_MAX = 5.0
+#: A node refuses a request with more receipts.
+RECEIPTS_MAX = 1000
 #: A node may first report an epoch of attempts that is itself outdated.
 EPOCH_CORRECTIONS_MAX = 3
 
@@ -57,6 +59,7 @@ HELD = struct.Struct("<QdddH")
 EXTENDED = struct.Struct("<Qd")
 EXTENDED_AT = 496
 RECORD_BYTES = 512
+#: The memory begins with this many records, of which the header takes one, and grows in steps of as many.
 RECORDS = 1024
 MEMORY_BYTES = RECORD_BYTES * RECORDS
 
@@ -77,7 +80,7 @@ class OverdueLease(NamedTuple):
 
 def overdue_leases(memory: mmap.mmap, now: float) -> Iterator[OverdueLease]:
     heartbeat_at, end = HEADER.unpack_from(memory)
-    for offset in range(RECORD_BYTES, end, RECORD_BYTES):
+    for offset in range(RECORD_BYTES, min(end, len(memory)), RECORD_BYTES):
         number, until, limit, lease_seconds, length = HELD.unpack_from(memory, offset)
         if not number or now > (limit or heartbeat_at + SILENT_SECONDS_MAX):
             continue
@@ -96,7 +99,7 @@ def blocked_since(memory: mmap.mmap, now: float) -> float | None:
     heartbeat_at, end = HEADER.unpack_from(memory)
     if now - heartbeat_at < WARNING_SECONDS_MIN:
         return None
-    for offset in range(RECORD_BYTES, end, RECORD_BYTES):
+    for offset in range(RECORD_BYTES, min(end, len(memory)), RECORD_BYTES):
         number, _, _, lease_seconds, length = HELD.unpack_from(memory, offset)
         text_at = offset + HELD.size
         is_request = b" {" in memory[text_at : text_at + length]
@@ -118,8 +121,11 @@ def _print_warning(line_format: str, process: int, seconds: float) -> None:
 
 
 class Guard:
-    def __init__(self, memory: mmap.mmap) -> None:
-        self._memory = memory
+    """descriptor: of the file with the shared memory."""
+
+    def __init__(self, descriptor: int) -> None:
+        self._descriptor = descriptor
+        self._memory = mmap.mmap(descriptor, 0)
         #: The latest configuration that the parent process sent on standard input.
         self._access: dict[str, Any] = {}
         #: Numbers of the leases that need no more attention: leases that a node refused to extend, and lease requests
@@ -167,6 +173,10 @@ class Guard:
             _print_warning(self._access["warning_format"], self._access["process"], now - since)
 
     def _handle_overdue(self) -> None:
+        _, end = HEADER.unpack_from(self._memory)
+        if end > len(self._memory):
+            self._memory = mmap.mmap(self._descriptor, 0)
+
         grouped: dict[tuple[str, float], list[OverdueLease]] = {}
         for lease in overdue_leases(self._memory, time.monotonic()):
             if lease.number in self._gone:
@@ -176,7 +186,8 @@ class Guard:
             else:
                 grouped.setdefault((lease.queue, lease.lease_seconds), []).append(lease)
         for (queue, lease_seconds), leases in grouped.items():
-            self._extend(queue, lease_seconds, leases)
+            for first in range(0, len(leases), RECEIPTS_MAX):
+                self._extend(queue, lease_seconds, leases[first : first + RECEIPTS_MAX])
 
     def _extend(self, queue: str, lease_seconds: float, leases: list[OverdueLease]) -> None:
         sent = time.monotonic()
@@ -292,4 +303,4 @@ def _is_stopped(process: int) -> bool:
 
 
 if __name__ == "__main__":
-    Guard(mmap.mmap(int(sys.argv[1]), MEMORY_BYTES)).run()
+    Guard(int(sys.argv[1])).run()

@@ -9,6 +9,7 @@ import pytest
 from raftq import AsyncClient, NewMessage, OutcomeUnknown, Patience, Refused
 from raftq.client.connection.attempt_ids import ATTEMPT_HEADER
 from raftq.client.connection.http.transport import Exchange, Headers, Lost
+from raftq.client.lease_guard.guard import shared_file
 from raftq.client.lease_guard.process import Guard
 from raftq.queues.commands import Attempt, CheckAttempts
 from raftq.queues.features import attempts
@@ -171,7 +172,8 @@ async def test_a_late_lease_of_the_lease_guard_takes_no_message(node, client, mo
         return response.status, response.body
 
     pass_epochs(node, monkeypatch)
-    guard, loop = Guard(None), asyncio.get_running_loop()
+    with shared_file() as file:
+        guard, loop = Guard(file.fileno()), asyncio.get_running_loop()
     for _ in range(2):  # before and after the guard has learned the epoch
         guard._access, guard._post = {"nodes": ["silent", "healthy"]}, post
         assert (await asyncio.to_thread(guard._request, "jobs", "lease", 30.0))["messages"] == []

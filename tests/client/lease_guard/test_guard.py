@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import json
 import mmap
 import os
@@ -15,11 +16,14 @@ from collections.abc import Iterator
 from contextlib import closing, suppress
 from functools import partial
 from time import monotonic
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
 
 from raftq.client.client import AsyncClient
+from raftq.client.consuming import settlements
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.consuming.leases import PREFETCHED_LEASES_MAX, Leases, WorkSpec
 from raftq.client.lease_guard import guard as guard_module
@@ -55,7 +59,7 @@ def frozen_clock(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_a_silent_node_costs_one_timeout_for_all_queues(frozen_clock, memory, monkeypatch) -> None:
-    leases, seen = memory
+    leases, _ = memory
     for queue in "abc":
         leases.add(f"{queue} 1.2.3", 30.0, NOW + 30, 0.0)
     asked = []
@@ -66,10 +70,10 @@ def test_a_silent_node_costs_one_timeout_for_all_queues(frozen_clock, memory, mo
             raise TimeoutError
         return 200, b'{"results": [{"status": "done"}]}'
 
-    guard = Guard(seen)
+    guard = Guard(leases._descriptor)
     guard._access, guard._post = {"nodes": ["silent", "healthy"]}, post
-    with monkeypatch.context() as patch:
-        patch.setattr(time, "monotonic", lambda: NOW + 20)
+    with monkeypatch.context() as patches:
+        patches.setattr(time, "monotonic", lambda: NOW + 20)
         guard._handle_overdue()
     assert asked == ["silent", "healthy", "healthy", "healthy"]
 
@@ -96,8 +100,9 @@ def test_only_leases_that_the_program_neglects_are_late(
     assert found(6) == ["jobs 1.2.3"]
 
 
-def test_more_deliveries_than_records_are_not_guarded(memory: tuple[SharedLeases, mmap.mmap]) -> None:
+def test_deliveries_for_which_the_disk_has_no_room_are_not_guarded(memory, monkeypatch) -> None:
     leases, _ = memory
+    monkeypatch.setattr(os, "pwrite", Mock(side_effect=OSError(errno.ENOSPC, "full")))
     places = [leases.add("jobs 1.2.3", 10.0, 0.0, 0.0) for _ in range(RECORDS)]
     assert places.count(None) == 1
     assert places[0] is not None
@@ -105,6 +110,25 @@ def test_more_deliveries_than_records_are_not_guarded(memory: tuple[SharedLeases
     again = leases.add("jobs 1.2.3", 10.0, 0.0, 0.0)
     assert again is not None
     assert (again.offset, again.number) == (places[0].offset, RECORDS)
+
+
+@given(st.lists(st.tuples(st.sampled_from("ab"), st.sampled_from([1, 999, RECORDS, 2500])), min_size=1, max_size=3))
+@settings(max_examples=10)
+def test_the_guard_extends_any_number_of_leases_in_requests_that_a_node_accepts(waves) -> None:
+    def post(_url, _path, body, *_):
+        receipts = json.loads(body)["receipts"]
+        if len(receipts) > settlements.RECEIPTS_MAX:
+            return 413, b"{}"
+        return 200, json.dumps({"results": [{"status": "done"}] * len(receipts)})
+
+    with shared_file() as file, patch.object(guard_module, "monotonic", lambda: NOW):
+        leases, guard, slots = SharedLeases(file), Guard(file.fileno()), []
+        guard._access, guard._post = {"nodes": ["node"]}, post
+        for queue, count in waves:
+            slots += [leases.add(f"{queue} 1.2.3", 30.0, NOW + 30, 0.0) for _ in range(count)]
+            with patch.object(time, "monotonic", lambda: NOW + 20):
+                guard._handle_overdue()
+            assert {leases.extended_until(slot) for slot in slots} == {NOW + 50}
 
 
 async def test_the_guard_extends_a_late_lease_at_the_node_that_answers(node: Node, client: AsyncClient) -> None:
