@@ -9,7 +9,7 @@ without a handler for a marked kind is probably older than the producer, and lea
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from types import UnionType
 from typing import Annotated, Any, Protocol, TypeVar, Union, get_args, get_origin
 
@@ -51,6 +51,27 @@ class KindHandler(Protocol):
 H = TypeVar("H", bound=KindHandler)
 
 
+class HandlerList(list[H]):
+    """The handlers of one queue, which may have thousands of tasks. Change it only with `add` and `discard`."""
+
+    def __init__(self, handlers: Iterable[H]) -> None:
+        super().__init__()
+        self._by_kind: dict[Attribute | None, list[H]] = {}
+        for handler in handlers:
+            self.add(handler)
+
+    def add(self, handler: H) -> None:
+        self.append(handler)
+        self._by_kind.setdefault(handler.kind, []).append(handler)
+
+    def discard(self, handler: H) -> None:
+        self.remove(handler)
+        self._by_kind[handler.kind].remove(handler)
+
+    def of_kind(self, kind: Attribute | None) -> Sequence[H]:
+        return self._by_kind.get(kind, ())
+
+
 def kind_of(body: Any) -> str | None:
     """Return the `kind` attribute that routes messages with this body type: the class name, or None if the type is a
     builtin or not a class.
@@ -70,7 +91,7 @@ def member_kinds(body: Any) -> frozenset[str]:
     return frozenset(filter(None, map(kind_of, members))).union(*map(member_kinds, members))
 
 
-def select_handler(queue: str, handlers: Sequence[H], delivery: Delivery) -> H:
+def select_handler(queue: str, handlers: HandlerList[H], delivery: Delivery) -> H:
     """Return the handler for a message.
 
     Raises Rejected if no handler or several handlers match, or its subclass UnknownKind if a newer worker may have one.
@@ -86,7 +107,7 @@ def select_handler(queue: str, handlers: Sequence[H], delivery: Delivery) -> H:
         if kind is None or not (only.has_own_kind or may_be_new):
             return only
     if kind is not None:
-        found = [handler for handler in handlers if handler.kind == kind]
+        found = handlers.of_kind(kind)
         why = f"has the kind {kind}"
     else:
         found = [handler for handler in handlers if handler.fits(delivery.body)]
@@ -98,10 +119,9 @@ def select_handler(queue: str, handlers: Sequence[H], delivery: Delivery) -> H:
     raise (UnknownKind if is_marked else Rejected)(f"{queue} has handlers for {known}, and the message {why}")
 
 
-def _select_task(queue: str, tasks: Sequence[H], name: Attribute | None) -> H:
-    for task in tasks:
-        if task.kind == name:
-            return task
+def _select_task(queue: str, tasks: HandlerList[H], name: Attribute | None) -> H:
+    if found := tasks.of_kind(name):
+        return found[0]
 
     if name is None:  # `{}` would fit any function without parameters
         raise Rejected(f"{queue} has tasks, and the message has no attribute `{KIND}` with the name of one")

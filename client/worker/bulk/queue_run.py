@@ -72,7 +72,7 @@ class BulkQueueRun:
         assert isinstance(handlers[0], BulkHandler)
         self._queue = queue
         self._handlers = handlers
-        self._handler = handlers[0]
+        self._use(handlers[0])
         self._services = services
         self._context = services.context
         self._calls = ConcurrencyLimit(concurrency)
@@ -91,6 +91,10 @@ class BulkQueueRun:
         self._split_logged_at = -math.inf
         self._random = Random()  # noqa: S311 - not a secret
         self._limited_log = RateLimitedLog(_log)
+
+    def _use(self, handler: BulkHandler) -> None:
+        self._handler = handler
+        self._only_handler = kind_routing.HandlerList([handler])
 
     async def __aenter__(self) -> BulkQueueRun:
         return self
@@ -147,7 +151,7 @@ class BulkQueueRun:
         await self._services.limit.acquire()
         self._services.limit.release()
         if isinstance(self._handlers[0], BulkHandler):
-            self._handler = self._handlers[0]
+            self._use(self._handlers[0])
         loop = asyncio.get_running_loop()
         size = self._recovery.size or self._handler.size
         if (breaker := self._open_breaker()) is not None:
@@ -191,7 +195,7 @@ class BulkQueueRun:
             self._release([message], circuit_breaker.postpone_seconds(self._settings))
             return False
         try:
-            kind_routing.select_handler(self._queue, [handler], delivery)
+            kind_routing.select_handler(self._queue, self._only_handler, delivery)
             handler.parameters.body(delivery)
         except Exception as error:  # Rejected, or an error of the program's own validators
             message.settle(partial(handler.settler.fail, delivery, error, self._context))

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 from raftq.client.client import AsyncClient
 from raftq.client.consuming.leases import WorkSpec
+from raftq.client.worker.arguments.kind_routing import HandlerList
 from raftq.client.worker.jobs.handler import Handler
 
 _OF_CONSUMERS = ("concurrency", "prefetch", "lease_seconds")
@@ -18,7 +19,7 @@ class QueueBinding(NamedTuple):
 
     queue: str
     #: The queue's handlers, one for each value of the message attribute `kind`.
-    handlers: list[Handler]
+    handlers: HandlerList[Handler]
     concurrency: int | None
     options: dict[str, Any]
     #: A separate client for this queue, which may be in another cluster. That cluster may be down while the other
@@ -49,28 +50,38 @@ def add_handler(bindings: list[QueueBinding], queue: str, handler: Handler) -> Q
     the handler instead.
     """
     options = handler.declared_options
-    new = QueueBinding(queue, [handler], options.concurrency, options.consumer_arguments())
+    new = QueueBinding(queue, HandlerList([handler]), options.concurrency, options.consumer_arguments())
     groups = options.groups
 
     for index, binding in enumerate(bindings):
+        if binding.queue != queue:
+            continue
         others = binding.options["groups"]
-        if binding.queue != queue or (groups and others and set(groups).isdisjoint(others)):
+        if groups and others and set(groups).isdisjoint(others):
             continue
 
-        remaining = [other for other in binding.handlers if groups != others or not handler.replaces(other)]
-        if remaining:
+        compared = _handlers_to_compare(handler, binding.handlers)
+        replaced = [other for other in compared if groups == others and handler.replaces(other)]
+        if remaining := [other for other in compared if other not in replaced]:
             refuse_mixing(queue, handler, remaining)
             check = _check_tasks_share if handler.is_task else _check_handlers_share
             check(queue, handler, remaining)
 
         # Update the list in place: a running worker reads it, and so calls the new function. New options apply from
         # the worker's next run.
-        binding.handlers[:] = [*remaining, handler]
+        binding.handlers.add(handler)
+        for other in replaced:
+            binding.handlers.discard(other)
         bindings[index] = new._replace(handlers=binding.handlers)
         return bindings[index]
 
     bindings.append(new)
     return new
+
+
+def _handlers_to_compare(new: Handler, handlers: HandlerList[Handler]) -> list[Handler]:
+    """The tasks of a queue agree with each other, so a new one needs only its namesake and one task that stays."""
+    return list(dict.fromkeys([*handlers[:2], *handlers.of_kind(new.kind)] if new.is_task else handlers))
 
 
 def refuse_mixing(queue: str, handler: Handler, others: Iterable[Handler]) -> None:

@@ -6,6 +6,8 @@ the thread is still running.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from raftq.client.client import AsyncClient
 from raftq.client.consuming.leases import WorkSpec
 from raftq.client.errors import RaftqError
@@ -14,17 +16,19 @@ from raftq.client.log import Log
 _log = Log("raftq.worker")
 
 
-async def warn_if_limited(client: AsyncClient, queue: str, work: WorkSpec) -> None:
-    """Log a warning if this work, which runs in threads, has a timeout, and the queue limits its leases."""
-    if work.timeout_seconds is None:
+async def warn_if_limited(client: AsyncClient, queue: str, in_threads: Iterable[WorkSpec]) -> None:
+    """Log a warning for each of these functions that has a timeout, if the queue limits its leases."""
+    with_timeout = [work for work in in_threads if work.timeout_seconds is not None]
+    if not with_timeout:
         return
+
     try:
         settings = await client.queue_settings(queue)
     except RaftqError:  # the worker reports a missing queue or an unreachable cluster when it leases
         return
-    if limits := [
-        f"{name}={limit}" for name in ("max_leased", "max_leased_per_group") if (limit := settings.get(name))
-    ]:
+
+    limits = [f"{name}={limit}" for name in ("max_leased", "max_leased_per_group") if (limit := settings.get(name))]
+    for work in with_timeout if limits else ():
         _log.warning(
             "%s has timeout_seconds=%g and runs in threads, which keep running after a timeout. More calls may then "
             "run at once than %s of %s allows. Run the handler in processes (process=True or --processes), which are "
