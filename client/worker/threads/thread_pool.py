@@ -26,6 +26,7 @@ from typing import Any, NamedTuple
 from raftq.client.errors import Rejected
 from raftq.client.log import Log
 from raftq.client.pauses import PauseQueue
+from raftq.client.worker.threads.call_queue import CallQueue
 from raftq.client.worker.threads.executor_threads import Leftovers, running_calls
 from raftq.client.worker.threads.forks import call_and_end_forks
 
@@ -38,7 +39,6 @@ CLEAN_UP_SECONDS = 5.0
 
 _log = Log("raftq.worker")
 
-_Job = Callable[[], None]
 Scope = Callable[[Callable[[], Any]], Any]
 
 
@@ -50,6 +50,9 @@ class Outcome(NamedTuple):
 
     value: Any = None
     error: BaseException | None = None
+
+
+_Call = tuple[asyncio.Future[Outcome], Callable[[], Any]]
 
 
 class Escaped(Exception):
@@ -78,10 +81,10 @@ class ThreadPool:
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
-        self._free: list[SimpleQueue[_Job | None]] = []
-        self._is_closed = False
+        self._calls = CallQueue[_Call]()
+        self._thread_count = 0
         #: The calls that have ended. They share one wake-up of the event loop.
-        self._done: deque[tuple[SimpleQueue[_Job | None], asyncio.Future[Outcome], Outcome]] = deque()
+        self._done: deque[tuple[asyncio.Future[Outcome], Outcome]] = deque()
         self._is_loop_woken = False
         #: Number of calls that are running in threads.
         self.busy = 0
@@ -117,24 +120,43 @@ class ThreadPool:
 
     def _run(self, call: Callable[[], Any]) -> asyncio.Future[Outcome]:
         future: asyncio.Future[Outcome] = self._loop.create_future()
-        jobs = self._free.pop() if self._free else _new_thread()
-
-        def work() -> None:
-            self._done.append((jobs, future, outcome_of(call)))
-            if not self._is_loop_woken:
-                self._is_loop_woken = True
-                with suppress(RuntimeError):  # the event loop is already closed
-                    self._loop.call_soon_threadsafe(self._on_calls_done)
+        if self._thread_count <= self.busy:
+            threading.Thread(target=self._work, args=[self._calls], name=NAME, daemon=True).start()
+            self._thread_count += 1
 
         self.busy += 1
-        jobs.put(work)
+        self._calls.put((future, call))
         return future
+
+    def _work(self, calls: CallQueue[_Call]) -> None:
+        """The body of each thread."""
+        from raftq.client.worker.threads import django_connections  # a program that only enqueues does not need it
+
+        bell: SimpleQueue[None] = SimpleQueue()
+        with django_connections.pool_thread():
+            taken = calls.take_or_rest(bell) or calls.wait(bell)
+            while taken is not None:
+                future, call = taken
+                outcome = outcome_of(call)
+
+                # Rest before the report, so that a call which follows from it wakes this thread, and no colder one.
+                taken = calls.take_or_rest(bell)
+                self._report(future, outcome)
+                del future, call, outcome  # an idle thread holds no job's objects
+                taken = taken or calls.wait(bell)
+
+    def _report(self, future: asyncio.Future[Outcome], outcome: Outcome) -> None:
+        self._done.append((future, outcome))
+        if not self._is_loop_woken:
+            self._is_loop_woken = True
+            with suppress(RuntimeError):  # the event loop is already closed
+                self._loop.call_soon_threadsafe(self._on_calls_done)
 
     def close(self) -> None:
         """Stop the idle threads now, and the busy threads after their calls."""
-        self._is_closed = True
-        while self._free:
-            self._free.pop().put(None)
+        self._calls.close()
+        self._calls = CallQueue()  # a later call needs a new thread
+        self._thread_count = 0
         if count := len(running_calls() if self.leftovers.has_interrupted_jobs else self.leftovers.threads):
             _log.warning(
                 "jobs were cancelled, but %d calls in executors such as `asyncio.to_thread` are still running: threads "
@@ -145,37 +167,16 @@ class ThreadPool:
     def _on_calls_done(self) -> None:
         self._is_loop_woken = False  # first, so that a call that ends from here on wakes the loop again
         while self._done:
-            self._on_call_done(*self._done.popleft())
-
-    def _on_call_done(self, jobs: SimpleQueue[_Job | None], future: asyncio.Future[Outcome], outcome: Outcome) -> None:
-        self.busy -= 1
-        if not future.done():
-            future.set_result(outcome)
-        if self._is_closed:
-            jobs.put(None)
-        else:
-            self._free.append(jobs)
+            future, outcome = self._done.popleft()
+            self.busy -= 1
+            if not future.done():
+                future.set_result(outcome)
 
 
 async def call_in_own_thread(function: Callable[[], object]) -> None:
     """Like `asyncio.to_thread`, but never wait for a thread of the default executor, which jobs may have used up."""
     with closing(ThreadPool()) as threads:
         await threads.call(function)
-
-
-def _new_thread() -> SimpleQueue[_Job | None]:
-    """Start a thread and return its job queue. Putting None into that queue stops the thread."""
-    from raftq.client.worker.threads import django_connections  # a program that only enqueues does not need it
-
-    jobs: SimpleQueue[_Job | None] = SimpleQueue()
-
-    def work() -> None:
-        with django_connections.pool_thread():
-            while (job := jobs.get()) is not None:
-                job()
-
-    threading.Thread(target=work, name=NAME, daemon=True).start()
-    return jobs
 
 
 def outcome_of(call: Callable[[], Any]) -> Outcome:
