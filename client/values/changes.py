@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import marshal
 from collections import OrderedDict, deque
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import datetime, time
@@ -19,6 +20,17 @@ _JSON_CLASSES = _SCALARS | {dict, list}
 
 def is_json_scalar(value: Any) -> bool:
     return type(value) in _SCALARS
+
+
+def are_identical(sent: Any, plain: Any, received: Any) -> bool:
+    """Return True only for the same built-in types and values, in the same order. This is much faster than `changes`.
+
+    `marshal` refuses subclasses, and its version 2 does not depend on the identity of objects.
+    """
+    try:
+        return marshal.dumps(sent, 2) == marshal.dumps(plain, 2) == marshal.dumps(received, 2)
+    except ValueError:
+        return False
 
 
 class Change(NamedTuple):

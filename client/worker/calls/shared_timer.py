@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextvars import Context
 
 #: The longest time until a future of `SharedTimer` is done.
 SHORT_WAIT_SECONDS = 0.1
+#: How much longer a future waits if its owner then has nothing to check.
+LONG_WAIT_SECONDS = 2.0
 
 
 class SharedTimer:
@@ -14,22 +17,39 @@ class SharedTimer:
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
-        self._futures: list[asyncio.Future[None]] = []
+        self._waits: dict[asyncio.Future[None], Callable[[], bool] | None] = {}
 
-    def future(self) -> asyncio.Future[None]:
-        """Return a future that is done after any time up to SHORT_WAIT_SECONDS, or earlier if passed to `wake`."""
-        if not self._futures:
+    def future(self, may_go_on: Callable[[], bool] | None = None) -> asyncio.Future[None]:
+        """Return a future that is done after any time up to SHORT_WAIT_SECONDS, or earlier if passed to `wake`.
+
+        may_go_on: is called at that time. If it returns True, the future waits for another LONG_WAIT_SECONDS.
+        """
+        if not self._waits:
             self._loop.call_later(SHORT_WAIT_SECONDS, self._expire, context=Context())
         future = self._loop.create_future()
-        self._futures.append(future)
+        self._waits[future] = may_go_on
         return future
 
     def _expire(self) -> None:
-        futures = self._futures
-        self._futures = []
-        for future in futures:
-            if not future.done():
+        waits = self._waits
+        self._waits = {}
+
+        going_on = []
+        for future, may_go_on in waits.items():
+            if future.done():
+                continue
+            if may_go_on is not None and may_go_on():
+                going_on.append(future)
+            else:
                 future.set_result(None)
+
+        if going_on:
+            self._loop.call_later(LONG_WAIT_SECONDS, _wake_all, going_on, context=Context())
+
+
+def _wake_all(futures: list[asyncio.Future[None]]) -> None:
+    for future in futures:
+        wake(future)
 
 
 def wake(future: asyncio.Future[None]) -> None:
