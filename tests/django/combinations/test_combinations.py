@@ -60,6 +60,27 @@ def test_without_autocommit_a_job_does_not_inherit_an_aborted_transaction(postgr
         assert Context().run(job, "SELECT 2") == (2,)
 
 
+def test_the_job_after_a_timeout_in_a_query_gets_a_working_connection(postgres_url, monkeypatch):
+    connections = ConnectionHandler({"default": new_postgres_database(postgres_url) | {"CONN_MAX_AGE": None}})
+    monkeypatch.setattr(django.db, "connections", connections)
+    monkeypatch.setattr(django_connections, "_is_configured", lambda: True)
+
+    def time_out():
+        connections["default"].cursor().execute("SELECT pg_advisory_lock(7)")
+        connections["default"].connection.pgconn.send_query(b"SELECT pg_sleep(3600)")
+        raise TimeoutError
+
+    def next_job():
+        with connections["default"].cursor() as cursor:
+            cursor.execute("SELECT pg_advisory_lock(7), 2")  # waits for the end of the first job's session
+            return cursor.fetchone()[1]
+
+    with closing(connections["default"]):
+        with pytest.raises(TimeoutError):
+            django_connections.call_like_request(time_out)
+        assert django_connections.call_like_request(next_job) == 2
+
+
 def test_a_job_learns_that_the_lock_of_its_first_query_is_lost(postgres_url):
     connection = ConnectionHandler({"default": new_postgres_database(postgres_url)})["default"]
 
