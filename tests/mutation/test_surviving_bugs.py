@@ -113,7 +113,7 @@ async def test_a_successor_starts_only_after_the_old_process_has_exited(client, 
 
     monkeypatch.setattr(pool, "ChildProcess", Process)
     monkeypatch.setattr(pool.WorkerLocation, "of", lambda _worker: None)
-    settings = pool.PoolSettings(processes=1, max_jobs=1, max_memory_bytes=None, grace_seconds=5)
+    settings = pool.PoolSettings(processes=1, max_jobs=1, max_memory_bytes=None, grace_seconds=5, cleanup=None)
     processes = pool.ProcessPool(None, None, {"job": None}, settings, ConcurrencyLimit(0), asyncio.Event(), print)
     await processes.start()
     await processes.call("job", None, None)

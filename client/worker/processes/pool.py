@@ -22,6 +22,7 @@ from raftq.client.log import Log
 from raftq.client.worker.concurrency_limit import ConcurrencyLimit
 from raftq.client.worker.delivery import HandlerDelivery
 from raftq.client.worker.processes.child_process import CLOSE_SECONDS, LIVENESS_CHECK_SECONDS, ChildProcess
+from raftq.client.worker.processes.cleanup import Cleanup
 from raftq.client.worker.processes.messages import HandlerKey, JobNotStarted
 from raftq.client.worker.processes.source_files import SourceFiles
 from raftq.client.worker.processes.worker_import import ProgramWorker, WorkerLocation
@@ -47,6 +48,7 @@ class PoolSettings(NamedTuple):
     max_memory_bytes: int | None
     #: How long a process may run its shutdown hooks.
     grace_seconds: float
+    cleanup: Cleanup
 
 
 class ProcessPool:
@@ -72,8 +74,9 @@ class ProcessPool:
         self._on_code_change = on_code_change
         #: None once a change was reported.
         self._source_files: SourceFiles | None = SourceFiles()
+        measures_memory = settings.max_memory_bytes is not None
         self._create: Callable[[], ChildProcess] = partial(
-            ChildProcess, threads, WorkerLocation.of(worker), set(keys.values()), settings.max_memory_bytes is not None
+            ChildProcess, threads, WorkerLocation.of(worker), set(keys.values()), measures_memory, settings.cleanup
         )
         self._keys = keys
         self._settings = settings

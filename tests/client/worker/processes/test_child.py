@@ -18,7 +18,7 @@ from raftq.client.worker.processes import child
 @pytest.fixture
 def worker() -> Iterator[Any]:
     previous = signal.getsignal(child.TIMEOUT_SIGNAL)
-    yield SimpleNamespace(lock=child._PipeLock())
+    yield SimpleNamespace(lock=child._PipeLock(after_use=lambda: None))
     signal.signal(child.TIMEOUT_SIGNAL, previous)
 
 

@@ -25,8 +25,9 @@ class SimulatedChild:
 
     memory_bytes = 0
 
-    def __init__(self, _threads, worker, _keys, _measures_memory):
+    def __init__(self, _threads, worker, _keys, _measures_memory, cleanup):
         self._parent, self._worker = asyncio.get_running_loop(), worker
+        self._cleanup, self.is_interrupted = cleanup, False
         self._number, self._activity, self._receipts = len(self._parent.children), None, []
         self.is_alive, self.is_usable = True, False
         self._parent.children.append(self)
@@ -58,9 +59,10 @@ class SimulatedChild:
         if not self.is_alive:
             raise JobNotStarted
         [handler] = next(binding.handlers for binding in self._worker._bindings if binding.key == key)
-        self._receipts = [each.own_receipt for each in (delivery if isinstance(delivery, list) else [delivery])]
+        deliveries = delivery if isinstance(delivery, list) else [delivery]
+        self._receipts = [each.own_receipt for each in deliveries]
         try:
-            return await self._until_death(self._call(handler, delivery, work))
+            return await self._until_death(self._call(handler, delivery, work), deliveries)
         finally:
             self.is_usable, self._receipts = self.is_alive, []
 
@@ -95,14 +97,22 @@ class SimulatedChild:
                 for result, error in call.outcomes(value)
             ]
 
-    async def _until_death(self, work):
+    def _interrupt(self):
+        self.is_interrupted = True
+        self._activity.cancel()
+
+    async def _until_death(self, work, deliveries=()):
         self._activity = activity = asyncio.create_task(work)
         try:
             await asyncio.wait([activity])
         except asyncio.CancelledError:
-            self.kill()
-            await asyncio.wait([activity])
-            activity.cancelled() or activity.exception()
+            try:
+                if deliveries:
+                    await self._cleanup.before_kill("job", deliveries, activity, self._interrupt)
+            finally:
+                self.kill()
+                await asyncio.wait([activity])
+                activity.cancelled() or activity.exception()
             raise
         finally:
             self._activity = None

@@ -13,6 +13,8 @@ from typing import Any
 GRACE_SECONDS, TIMEOUT_SECONDS, PAUSE_SECONDS, BACKOFF_SECONDS, EXPIRES_SECONDS = 3.0, 5.0, 1.0, 0.5, 2.0
 #: The duration of a slow job, which is longer than the short leases.
 SLOW_SECONDS = 8.0
+#: Longer than the shortest lease, which must therefore be extended meanwhile.
+CLEANUP_SECONDS = 7.0
 #: The durations of long jobs, and the lease of their queues. Lists take only minutes, since their calls poll.
 LONG_SECONDS, HOURS_SECONDS, LONG_LEASE_SECONDS = [70.0, 200.0, 500.0], 7200.0, [30.0, 120.0]
 #: Faults begin before this time, unless they wait for a lone attempt.
@@ -75,6 +77,7 @@ SHAPES = {
     "long": "a few jobs take minutes or hours",
     "processes": "the handler of the first queue runs in child processes",
     "slow-start": "child processes take seconds or minutes to start",
+    "cleanup": "a stopping worker interrupts the jobs in its child processes before it kills them",
     "recycle": "child processes are replaced after a few jobs",
     "two-workers": "two workers run",
     "total": "the workers have a total_concurrency",
@@ -147,7 +150,7 @@ def features_of(seed):
         "new-cluster": 0.0,  # only on request, since the checks of lone attempts know nothing of lost leases
         "two-clusters": share / 2,
     }
-    shares |= dict.fromkeys(("slow-start", "recycle", "child-dies", "failed-start"), 0.5)  # they need `processes`
+    shares |= dict.fromkeys(("slow-start", "recycle", "child-dies", "failed-start", "cleanup"), 0.5)  # for `processes`
     shares |= dict.fromkeys(("threads", "swallows", "erratic", "deploys"), 0.5)
     costly = "quick-first", "slow-rate", "group-rate", "no-retries", "gaps", "periodic"
     shares |= dict.fromkeys(costly, 0.0)

@@ -96,6 +96,7 @@ async def work(process):
                 max_jobs_per_process=7 if "recycle" in world.features else None,
                 total_concurrency=world.plan.total_concurrency,
                 grace_seconds=plan.GRACE_SECONDS,
+                cleanup_seconds=plan.CLEANUP_SECONDS if "cleanup" in world.features else 0,
                 dead_letter_queue=None if "late-queue" in world.features else "dead",
             )
             for queue in world.plan.queues:
@@ -161,7 +162,13 @@ class Handler:
         world.check(bool(sink) == ("logs" in world.features and not self._queue.size), "log-option", bodies)
         try:
             with safety.call(self._process, self._queue, jobs):
-                await self._do_work(jobs)
+                try:
+                    await self._do_work(jobs)
+                except asyncio.CancelledError:
+                    if (child := current_child.get()) and child.is_interrupted and child.is_alive:
+                        await self._clean_up(deliveries)
+                        return [None] * len(jobs)  # which must ack nothing
+                    raise
         except asyncio.CancelledError:
             if current_child.get():
                 raise
@@ -190,6 +197,15 @@ class Handler:
                 await self._request(delivery, settle())
         results = [math.nan if message.has_bad_result(world.features) else message.result for message, _ in jobs]
         return [error or result for result, error in zip(results, errors, strict=True)]
+
+    async def _clean_up(self, deliveries):
+        """An interrupted job may take longer than it is allowed to, and then tries to ack."""
+        self._world.trace(self._process.name, "cleans up")
+        await asyncio.sleep(self._process.random.choice([0.01, plan.CLEANUP_SECONDS - 1, 1e6]))
+        for delivery in deliveries:
+            with suppress(LeaseLost):
+                await delivery.ack()
+                self._world.check(False, "acked-in-cleanup", delivery)
 
     async def _outlive(self, delivery):
         """A thread tries the guards of a critical step, during or after the worker's nack or release."""
