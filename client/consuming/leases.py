@@ -133,7 +133,7 @@ class Leases:
         self._is_closing = False
         self._process = os.getpid()
         self._start_guard: Callable[[], LeaseGuard | None] | None = start_guard
-        #: Code that may run in another thread reads this only once, since `_stop_guard` can reset it at any time.
+        #: Code that may run in another thread reads this only once, since `stop_guard` can reset it at any time.
         self._guard: LeaseGuard | None = None
         #: Add this to event loop time to get `time.monotonic()`, the clock of the lease guard.
         self._clock_offset_seconds = 0.0
@@ -396,13 +396,13 @@ class Leases:
                 self.release([delivery])
             await self._settlements.close(CLOSE_SECONDS)
         finally:
-            self._stop_guard()
+            self.stop_guard()
 
         for task in (self._renewal_task, self._extending):
             if task is not None:
                 task.cancel()
 
-    def _stop_guard(self) -> None:
+    def stop_guard(self) -> None:
         """Stop the lease guard for good, and free its shared memory, which also has a file descriptor.
 
         A closed client is in reference cycles, so the memory must not wait for the client to be collected. Dropping
@@ -442,7 +442,7 @@ class Leases:
             if self._renewal_task is asyncio.current_task():
                 # The event loop is shutting down, so nothing will process the messages. Stop the lease guard, which
                 # would keep extending their leases.
-                self._stop_guard()
+                self.stop_guard()
             raise
         self._shortest_seconds = math.inf
 

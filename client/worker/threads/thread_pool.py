@@ -21,14 +21,16 @@ from dataclasses import FrozenInstanceError
 from functools import partial
 from queue import SimpleQueue
 from types import AsyncGeneratorType, GeneratorType
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from raftq.client.errors import Rejected
 from raftq.client.log import Log
 from raftq.client.pauses import PauseQueue
-from raftq.client.worker.threads.call_queue import CallQueue
 from raftq.client.worker.threads.executor_threads import Leftovers, running_calls
 from raftq.client.worker.threads.forks import call_and_end_forks
+
+if TYPE_CHECKING:
+    from raftq.client.worker.threads.call_queue import CallQueue
 
 #: Name of all handler threads.
 NAME = "raftq-handler"
@@ -80,6 +82,8 @@ class ThreadPool:
     """
 
     def __init__(self) -> None:
+        from raftq.client.worker.threads.call_queue import CallQueue  # a program that only enqueues does not need it
+
         self._loop = asyncio.get_running_loop()
         self._calls = CallQueue[_Call]()
         self._thread_count = 0
@@ -155,7 +159,7 @@ class ThreadPool:
     def close(self) -> None:
         """Stop the idle threads now, and the busy threads after their calls."""
         self._calls.close()
-        self._calls = CallQueue()  # a later call needs a new thread
+        self._calls = type(self._calls)()  # a later call needs a new thread
         self._thread_count = 0
         if count := len(running_calls() if self.leftovers.has_interrupted_jobs else self.leftovers.threads):
             _log.warning(

@@ -11,6 +11,7 @@ import pytest
 from raftq import AsyncClient, Client, LeaseLost, NewMessage
 from raftq.client.lease_guard import guard
 from tests.client.fake_nodes import IMPATIENT
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 
@@ -54,6 +55,20 @@ async def test_the_blocking_client_frees_the_shared_memory_too(node, new_resourc
         return client, delivery
 
     _kept = await asyncio.to_thread(consume)
+    assert not new_resources()
+
+
+async def test_close_frees_the_shared_memory_although_the_event_loop_has_ended(node, new_resources):
+    client = AsyncClient(node.url)
+
+    async def take_one():
+        async with client.queue("jobs").consume(prefetch=0, lease_seconds=2) as consumer:
+            await (await anext(consumer)).ack()
+        await until(client.leases._renewal_task.done)
+
+    await asyncio.to_thread(asyncio.run, take_one())
+    assert new_resources()
+    await client.close()
     assert not new_resources()
 
 
