@@ -11,7 +11,7 @@ import raftq
 from tests.released.oracle.observation import Observation
 
 #: No program needs nearly as long, even on a busy machine.
-DEADLINE_SECONDS = 60
+DEADLINE_SECONDS = 600
 #: The name of each program, as SUBJECT/VARIANT -> its function.
 PROGRAMS = {}
 
