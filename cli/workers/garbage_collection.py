@@ -1,6 +1,7 @@
-"""Lets Python's garbage collector run half as often in a worker whose many waiting jobs it would visit in vain.
+"""Makes full garbage collections rarer in a worker whose many waiting jobs they would visit in vain.
 
-A higher factor saves more CPU time, but garbage in reference cycles, with its buffers and open files, grows by it too.
+Garbage in reference cycles, with its buffers and open files, piles up for as long as a collection is put off. It must
+at most double. So the young generations keep their thresholds, and that of the oldest rises only by half.
 """
 
 from __future__ import annotations
@@ -11,9 +12,9 @@ from raftq.client.worker.worker import Worker
 
 #: With fewer jobs at once, Python's own settings are good.
 SLOTS_MIN = 500
-FACTOR = 2
-#: The default thresholds of the supported versions of Python.
-_DEFAULTS = {(700, 10, 10), (2000, 10, 10), (2000, 10, 0)}
+OLDEST_THRESHOLD = 15
+#: The default thresholds of the supported versions of Python. An incremental collector has no third one.
+_DEFAULTS = {(700, 10, 10), (2000, 10, 10)}
 
 
 def tune_after_start(worker: Worker) -> None:
@@ -23,6 +24,7 @@ def tune_after_start(worker: Worker) -> None:
         assert worker._run is not None
         has_own_settings = gc.get_threshold() not in _DEFAULTS or not gc.isenabled()
         if worker._run.slot_count >= SLOTS_MIN and not has_own_settings:
-            gc.set_threshold(FACTOR * gc.get_threshold()[0])
+            youngest, middle, _ = gc.get_threshold()
+            gc.set_threshold(youngest, middle, OLDEST_THRESHOLD)
 
     worker.on_start(tune_garbage_collection)

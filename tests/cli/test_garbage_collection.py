@@ -5,10 +5,12 @@ import gc
 import pytest
 
 from raftq import Worker
-from raftq.cli.workers.garbage_collection import FACTOR, SLOTS_MIN, tune_after_start
+from raftq.cli.workers.garbage_collection import OLDEST_THRESHOLD, SLOTS_MIN, tune_after_start
 from tests.client.worker.memory_worker import with_memory_node
 
 DEFAULT = (700, 10, 10)
+
+pytestmark = pytest.mark.skipif(gc.get_threshold()[2] == 0, reason="this collector is incremental")
 
 
 @pytest.fixture(autouse=True)
@@ -23,11 +25,11 @@ def _default_collector():
 @pytest.mark.parametrize(
     ("queues", "total", "hook", "threshold"),
     [
-        ((), None, None, FACTOR * DEFAULT[0]),
-        (["mails"], None, None, DEFAULT[0]),
-        ((), 20, None, DEFAULT[0]),
-        ((), None, lambda: gc.set_threshold(1000), 1000),
-        ((), None, gc.disable, DEFAULT[0]),
+        ((), None, None, (700, 10, OLDEST_THRESHOLD)),
+        (["mails"], None, None, DEFAULT),
+        ((), 20, None, DEFAULT),
+        ((), None, lambda: gc.set_threshold(1000), (1000, 10, 10)),
+        ((), None, gc.disable, DEFAULT),
     ],
     ids=["many slots", "other queue", "total limit", "own threshold", "disabled"],
 )
@@ -49,4 +51,4 @@ async def test_only_a_worker_with_many_slots_and_without_own_settings_collects_l
 
     tune_after_start(worker)
     await worker.run(signals=False, until_empty=True, queues=queues)
-    assert gc.get_threshold()[0] == threshold
+    assert gc.get_threshold() == threshold
