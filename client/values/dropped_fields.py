@@ -23,6 +23,8 @@ from raftq.client.values.records import field_names
 _Steps = tuple[str | int, ...]
 #: A key of a body -> the attributes that read its value, each with the steps to its part of that value.
 _Readers = dict[str, list[tuple[str, _Steps]]]
+#: Each probe converts the whole body. A moved value with more doubtful keys than this counts as dropped.
+_PROBES_MAX = 16
 
 
 class _Unread(NamedTuple):
@@ -60,22 +62,30 @@ def _unless_used(
     kind: Any, read: Callable[[Any], Any], body: Any, unread: _Unread, holders: list[dict[str, Any]]
 ) -> Iterator[str]:
     """Yield the key's path unless any code uses it. If its value is moved elsewhere, yield what is dropped of that."""
-    from raftq.client.values.key_probes import KeyProbe, unarrived_keys  # few bodies have such a key
+    from raftq.client.values.key_probes import KeyProbe, holders_in, unarrived_keys  # few bodies need them
 
     def is_read(probe: KeyProbe, key: str) -> bool:
         """pydantic itself looks up a declared name, also for a member of a union that then does not fit."""
         return probe.is_looked_up() and key not in declared_names(kind)
 
+    moved = [holder.get(unread.key) for holder in holders]
     probe = KeyProbe(read, body, holders, unread.key)
+    is_looked_up = is_read(probe, unread.key)
+    if is_looked_up and not any(holders_in(moved)):
+        return
     if not probe.has_effect():
-        if not is_read(probe, unread.key):
+        if not is_looked_up:
             yield unread.path
         return
 
-    moved = [holder.get(unread.key) for holder in holders]
-    for key, inner_holders in unarrived_keys(moved, read(deepcopy(body))).items():
-        probe = KeyProbe(read, body, inner_holders, key)
-        if not (probe.has_effect() or is_read(probe, key)):
+    inner_keys = unarrived_keys(moved, read(deepcopy(body)), declared_names(kind))
+    if len(inner_keys) > _PROBES_MAX:
+        yield unread.path
+        return
+
+    for key in inner_keys:
+        probe = KeyProbe(read, body, [holder for holder in holders_in(moved) if key in holder], key)
+        if not (is_read(probe, key) or probe.has_effect()):
             yield join(unread.path, unknown_name(key))
 
 

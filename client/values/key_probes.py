@@ -5,7 +5,7 @@ The probes run the program's validators again, so use them only for a key that n
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -15,6 +15,11 @@ from raftq.client.values.writing import to_json_value
 
 #: An object in a JSON value.
 Holder = dict[str, Any]
+_Path = tuple[str | int, ...]
+
+_UNKNOWN_NAME = "raftq_unknown"
+#: A random choice between two values passes this many repetitions about once in a million times.
+_CONFIRMATIONS = 9
 
 
 class _WatchedKey(str):
@@ -36,7 +41,7 @@ class _WatchedKey(str):
 
 class KeyProbe:
     """read: converts the body.
-    holders: the objects in the body from which the key is taken away, or in which it is watched.
+    holders: the objects in the body in which the key is renamed or watched.
     """
 
     def __init__(self, read: Callable[[Any], Any], body: Any, holders: Sequence[Holder], key: str) -> None:
@@ -63,10 +68,11 @@ class KeyProbe:
         return watched.was_looked_up and not invented.was_looked_up
 
     def has_effect(self) -> bool:
-        """Return whether the converted value depends on the key.
+        """Return whether the converted value changes if the key gets an unknown name.
 
-        A part that differs in each run, like a timestamp, does not count. Neither does the choice of another member of
-        a union, since the chosen member still drops the key.
+        Removing the key would prove less, since validators also react to an empty object. The choice of another member
+        of a union does not count, since the chosen member still drops the key. Neither does a part that varies by
+        itself, like a timestamp or a random default.
         """
         try:
             value = self._read_edited(dict)
@@ -74,20 +80,29 @@ class KeyProbe:
             return False
 
         try:
-            without_key = self._read_edited(
-                lambda holder: {name: it for name, it in holder.items() if name != self._key}
-            )
+            other = self._read_edited(self._with_unknown_name)
         except Exception:
             return True
 
         with suppress(Exception):  # from the `==` of the program's classes
-            if has_other_class(value, without_key):
+            if has_other_class(value, other):
                 return False
+        return _sets_other_fields(value, other) or self._differs_each_time(_leaves_by_path(value), other)
 
-        first = _state_of(value)
-        other = _state_of(without_key)
-        last = _state_of(self._read_edited(dict))
-        return any(first.get(part) == last.get(part) != other.get(part) for part in first.keys() | other.keys())
+    def _differs_each_time(self, expected: dict[_Path, str], other: Any) -> bool:
+        leaves = _leaves_by_path(other)
+        paths = {path for path in expected.keys() | leaves.keys() if expected.get(path) != leaves.get(path)}
+
+        for _ in range(_CONFIRMATIONS):
+            if not paths:
+                break
+            with_key = _leaves_by_path(self._read_edited(dict))
+            renamed = _leaves_by_path(self._read_edited(self._with_unknown_name))
+            paths = {path for path in paths if expected.get(path) == with_key.get(path) != renamed.get(path)}
+        return bool(paths)
+
+    def _with_unknown_name(self, holder: Holder) -> Holder:
+        return {_UNKNOWN_NAME if name == self._key else name: item for name, item in holder.items()}
 
     def _read_edited(self, edit: Callable[[Holder], Holder]) -> Any:
         def copy_of(part: Any) -> Any:
@@ -102,31 +117,34 @@ class KeyProbe:
         return self._read(copy_of(self._body))
 
 
-def unarrived_keys(part: Any, value: Any) -> dict[str, list[Holder]]:
-    """Return the keys in a part of a body whose items the converted value does not show, each with its holders.
+def unarrived_keys(part: Any, value: Any, declared: Collection[str]) -> list[str]:
+    """Return the keys in a part of a body whose items the converted value does not show.
 
     For `{"name": "a", "new": 1}` and `Order(user=User(name="a"))`, the one such key is `new`.
+
+    declared: the names of fields. Another key that the value shows is data, and its item may have been converted.
     """
     written = {_named(path, leaf) for path, leaf in _leaves_of(_json_of(value))}
     missing = {_named(path, leaf) for path, leaf in _leaves_of(part)} - written
-    names = sorted({name for name, _ in missing if name is not None})
-    return {name: [holder for holder in holders_in(part) if name in holder] for name in names}
+    data_keys = {name for name, _ in written if name not in declared}
+    return sorted({name for name, _ in missing if name is not None} - data_keys)
 
 
-def _named(path: tuple[str | int, ...], leaf: Any) -> tuple[str | None, str]:
+def _named(path: _Path, leaf: Any) -> tuple[str | None, str]:
     """Return the innermost key of a leaf, and its value as text."""
     return next((step for step in reversed(path) if isinstance(step, str)), None), repr(leaf)
 
 
-def _state_of(value: Any) -> dict[object, str]:
-    """Return each leaf of the value's JSON, and which fields of its models are set.
+def _sets_other_fields(first: Any, second: Any) -> bool:
+    """Return whether two values with the same records differ in which of their fields are set."""
+    fields = [getattr(record, "model_fields_set", None) for record in records_in(first)]
+    other_fields = [getattr(record, "model_fields_set", None) for record in records_in(second)]
+    return len(fields) == len(other_fields) and fields != other_fields
 
-    For `Order(user=User(email="a"))`: `{0: "['user']", 1: "['email']", ("user", "email"): "'a'"}`.
-    """
-    state: dict[object, str] = {}
-    for number, record in enumerate(records_in(value)):
-        state[number] = repr(sorted(getattr(record, "model_fields_set", ())))
-    return state | {path: repr(leaf) for path, leaf in _leaves_of(_json_of(value))}
+
+def _leaves_by_path(value: Any) -> dict[_Path, str]:
+    """For `Order(user=User(email="a"))`, return `{("user", "email"): "'a'"}`."""
+    return {path: repr(leaf) for path, leaf in _leaves_of(_json_of(value))}
 
 
 def _json_of(value: Any) -> Any:
@@ -136,7 +154,7 @@ def _json_of(value: Any) -> Any:
     return None
 
 
-def _leaves_of(body: Any, path: tuple[str | int, ...] = ()) -> Iterator[tuple[tuple[str | int, ...], Any]]:
+def _leaves_of(body: Any, path: _Path = ()) -> Iterator[tuple[_Path, Any]]:
     """Yield each scalar and each empty container of a JSON value, with the keys and indexes that lead to it."""
     if not (body and isinstance(body, dict | list | tuple)):
         yield path, body

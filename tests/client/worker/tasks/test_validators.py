@@ -1,5 +1,6 @@
 """A worker drops no field behind a validator that sees the keys of a body, and runs the jobs that it migrates."""
 
+import itertools
 import time
 import warnings
 from dataclasses import dataclass
@@ -224,6 +225,37 @@ def test_a_new_field_is_found_in_an_object_that_a_field_validator_moves():
     assert run(kind, {"request": {"old": {"user": 7}}}).request.request.user == 7
     with pytest.raises(Rejected, match=r"would drop the field `value\.request\.old\.dry_run`"):
         run(kind, {"request": {"old": NEW}})
+
+
+def test_a_new_field_is_found_although_a_validator_reacts_to_an_empty_object():
+    kind = in_field_validator(lambda data: data or None, inner=Request | None)
+    with pytest.raises(Rejected, match=r"would drop the field `value\.request\.dry_run`"):
+        run(kind, {"request": {"dry_run": True}})
+
+
+@pytest.mark.parametrize("period", ["ABC", "AAB", "ABBA", "ABBAB"])
+def test_a_default_that_varies_hides_no_new_field(period):
+    variants = itertools.cycle(period)
+
+    class Signup(pydantic.BaseModel):
+        variant: str = Field(default_factory=lambda: next(variants))
+
+    for _ in period:
+        with pytest.raises(Rejected, match=r"would drop the field `value\.bucket`"):
+            run(Signup, {"bucket": "A"})
+
+
+def test_a_renamed_dict_is_converted_as_often_whatever_its_size():
+    class Prices(pydantic.BaseModel):
+        prices: dict[str, float] = {}
+
+    def conversions(size):
+        runs = []
+        kind = Annotated[Prices, BeforeValidator(lambda data: runs.append(1) or {"prices": data.get("costs", {})})]
+        assert len(run(kind, {"costs": {f"item{number}": number for number in range(size)}}).prices) == size
+        return len(runs)
+
+    assert conversions(50) == conversions(1)
 
 
 def test_a_key_is_dropped_although_it_rules_out_another_member_of_a_union():
