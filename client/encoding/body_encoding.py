@@ -16,7 +16,8 @@ from raftq.client.encoding.recipients import addressed, recipient_of
 from raftq.client.encoding.tracing import outgoing_attributes
 from raftq.client.errors import one_line
 from raftq.client.models import EncodedSignal, NewMessage, NextMessage, following
-from raftq.client.values.writing import DumpingOnce, encode_hook, to_json_value
+from raftq.client.values.hand_over import HandedOver
+from raftq.client.values.writing import DumpingOnce, encode_hook, has_nan
 from raftq.requests import DELAY_SECONDS_MAX
 
 M = TypeVar("M", bound=NewMessage)
@@ -45,12 +46,13 @@ def encode_limited(value: Any, bytes_max: int) -> bytes:
 
 
 def _encode_limited(value: Any, bytes_max: int) -> bytes:
-    text = msgspec.json.encode(value, enc_hook=encode_hook)
+    is_handed_over = type(value) is HandedOver
+    text = value.text if is_handed_over else msgspec.json.encode(value, enc_hook=encode_hook)
     if len(text) > bytes_max:
         raise ValueError(f"it has {len(text):,} bytes as JSON, and may have {bytes_max:,}")
-    # msgspec silently encodes NaN and infinity as null. `json.dumps` raises ValueError for them instead.
-    if b"null" in text:
-        json.dumps(to_json_value(value), allow_nan=False)
+    if value.has_nan if is_handed_over else has_nan(value, text):
+        raise ValueError("Out of range float values are not JSON compliant")
+
     decoded = msgspec.json.decode(text)
     if text.count(b"[") + text.count(b"{") > DEPTH_MAX and is_too_deep(decoded):
         raise ValueError(f"it is nested more than {DEPTH_MAX} deep")

@@ -42,7 +42,7 @@ def _is_unexpected(change: Change) -> bool:
     return is_private or has_wrong_type or not change.is_conversion
 
 
-@advice(_log)
+@advice(_log, is_costly=True)
 def warn_of_loss(name: str, result: Any) -> str | None:
     """Search the records of a handler's result, of which `check_intact` skips some, such as those in a set."""
     for record in records_in(result, nested=False):

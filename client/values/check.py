@@ -40,7 +40,7 @@ def check_result(name: str, result: HandedOver, declared: ValueType | None, rece
     is_intact = False
     if declared is not None and declared.kind is not Any:
         with OnlyRefusals():
-            is_intact = _read_back(name, result.value, result.copy, declared, receiver)
+            is_intact = _read_back(name, result.value, result.text, declared, receiver)
     elif declared is not None and receiver != "caller":
         _check_as_own_classes(name, result.value, receiver)
 
@@ -58,16 +58,12 @@ def _check_as_own_classes(name: str, result: Any, receiver: Receiver) -> None:
         for record in records_in(result, nested=False):
             with OnlyRefusals():
                 if (own := own_type(record.__class__)) is not None:
-                    _read_back(name, record, record, own, receiver)
+                    _read_back(name, record, to_json(record), own, receiver)
 
 
-def _read_back(name: str, value: Any, sent: Any, declared: ValueType, receiver: Receiver) -> bool:
-    """Take the receiver's steps with what is `sent`. Return whether the value is known to arrive equal."""
-    if not declared.may_change(value):
-        return False
-
-    text = to_json(sent)
-    if len(text) > RESULT_BYTES_MAX:
+def _read_back(name: str, value: Any, text: bytes, declared: ValueType, receiver: Receiver) -> bool:
+    """Take the receiver's steps with the value's JSON. Return whether the value is known to arrive equal."""
+    if len(text) > RESULT_BYTES_MAX or not declared.may_change(value):
         return False
 
     plain = msgspec.json.decode(text)

@@ -14,7 +14,7 @@ P = ParamSpec("P")
 #: Takes what a value belongs to, such as the name of a task, and the value. Returns the text of a warning, or None.
 Search = Callable[Concatenate[str, Any, P], str | None]
 
-#: A search sees this many first values, and then one in this many. A prime falls in step with no pattern of values.
+#: A costly search sees this many first values, and then one in this many. It is prime, so no pattern evades it.
 SAMPLE_INTERVAL = 53
 
 #: (search, subject, name of a class) -> the number of its values so far.
@@ -23,10 +23,10 @@ _counts: dict[tuple[object, str, str], int] = {}
 _warned: set[tuple[object, str, str]] = set()
 
 
-def advice(log: Log, *, is_cheap: bool = False) -> Callable[[Search[P]], Callable[Concatenate[str, Any, P], None]]:
+def advice(log: Log, *, is_costly: bool = False) -> Callable[[Search[P]], Callable[Concatenate[str, Any, P], None]]:
     """Turn a search into a function that never raises, and that warns once for each subject and class of value.
 
-    is_cheap: the search sees every value, instead of a sample.
+    is_costly: the search sees only a sample of the values, so it may miss a rare one.
     """
 
     def decorate(search: Search[P]) -> Callable[Concatenate[str, Any, P], None]:
@@ -38,7 +38,7 @@ def advice(log: Log, *, is_cheap: bool = False) -> Callable[[Search[P]], Callabl
 
             count = _counts.get(key, 0)
             _counts[key] = count + 1
-            if is_cheap or count < SAMPLE_INTERVAL or count % SAMPLE_INTERVAL == 0:
+            if not is_costly or count < SAMPLE_INTERVAL or count % SAMPLE_INTERVAL == 0:
                 with suppress(Exception):
                     if text := search(subject, value, *args, **kwargs):
                         _warned.add(key)

@@ -14,12 +14,15 @@ from typing import Any, NamedTuple
 import msgspec
 
 from raftq.client.errors import one_line
-from raftq.client.values.writing import DumpingOnce, encode_hook, encode_text_too, to_json_value
+from raftq.client.values.writing import DumpingOnce, encode_hook, encode_text_too, has_nan, to_json_value
+from raftq.requests import RESULT_BYTES_MAX
 
 #: These need no copy. Neither do their subclasses, of which `DecodedText` must keep its class.
 IMMUTABLE = (str, bytes, int, float, NoneType)
 #: msgpack encodes these differently from JSON, so the copy of a body keeps them.
 _KEPT_IN_BODIES = (bytes, bytearray, memoryview, datetime)
+
+_encode_result = msgspec.json.Encoder(enc_hook=encode_text_too).encode
 
 
 def copy_of_body(body: Any) -> Any:
@@ -57,23 +60,22 @@ def repeatable(body: Any, check: Callable[[Any], object]) -> Any:
 
 
 class HandedOver(NamedTuple):
-    """A job's result."""
+    """A job's result, which `encode_limited` takes in place of the value."""
 
     #: The program's object, which only checks read.
     value: Any
-    #: What is sent.
-    copy: Any
+    #: What is sent. Unlike a copy of the object, it gives the garbage collector no work while the ack waits.
+    text: bytes
+    #: NaN and infinity are null in the text.
+    has_nan: bool
 
 
 def hand_over(result: Any) -> HandedOver:
     """Raises TypeError or ValueError, and nothing else, since any other exception would repeat a finished job."""
-    if type(result) is HandedOver:
-        return result
-    if issubclass(type(result), IMMUTABLE):
-        return HandedOver(result, result)
-
     try:
-        return HandedOver(result, msgspec.to_builtins(result, enc_hook=encode_text_too, builtin_types=[msgspec.Raw]))
+        with DumpingOnce():
+            text = _encode_result(result)
+            return HandedOver(result, text, len(text) <= RESULT_BYTES_MAX and has_nan(result, text, encode_text_too))
     except (TypeError, ValueError):
         raise
     except Exception as error:  # such as that of a row whose session is closed

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
-from functools import cached_property
 from typing import Any
 
 import msgspec
@@ -28,12 +27,10 @@ def holds_iterator(value: Any) -> bool:
 
 
 @contextmanager
-def trial_dump(value: Any, *, may_cache: bool = True) -> Iterator[bool]:
+def trial_dump(value: Any) -> Iterator[bool]:
     """Yield whether a check may dump the value. Afterwards, drop the iterators and streams that its models have cached.
 
     A computed field may create one in a `cached_property`. The dump uses it up, so the program needs a new one.
-
-    may_cache: if False, drop every `cached_property` that the dump has computed, since the value may still change.
     """
     models = list(_models_in(value))
     names_before = [(model, set(vars(model))) for model, _ in models]
@@ -43,8 +40,7 @@ def trial_dump(value: Any, *, may_cache: bool = True) -> Iterator[bool]:
         for model, names in names_before:
             for name in vars(model).keys() - names:
                 cached = vars(model)[name]
-                may_be_outdated = not may_cache and isinstance(getattr(type(model), name, None), cached_property)
-                if may_be_outdated or any(map(_is_read_once, _foreign_parts(cached))) or dump_uses_up(cached):
+                if any(map(_is_read_once, _foreign_parts(cached))) or dump_uses_up(cached):
                     del vars(model)[name]
 
 

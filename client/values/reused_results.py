@@ -1,51 +1,116 @@
 """Gives each message of a bulk call its own value if the handler reuses one object for their results.
 
-The object may also be a row whose id is filled in afterwards. So each result is copied when it is given, but the copies
-are sent only for an object that was given repeatedly, with differing values.
+The object may also be a row whose id is filled in afterwards. So each result gets a snapshot when it is given, but
+snapshots are sent only for an object that was given repeatedly, with differing values.
+
+A snapshot is a pickle that never leaves the program. Unlike an encoding, it runs no serializer and no query.
 """
 
 from __future__ import annotations
 
+import functools
+import io
+import operator
+import pickle
+from collections import deque
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from raftq.client.values.hand_over import IMMUTABLE, HandedOver, hand_over
-from raftq.client.values.one_time_values import trial_dump
+from raftq.client.values.hand_over import IMMUTABLE
+from raftq.client.values.records import field_names
 
 
-class UnreadableValue:
-    """Stands for a copy that could not be made. It has no encoding, so its message gets no other message's value."""
+class Snapshot(NamedTuple):
+    data: bytes
+    #: The objects that were not copied, to which the pickle refers by their index.
+    shared: list[Any]
 
-    def __eq__(self, other: object) -> bool:
-        return type(other) is UnreadableValue
-
-    __hash__ = None  # type: ignore[assignment]
+    def equals(self, other: Snapshot) -> bool:
+        return self.data == other.data and all(map(operator.is_, self.shared, other.shared))
 
 
 class NamedResult(NamedTuple):
     message: object
     result: Any
-    #: The result as it was when it was given. None if it needs no copy.
-    copy: Any = None
+    #: None if the result needs no snapshot, or if none can be taken.
+    snapshot: Snapshot | None = None
 
 
-def with_copy(message: object, result: Any, previous: NamedResult | None) -> NamedResult:
-    """previous: the last result. Many messages may share a large object, which then needs only one copy."""
+def with_snapshot(message: object, result: Any, previous: NamedResult | None) -> NamedResult:
+    """previous: the last result. Many messages may share a large object, which then needs only one snapshot."""
     if issubclass(type(result), (*IMMUTABLE, BaseException)):
         return NamedResult(message, result)
 
-    copy: Any = UnreadableValue()
-    with suppress(Exception), trial_dump(result, may_cache=False) as may_dump:
-        if may_dump:
-            copy = hand_over(result).copy
+    snapshot = None
+    with suppress(Exception):  # from the program's own `__getstate__`
+        file = io.BytesIO()
+        pickler = _Pickler(file)
+        pickler.dump(result)
+        snapshot = Snapshot(file.getvalue(), pickler.shared)
 
-    if previous is not None and previous.result is result and previous.copy == copy:
-        copy = previous.copy
-    return NamedResult(message, result, copy)
+    if snapshot and previous and previous.snapshot and previous.snapshot.equals(snapshot):
+        snapshot = previous.snapshot
+    return NamedResult(message, result, snapshot)
 
 
 def results_to_send(named: list[NamedResult]) -> list[tuple[object, Any]]:
-    """Return each message with its result, or with a `HandedOver` that holds its copy."""
-    first_copies: dict[int, Any] = {}
-    reused = {id(result) for _, result, copy in named if first_copies.setdefault(id(result), copy) != copy}
-    return [(message, HandedOver(result, copy) if id(result) in reused else result) for message, result, copy in named]
+    """Return each message with its result, or with a copy of it as it was when it was given."""
+    first_snapshots: dict[int, Snapshot] = {}
+    reused = set[int]()
+    for _, result, snapshot in named:
+        if snapshot is not None and not first_snapshots.setdefault(id(result), snapshot).equals(snapshot):
+            reused.add(id(result))
+
+    return [
+        (message, _restored(snapshot) if snapshot is not None and id(result) in reused else result)
+        for message, result, snapshot in named
+    ]
+
+
+def _restored(snapshot: Snapshot) -> Any:
+    try:
+        return _Unpickler(snapshot).load()
+    except Exception:  # from the program's own `__setstate__`
+        return UnreadableValue()
+
+
+class UnreadableValue:
+    """Stands for a snapshot that cannot be restored. It has no encoding, so its message gets no wrong result."""
+
+
+@functools.lru_cache(maxsize=1024)
+def _is_copied(kind: Any) -> bool:
+    """A row of SQLAlchemy stands for one row of a database however often it is given, and a flush fills in its id."""
+    is_data = issubclass(kind, dict | list | tuple | set | deque) or field_names(kind) is not None
+    return is_data and not hasattr(kind, "_sa_class_manager")
+
+
+def _shared_object(_index: int) -> None:
+    """A name in the pickle, which `_Unpickler` replaces."""
+
+
+class _Pickler(pickle.Pickler):
+    """Copies containers and records, and shares all else, such as classes, dates and generators."""
+
+    def __init__(self, file: io.BytesIO) -> None:
+        super().__init__(file, pickle.HIGHEST_PROTOCOL)
+        self.shared: list[Any] = []
+
+    def reducer_override(self, value: Any) -> Any:
+        """Not called for the built-in containers and scalars."""
+        kind: Any = type(value)
+        if value is _shared_object or _is_copied(kind):
+            return NotImplemented
+
+        self.shared.append(value)
+        return _shared_object, (len(self.shared) - 1,)
+
+
+class _Unpickler(pickle.Unpickler):
+    def __init__(self, snapshot: Snapshot) -> None:
+        super().__init__(io.BytesIO(snapshot.data))
+        self._shared = snapshot.shared
+
+    def find_class(self, _module: str, _name: str, /) -> Any:
+        """Every other global is shared, so this is called only for `_shared_object`."""
+        return self._shared.__getitem__

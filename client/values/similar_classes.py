@@ -14,6 +14,9 @@ from raftq.client.values.records import field_names, records_in
 from raftq.client.values.type_facts import union_members
 from raftq.client.values.writing import to_json_value
 
+#: A model that allows extra fields can have any number of shapes.
+_SHAPES_MAX = 1024
+
 
 class SimilarClasses:
     """A large schema has thousands of pairs of classes, so only those that occur in a value are examined."""
@@ -23,6 +26,8 @@ class SimilarClasses:
         self._members: dict[type, dict[type, None]] = {}
         #: A class that has occurred -> the other members that no tag rules out.
         self._rivals: dict[type, list[type]] = {}
+        #: The classes that were examined, each with the fields that were set.
+        self._shapes: set[tuple[type, frozenset[str]]] = set()
 
         for part in type_facts.parts(kind, in_models=True):
             if get_origin(part) in (Union, UnionType):
@@ -33,19 +38,25 @@ class SimilarClasses:
     def first_doubt(self, value: Any) -> tuple[type, type] | None:
         """Return the class of a record in a value that was read, and another class that writes the same JSON.
 
-        One record stands for all of its class that have the same fields set.
+        The first record stands for all later ones of its class that have the same fields set.
         """
         if not self._members:
             return None
 
-        doubtful = (record for record in records_in(value) if self._rivals_of(type(record)))
-        samples = {(type(record), frozenset(getattr(record, "model_fields_set", ()))): record for record in doubtful}
-        for (kind, _), record in samples.items():
-            if not dump_uses_up(record):
+        for record in records_in(value):
+            kind = type(record)
+            if self._rivals_of(kind) and self._has_new_shape(record) and not dump_uses_up(record):
                 for rival in self._rivals[kind]:
                     if _writes_same_json(rival, record):
                         return kind, rival
         return None
+
+    def _has_new_shape(self, record: Any) -> bool:
+        shape = type(record), frozenset(getattr(record, "model_fields_set", ()))
+        is_new = shape not in self._shapes and len(self._shapes) < _SHAPES_MAX
+        if is_new:
+            self._shapes.add(shape)
+        return is_new
 
     def _rivals_of(self, kind: type) -> list[type]:
         if kind not in self._rivals:

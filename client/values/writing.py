@@ -6,6 +6,8 @@ models, which are recognised by their `model_dump` method.
 
 from __future__ import annotations
 
+import json
+from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
 from pathlib import PurePath
@@ -138,7 +140,7 @@ def encode_hook(value: Any) -> Any:
     raise TypeError(f"a body cannot contain {type(value).__name__}: use bytes or a JSON value")
 
 
-@advice(_log, is_cheap=True)
+@advice(_log)
 def _warn_of_mask(name: str, dumped: Any) -> str | None:
     """Search the JSON text, which is much faster than a traversal in Python."""
     if f'"{_MASK}"'.encode() not in msgspec.json.encode(dumped):
@@ -149,7 +151,7 @@ def _warn_of_mask(name: str, dumped: Any) -> str | None:
     )
 
 
-@advice(_log)
+@advice(_log, is_costly=True)
 def _warn_of_iterator(name: str, model: Any) -> str | None:
     from raftq.client.values.one_time_values import holds_iterator  # only programs with models need it
 
@@ -161,12 +163,25 @@ def _warn_of_iterator(name: str, model: Any) -> str | None:
     )
 
 
-def to_json_value(value: Any) -> Any:
+def to_json_value(value: Any, hook: Callable[[Any], Any] = encode_hook) -> Any:
     """Convert the value to JSON's types, with text as keys."""
     try:
-        return msgspec.to_builtins(value, enc_hook=encode_hook, str_keys=True)
+        return msgspec.to_builtins(value, enc_hook=hook, str_keys=True)
     except TypeError:  # with `str_keys`, msgspec refuses a key whose `__str__` returns a subclass, as SafeString's does
-        return msgspec.to_builtins(_with_plain_keys(msgspec.to_builtins(value, enc_hook=encode_hook)), str_keys=True)
+        return msgspec.to_builtins(_with_plain_keys(msgspec.to_builtins(value, enc_hook=hook)), str_keys=True)
+
+
+def has_nan(value: Any, text: bytes, hook: Callable[[Any], Any] = encode_hook) -> bool:
+    """Return whether the value has NaN or infinity, which msgspec has silently written into its `text` as null."""
+    if b"null" not in text:
+        return False
+
+    plain = to_json_value(value, hook)
+    try:
+        json.dumps(plain, allow_nan=False)
+    except ValueError:
+        return True
+    return False
 
 
 def _with_plain_keys(value: Any) -> Any:

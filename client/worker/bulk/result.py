@@ -68,7 +68,7 @@ class BulkResult(Generic[R]):
 
         if self._are_results_wanted:
             previous = self._results[-1] if self._results else None
-            self._results.append(reused_results.with_copy(message, result, previous))
+            self._results.append(reused_results.with_snapshot(message, result, previous))
         else:
             self._results.append(reused_results.NamedResult(message, result))
 

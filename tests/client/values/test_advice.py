@@ -39,13 +39,34 @@ def test_advice_never_raises_and_warns_once_for_each_task_and_class(values):
     assert sorted(log.texts) == sorted({f"{task} {type(value).__name__}" for task, value in values if value == 2})
 
 
-@pytest.mark.parametrize(("is_cheap", "searches"), [(False, SAMPLE_INTERVAL + 9), (True, 10 * SAMPLE_INTERVAL)])
-def test_a_costly_search_sees_the_first_values_and_then_a_sample(is_cheap, searches):
+@pytest.mark.parametrize(("is_costly", "searches"), [(True, SAMPLE_INTERVAL + 9), (False, 10 * SAMPLE_INTERVAL)])
+def test_a_costly_search_sees_the_first_values_and_then_a_sample(is_costly, searches):
     seen = []
-    search = advice(Lines(), is_cheap=is_cheap)(lambda _task, value: seen.append(value))
+    search = advice(Lines(), is_costly=is_costly)(lambda _task, value: seen.append(value))
     for value in range(10 * SAMPLE_INTERVAL):
         search("task", value)
     assert len(seen) == searches
+
+
+class Approved(pydantic.BaseModel):
+    order: int
+
+
+class Declined(pydantic.BaseModel):
+    order: int
+
+
+def test_a_rare_result_gets_its_warning(caplog):
+    worker = Worker()
+
+    @worker.task(result_seconds=60)
+    def decide(orders: list[int]) -> list[Approved | Declined]:
+        return [Approved(order=order) for order in orders]
+
+    with Recorder(run=worker):
+        for orders in [[]] * (SAMPLE_INTERVAL + 1) + [[7]]:
+            decide.enqueue(orders).result()
+    assert "Declined has the same JSON" in caplog.text
 
 
 def test_only_a_refusal_leaves_a_check():

@@ -1,8 +1,10 @@
 """What is sent is the value that the program gave to raftq, and a finished job is never repeated for its result."""
 
 import functools
+from collections import defaultdict
 from dataclasses import dataclass
 from datetime import UTC
+from decimal import Decimal
 from enum import Enum
 from pathlib import Path
 from typing import Any
@@ -10,9 +12,11 @@ from typing import Any
 import msgspec
 import pydantic
 import pytest
+import sqlalchemy
 from django.utils.functional import lazystr
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from sqlalchemy import orm
 
 from raftq import BulkResult, JobFailed, Worker
 from raftq.client.encoding.body_encoding import encode, encode_limited
@@ -71,7 +75,7 @@ def outcome(function):
 @given(st.recursive(LEAVES, containers, max_leaves=8))
 def test_a_copy_has_the_same_bytes_on_the_wire(value):
     assert outcome(lambda: encode({"body": copy_of_body(value)})) == outcome(lambda: encode({"body": value}))
-    assert outcome(lambda: encode_limited(hand_over(value).copy, 9999)) == outcome(lambda: encode_limited(value, 9999))
+    assert outcome(lambda: encode_limited(hand_over(value), 9999)) == outcome(lambda: encode_limited(value, 9999))
 
 
 def fill(row, number):
@@ -169,6 +173,48 @@ def test_a_row_whose_id_is_filled_in_afterwards_computes_its_fields_from_that_id
         invoice.number = 7
 
     assert results_of(give, 1) == [{"number": 7, "url": "/invoices/7"}]
+
+
+def test_a_row_that_is_given_twice_arrives_with_the_id_of_a_later_flush_and_is_not_read_before():
+    class Base(orm.MappedAsDataclass, orm.DeclarativeBase):
+        pass
+
+    class User(Base):
+        __tablename__ = "users"
+        id: orm.Mapped[int] = orm.mapped_column(primary_key=True, init=False)
+
+    engine, queries = sqlalchemy.create_engine("sqlite://"), []
+    Base.metadata.create_all(engine)
+    sqlalchemy.event.listen(engine, "before_cursor_execute", lambda *call: queries.append(call[2].split()[0]))
+
+    def give(result, numbers):
+        with orm.Session(engine) as session:
+            session.add(user := User())
+            result.succeed(numbers[0], user)
+            session.commit()
+            result.succeed(numbers[1], {"user": user})
+            assert queries == ["INSERT"]
+            session.refresh(user)
+            result.succeed(numbers[2], user)
+
+    assert results_of(give, 3) == [{"id": 1}, {"user": {"id": 1}}, {"id": 1}]
+    engine.dispose()
+
+
+def test_a_reused_result_keeps_each_value_of_its_nested_objects():
+    class Report(pydantic.BaseModel):
+        rows: list[Row]
+        total: Decimal = Decimal(0)
+        counts: defaultdict[str, int]
+
+    def give(result, numbers):
+        report = Report(rows=[Row()], counts=defaultdict(lambda: 0))
+        for number in numbers:
+            report.rows[0].number = report.counts["a"] = number
+            report.total = Decimal(number)
+            result.succeed(number, report)
+
+    assert results_of(give, 2) == [{"rows": [{"number": n}], "total": str(n), "counts": {"a": n}} for n in (0, 1)]
 
 
 @with_memory_node
