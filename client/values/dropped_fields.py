@@ -23,7 +23,7 @@ from raftq.client.values.records import field_names
 _Steps = tuple[str | int, ...]
 #: A key of a body -> the attributes that read its value, each with the steps to its part of that value.
 _Readers = dict[str, list[tuple[str, _Steps]]]
-#: Each probe converts the whole body. A moved value with more doubtful keys than this counts as dropped.
+#: The most probes for one key, each of which converts the whole body.
 _PROBES_MAX = 16
 
 
@@ -46,7 +46,6 @@ def ignored_fields(
     read: has converted the body into the value, of the type `kind`.
     declared: the names that may appear in a path. See `declared_names`.
     """
-    # The items of a list are probed together, so the number of probes does not grow with its length.
     holders: dict[_Unread, list[Any]] = {}
     for unread in _unread_keys(body, value, declared, path):
         holders.setdefault(unread._replace(holder=None), []).append(unread.holder)
@@ -54,8 +53,11 @@ def ignored_fields(
     for unread, its_holders in holders.items():
         if unread.kind is None:
             yield unread.path
-        else:
-            yield from _unless_used(kind, read, body, unread, its_holders)
+            continue
+
+        # The items of a long list are probed together, so the number of probes does not grow with its length.
+        groups = [[holder] for holder in its_holders] if len(its_holders) <= _PROBES_MAX else [its_holders]
+        yield from dict.fromkeys(path for group in groups for path in _unless_used(kind, read, body, unread, group))
 
 
 def _unless_used(
@@ -79,7 +81,7 @@ def _unless_used(
         return
 
     inner_keys = unarrived_keys(moved, read(deepcopy(body)), declared_names(kind))
-    if len(inner_keys) > _PROBES_MAX:
+    if len(inner_keys) > _PROBES_MAX:  # in doubt, the key counts as dropped
         yield unread.path
         return
 

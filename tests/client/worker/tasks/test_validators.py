@@ -258,6 +258,12 @@ def test_a_renamed_dict_is_converted_as_often_whatever_its_size():
     assert conversions(50) == conversions(1)
 
 
+def test_a_key_that_one_item_of_a_list_uses_is_still_dropped_from_another():
+    kind = list[annotated(lambda data: by_loop(data) if data["seen_ns"] else data)]
+    with pytest.raises(Rejected, match=r"would drop the field `value\[\]\.uid`"):
+        run(kind, [{"uid": 7, "seen_ns": 1}, {"uid": 8, "seen_ns": 0}])
+
+
 def test_a_key_is_dropped_although_it_rules_out_another_member_of_a_union():
     class Urgent(Request):
         level: int = 0
