@@ -547,7 +547,8 @@ def connect() -> None:
 """)
     answer = await raftq.process("worker", "tasks:worker")
     assert answer.code == Exit.UNEXPECTED
-    [_, line] = answer.error.splitlines()  # the first one names the queues
+    lines = [line for line in answer.error.splitlines() if "no queue is served yet" not in line]  # on a slow machine
+    [_, line] = lines  # the first one names the queues
     assert line == (
         "raftq: while it started, the process of the handler was killed by SIGKILL, perhaps because memory ran out"
     )
