@@ -26,7 +26,7 @@ _STEP_RECORDS: Final = 200
 
 
 class PendingPart(ResponseStruct):
-    """A job of a batch that has not completed."""
+    """A job of a batch that has not completed, or a dead letter that is an earlier step of such a job."""
 
     queue: str
     id: str
@@ -66,6 +66,7 @@ async def pending(ctx: RequestContext) -> Response:
     if batch.ended_ms is not None or not batch.left:
         return ctx.respond(PendingParts([], complete=True))
     queues = list(islice(view.queues_to_search(batch.number), _QUEUES_MAX + 1))
+    queues += [key for key in view.dead_letter_queues_of_batch(batch.number, _QUEUES_MAX + 1) if key not in queues]
     visible = [queue for queue in queues[:_QUEUES_MAX] if _is_visible(ctx, queue)]
     complete = len(visible) == len(queues)
     candidates = list[tuple[tuple[bool, bool], part_reads.PendingPart]]()

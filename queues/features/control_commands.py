@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from raftq.queues import blocks, keys, leases, records, versions
 from raftq.queues.command_base import Effect, Reply, handles, ready_effects, unknown_version
+from raftq.queues.features.batches import sent_steps
 from raftq.queues.records import QueueRecord
 from raftq.queues.state import State
 from raftq.replication.commands import Incarnate, SetVersion, TakeDigest
@@ -50,7 +51,7 @@ def take_digest(_state: State, meta: Meta, _command: TakeDigest) -> tuple[Digest
 
 
 @handles(SetVersion)
-def set_version(state: State, _meta: Meta, command: SetVersion) -> tuple[VersionSet, list[Effect]]:
+def set_version(state: State, meta: Meta, command: SetVersion) -> tuple[VersionSet, list[Effect]]:
     cluster = state.cluster
     before = cluster.version
     if command.version <= before:
@@ -66,6 +67,8 @@ def set_version(state: State, _meta: Meta, command: SetVersion) -> tuple[Version
         state.timer_turns.upgrade()
     if before < versions.SWEEPS <= command.version:
         state.blocks.begin_sweep(blocks.UPGRADE_SWEEP_MS)
+    if before < versions.SENT_STEPS <= command.version:
+        sent_steps.on_upgrade(state, meta.wall_ms)
     return VersionSet(command.version, changed=True), []
 
 

@@ -135,7 +135,7 @@ KINDS = {
         b"lLJ\xbf\xd3", Site.lease, lambda queue, _: queue.info.leased, ("leases (their", "has leased messages")
     ),
     "attempts": Kind(b"RSX6", fail, lambda _, first: first.message.failures, ("failure counts", "failures, nack")),
-    "results": Kind(b"F9", finish, lambda queue, _: queue.results, ("results of finished messages",)),
+    "results": Kind(b"F9\xf4", finish, lambda queue, _: queue.results, ("results of finished messages",)),
     "redrives": Kind(b"fZ", redrive, lambda queue, _: queue.is_redriving, ("redrives",)),
     "counters": Kind(b"D", finish, lambda queue, _: queue.info.acked, ("counters",)),
     "batches": Kind(b"VH\x98", add_part, lambda _, first: first.batch, ("part of a batch", "memberships in batches")),
@@ -146,7 +146,7 @@ KINDS = {
 #: The tables that follow from other tables, hold the progress of the cluster's own work, or belong to no queue.
 INTERNAL_TABLES = (
     b"anzgrKIxdws\xb8\xb9\xba\xbb\xd5\xbd\xc8mejE123457\xca\xcb\xccCAUyY8TtM\x84\x88\x93\xde\xda\xd8\xd9\xdb"
-    b"\xe3\xe5\xe6\xe7\xf0\xf1\xf2\xf3"
+    b"\xe3\xe5\xe6\xe7\xf0\xf1\xf2\xf3\xf5\xf6\xf7"
 )
 
 

@@ -18,6 +18,7 @@ from itertools import groupby
 from pathlib import Path
 from typing import Any
 
+import hypothesis
 import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import initialize, invariant, precondition, rule
@@ -104,7 +105,7 @@ from raftq.requests import DIED_ALONE
 from tests import state_machines
 from tests.queues.model.age_rules import AgeRules
 from tests.queues.model.archive_rules import ArchiveRules
-from tests.queues.model.batch_rules import BatchRules
+from tests.queues.model.batch_rules import WORKS, BatchRules
 from tests.queues.model.coalescing_rules import CoalescingRules
 from tests.queues.model.copy_rules import CopyRules
 from tests.queues.model.deployment_rules import DeploymentRules
@@ -1123,6 +1124,7 @@ class MachineModel(
                 assert end is found
                 continue
             assert found.state == end.state
+            assert view.sent_by(place) == self.model.batches.sent_steps.get(place)
             assert found.position == (None if end.moved_to is None else (live[end.moved_to][0], *end.moved_to[1:]))
             if end.state != "moved":
                 assert found[1:5] == (end.ended_ms, end.result, end.reason, end.nack_reason)
@@ -1174,3 +1176,14 @@ def test_the_state_machine_equals_the_model_through_crashes(examples: int, monke
     monkeypatch.setattr("raftq.queues.features.batches.commands.RESULTS_MS_MAX", 5_000)
     monkeypatch.setattr("raftq.queues.features.batches.commands.THEN_BYTES_MAX", 500)
     state_machines.run(MachineModel, examples=examples, steps=60)
+
+
+@hypothesis.settings(max_examples=15, suppress_health_check=list(hypothesis.HealthCheck))
+@hypothesis.given(steps=WORKS, dead_ends=st.booleans(), data=st.data())
+def test_the_links_between_steps_equal_the_model(steps: list[Any], dead_ends: bool, data: st.DataObject) -> None:
+    """The search above seldom reaches the steps of this rule, because older messages are leased first."""
+    machine = MachineModel()
+    try:
+        machine.chains_are_worked_on(steps, dead_ends, data)
+    finally:
+        machine.teardown()

@@ -12,7 +12,7 @@ from typing import TypeVar
 
 from raftq.queues import keys, records
 from raftq.queues.features import message_options
-from raftq.queues.features.batches import queues_with_parts
+from raftq.queues.features.batches import parts_ahead, queues_with_parts
 from raftq.queues.features.batches.batches import (
     BATCH,
     BATCH_COUNTERS,
@@ -72,6 +72,7 @@ def check(txn: Tables, live: Mapping[int, Iterable[tuple[int, int]]], *, from_ve
         number for _, batch in _table(txn, BACKLOG, decode_batch) for number in _parts_in_follow_ups(batch.then)
     )
     dead_letters = Counter[bytes]()
+    ahead = _checked_parts_ahead(txn, running)
     for key, parts in _table(txn, PARTS, decode_parts):
         queue = keys.queue_of(key)
         priority, first = keys.position_of(key)
@@ -84,10 +85,10 @@ def check(txn: Tables, live: Mapping[int, Iterable[tuple[int, int]]], *, from_ve
         if parts.dead and parts.batch in batches:
             parent = batches[parts.batch].parent
             owner = parts.batch if parent is None else parent[0]
-            for number in {parts.batch, owner}:
+            for number in [*{parts.batch, owner}, *ahead.get(parts.batch, ())]:
                 dead[number] += parts.live_count
-            if owner in batches and batches[owner].key:
-                dead_letters[owner.to_bytes(8, "big") + queue.to_bytes(4, "big")] += parts.live_count
+                if number in batches and batches[number].key:
+                    dead_letters[number.to_bytes(8, "big") + queue.to_bytes(4, "big")] += parts.live_count
     for number, batch in running.items():
         ended = batch.acked + batch.cancelled + batch.lost
         found = batch.left, batch.dead, ended
@@ -120,6 +121,17 @@ def check(txn: Tables, live: Mapping[int, Iterable[tuple[int, int]]], *, from_ve
     named_running = sum(bool(batch.key) for batch in running.values())
     if named != names or max(batches, default=0) > counted.last or counted.running != named_running:
         raise_invariant_broken(f"batches {named}, with the names {names}, and {counted}")
+
+
+def _checked_parts_ahead(txn: Tables, running: Mapping[int, BatchRecord]) -> dict[int, list[int]]:
+    """Return the table PARTS_AHEAD. Each record must list the parts among the follow-ups of an unnamed batch."""
+    found = _table(txn, parts_ahead.PARTS_AHEAD, parts_ahead.decode)
+    ahead = {int.from_bytes(key[1:], "big"): numbers for key, numbers in found}
+    for number, numbers in ahead.items():
+        step = running.get(number)
+        if step is None or step.key or numbers != list(_parts_in_follow_ups(step.then)):
+            raise_invariant_broken(f"the batches {numbers} wait for {step}")
+    return ahead
 
 
 def _is_being_forgotten(batch: BatchRecord, now_ms: int) -> bool:

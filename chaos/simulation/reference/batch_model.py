@@ -23,6 +23,8 @@ from raftq.queues.features.batches import commands as limits
 from raftq.queues.features.batches import follow_up_backlog
 from raftq.queues.features.batches.batch_reads import BatchState
 from raftq.queues.features.batches.follow_ups import SendCondition
+from raftq.queues.features.batches.sent_steps import SentRecord, SentStep, Stop
+from raftq.queues.records import MessagePosition
 from raftq.queues.replies import Refused, Reply
 from raftq.queues.skip_budget import SkipBudget
 from raftq.replication.state_machine import Meta
@@ -41,6 +43,8 @@ class BatchPart:
     is_dead_letter: bool = False
     #: Queue key, message id and reason, if the message has left its queue without an ack.
     failure: tuple[str, str, str] | None = None
+    #: The id under which the message's outcome was stored when it last left a queue, if any.
+    outcome_id: MessagePosition | None = None
 
     def complete(self, outcome: str, result: bytes = b"") -> None:
         if not self.outcome and self.batch.final_state is None:
@@ -145,6 +149,10 @@ class Batch:
     cancelled_by: str | None = None
     #: Set when the batch completes: all parts were acked, and the named batch was not cancelled by then.
     has_succeeded: bool = False
+    #: For a chain step: whether its dead letter counts for the parts among its later steps.
+    counts_for_later_parts: bool = False
+    #: For a completed chain step: the id under which the steps that it sends are recorded, if they are.
+    step_id: MessagePosition | None = None
 
     def add_part(self) -> BatchPart:
         self.parts.append(BatchPart(self))
@@ -152,6 +160,11 @@ class Batch:
 
     def open_parts(self) -> list[BatchPart]:
         return [part for part in self.parts if not part.outcome]
+
+    def blocked_parts(self) -> list[BatchPart]:
+        """Return the parts that count as dead letters because this chain step is one."""
+        is_dead = self.counts_for_later_parts and self.parts[0].named_part.is_dead_letter
+        return [step.part for step in _flatten(self.then) if step.part is not None] if is_dead else []
 
     def counts(self) -> tuple[int, int, int]:
         outcomes = Counter(part.outcome for part in self.parts)
@@ -161,7 +174,8 @@ class Batch:
         if self.final_state is not None:
             return self.final_state
         left = self.open_parts()
-        dead = sum(part.is_dead_letter for part in left)
+        blocked = [part for step in self.owner.stored for part in step.blocked_parts()]
+        dead = sum(part.is_dead_letter or part in blocked for part in left)
         return BatchState(
             *(self.definition.batch, self.number, state or ("closed" if self.closed else "open")),  # type: ignore[arg-type]
             *(len(self.parts), len(left), dead, *self.counts(), self.created_ms),
@@ -175,9 +189,12 @@ class Batch:
 
 class Batches:
     def __init__(
-        self, send: Callable[[Meta, str, EnqueuePart], Any], version: Callable[[], int], partitioned: Mapping[str, Any]
+        self,
+        send: Callable[[Meta, str, EnqueuePart], tuple[Any, MessagePosition]],
+        version: Callable[[], int],
+        partitioned: Mapping[str, Any],
     ) -> None:
-        """`send` enqueues a message regardless of queue limits, and returns it.
+        """`send` enqueues a message regardless of queue limits, and returns it with its id.
 
         `version` returns the machine version.
         """
@@ -196,6 +213,8 @@ class Batches:
         self.skip_budget = SkipBudget()
         #: The ids with which the removed parts of cancelled batches were enqueued.
         self.removed_parts: set[tuple[int, int, int]] = set()
+        #: Id of a chain step -> what its end has sent. A record is visible as long as the step's outcome.
+        self.sent_steps: dict[MessagePosition, SentRecord] = {}
 
     def cancelled_by(self, part: BatchPart | None) -> str | None:
         """Return who cancelled the batch of this part, if leases must skip the part."""
@@ -294,7 +313,11 @@ class Batches:
 
     def _attach(self, message: Any, part: BatchPart | None, then: list[PendingFollowUp]) -> None:
         unnamed = CreateBatch("", [], 0, 0)
-        message.part = self._new(unnamed, then, parent_part=part, closed=True).add_part() if then else part
+        message.part = part
+        if then:
+            step = self._new(unnamed, then, parent_part=part, closed=True)
+            step.counts_for_later_parts = self._version() >= versions.DEAD_STEPS
+            message.part = step.add_part()
 
     def _plan_follow_ups(self, then: list[FollowUp]) -> list[PendingFollowUp]:
         planned = []
@@ -340,6 +363,9 @@ class Batches:
                 named = batch if batch.parent_part is None else batch.parent_part.batch
                 is_cancelled = named in self.stored and named.cancelled_by is not None
                 batch.has_succeeded = not is_cancelled and all(part.outcome == "acked" for part in batch.parts)
+                if not batch.definition.batch and self._version() >= versions.SENT_STEPS:
+                    batch.step_id = batch.parts[0].outcome_id
+                    self._record_sent(batch, None, [])
                 if batch.then:
                     self.backlog.append((meta.wall_ms, batch))
                     if (
@@ -365,14 +391,35 @@ class Batches:
             sent = [pending for pending in batch.then if pending.when != "failed"]
         else:
             sent = list(_after_failure(batch.then, default))
-        sent = list(self._without_cancelled(sent))
+        due = sent
+        sent = list(self._without_cancelled(due))
         dropped = [pending for pending in _flatten(batch.then) if pending not in _flatten(sent)]
         for pending in dropped:
             pending.drop()
+        steps = []
         for pending in sent:
-            message = self._send(meta, pending.follow_up.queue, _follow_up_message(batch, pending.follow_up))
+            message, message_id = self._send(
+                meta, pending.follow_up.queue, _follow_up_message(batch, pending.follow_up)
+            )
             self._attach(message, pending.part, pending.then)
+            attributes = msgspec.json.decode(message_format.unpack_message(message.data).attributes)
+            kind = attributes.get("kind")
+            if isinstance(kind, str | None):
+                steps.append(SentStep(message_id, kind, attributes.get("raftq_keeps_result", False)))
+            else:
+                steps.append(SentStep(message_id))
+        self._record_sent(batch, steps, [pending for pending in due if pending in dropped])
         return len(sent) + len(dropped)
+
+    def _record_sent(self, batch: Batch, steps: list[SentStep] | None, cancelled: list[PendingFollowUp]) -> None:
+        stop: Stop | None = None
+        if batch.step_id is None:
+            return
+        if batch.parts[0].outcome != "acked":
+            stop = "failed"
+        elif cancelled or not batch.has_succeeded:
+            stop = "cancelled"
+        self.sent_steps[batch.step_id] = SentRecord(steps, stop)
 
     def _without_cancelled(self, then: Iterable[PendingFollowUp]) -> Iterator[PendingFollowUp]:
         """Replace each part of a cancelled batch by the follow-ups that its failure sends."""
@@ -413,6 +460,7 @@ class Batches:
 
     def expire(self) -> None:
         for part in self.orphaned_parts:
+            part.outcome_id = None
             part.complete("lost")
         self.orphaned_parts = []
 

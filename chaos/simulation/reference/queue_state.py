@@ -549,6 +549,9 @@ class Queue:
         """
         self.messages.remove(message)
         self.update_round_robin()
+        if message.part is not None:
+            own_id = None if self.options.get("result_ms") is None else self.id_of(message)
+            message.part.outcome_id = message.original_id or own_id
         if message.part is not None and state == "dead":
             why = f"{reason}: {message.reason}" if reason == "max_failures" and message.reason else reason
             message.part.failure = self.key, "-".join(map(str, self.id_of(message))), why

@@ -21,6 +21,7 @@ import msgspec
 from raftq.chaos.simulation.reference import (
     age_audit,
     batch_audit,
+    chain_audit,
     copy_audit,
     derived_tables_audit,
     fair_queue_audit,
@@ -176,6 +177,7 @@ def check(txn: Tables, *, from_version_10: bool = False) -> None:
     signal_audit.check(txn, live)
     copy_audit.check(txn)
     message_history_audit.check(txn, live)
+    chain_audit.check(txn, live)
 
 
 def _table(txn: Tables, table: bytes) -> Iterator[tuple[bytes, bytes]]:

@@ -101,11 +101,9 @@ class BatchReads(Reads):
         found = [state_of(number, batches.read(number)) for number in numbers[:limit]]
         return found, found[-1].key.removeprefix(namespace_prefix) if len(numbers) > limit else None
 
-    def dead_letter_queues_of_batch(self, number: int) -> list[str]:
-        """Return the keys of up to 10 queues that contain dead-lettered parts of the batch."""
-        found = islice(
-            self._state.txn.scan(dead_parts_key(number), dead_parts_key(number + 1)), _DEAD_LETTER_QUEUES_MAX
-        )
+    def dead_letter_queues_of_batch(self, number: int, limit: int = _DEAD_LETTER_QUEUES_MAX) -> list[str]:
+        """Return the keys of up to `limit` queues that contain dead letters for which the batch waits."""
+        found = islice(self._state.txn.scan(dead_parts_key(number), dead_parts_key(number + 1)), limit)
         queues = [self.key_of(int.from_bytes(key[9:], "big")) for key, _ in found]
         return [key for key in queues if key is not None]
 

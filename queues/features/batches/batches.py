@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import chain
-from typing import Final, Literal
+from typing import Final, Literal, NamedTuple
 
 import msgspec
 
@@ -27,7 +27,16 @@ from raftq.queues.delivery import Delivery, LeasedRange
 from raftq.queues.enqueue_part import EnqueuePart
 from raftq.queues.expiry import CLEANUP_HANDLERS, GLOBAL_TIMER_HANDLERS, READ_BYTES_PER_UNIT, ExpiryStep
 from raftq.queues.features import message_options, partition_routing
-from raftq.queues.features.batches import cancellations, failed_jobs, follow_up_backlog, follow_ups, queues_with_parts
+from raftq.queues.features.batches import (
+    cancellations,
+    failed_jobs,
+    follow_up_backlog,
+    follow_ups,
+    parts_ahead,
+    queues_with_parts,
+    sent_steps,
+)
+from raftq.queues.features.batches.sent_steps import SentRecord, SentSteps, Stop
 from raftq.queues.features.message_options import FollowUp
 from raftq.queues.features.results import Results, queues_in, split_into_records
 from raftq.queues.hooks import Feature, MoveCallback
@@ -48,7 +57,7 @@ BATCH_COUNTERS = table(b"C")
 BATCH_NAME = table(b"A")
 #: Table: batch key -> batch number, only for batches that are running or have failed.
 UNFINISHED = table(b"U")
-#: Table: (batch number, queue number) -> how many parts of the batch are dead letters in that queue.
+#: Table: (batch number, queue number) -> how many parts of the batch are dead letters in that queue, or wait for one.
 DEAD_PARTS = table(b"V")
 #: Table: (queue, priority, first sequence number) -> PartsRecord, for live messages that are parts of a batch.
 PARTS = table(b"P", cleanup_order=23)
@@ -91,8 +100,8 @@ class BatchRecord(msgspec.Struct, array_like=True, gc=False):
     #: `parts` is the number of jobs added to the batch so far, and `left` is how many of them have not finished.
     parts: int = 0
     left: int = 0
-    #: Number of the batch's jobs that are dead letters now. An unnamed batch (one message with follow-ups) keeps
-    #: counting its job after the job has finished as a dead letter.
+    #: Number of the batch's jobs that are dead letters now, or wait for one (see `parts_ahead`). An unnamed batch (one
+    #: message with follow-ups) keeps counting its job after the job has finished as a dead letter.
     dead: int = 0
     acked: int = 0
     cancelled: int = 0
@@ -134,6 +143,14 @@ class PartsRecord(msgspec.Struct, array_like=True, gc=False):
     dead: bool = False
 
 
+class _Sender(NamedTuple):
+    """A completed batch whose follow-ups are due."""
+
+    record: BatchRecord
+    #: For a step of a chain: the position under which `sent_steps` records the follow-ups, if it does.
+    step: MessagePosition | None
+
+
 decode_batch = msgspec.msgpack.Decoder(BatchRecord).decode
 decode_counters = msgspec.msgpack.Decoder(BatchCounters).decode
 decode_parts = msgspec.msgpack.Decoder(PartsRecord).decode
@@ -145,12 +162,15 @@ class Batches(Feature):
         self._state = state
         self._txn = state.txn
         self._results = state.component(Results)
+        self._sent_steps = state.component(SentSteps)
         #: Numbers of the queues that may have records in PARTS. Lookups for other queues are skipped.
         self._queues = set(queues_in(state.txn, PARTS))
         #: Key of the last record found in PARTS. The next lookup often hits the same record.
         self._last_parts_key: bytes | None = None
         #: The batches that the current command may have changed, by number. `after_command` writes them.
         self._dirty: dict[int, BatchRecord] = {}
+        #: Number of a batch whose message has left a queue in the current command -> its `_Sender.step`, if unnamed.
+        self._steps: dict[int, MessagePosition] = {}
         self._backlog = follow_up_backlog.FollowUpBacklog(state)
         #: Number of each cancelled batch that may still have parts -> who cancelled it.
         self.cancelled: dict[int, str] = {}
@@ -161,6 +181,10 @@ class Batches(Feature):
     @override
     def applies_to(self, queue: QueueRecord) -> bool:
         return queue.number in self._queues
+
+    @override
+    def after_cleanup(self, queue_number: int) -> None:
+        self._sent_steps.queues.discard(queue_number)
 
     # Batches
 
@@ -268,7 +292,7 @@ class Batches(Feature):
                 record.ended_ms = meta.wall_ms
                 may_send = self._backlog.may_send(meta.index)
                 if (sender := self._next_to_send(meta, self._as_sender(number, record), may_send=may_send)) is not None:
-                    selected, count = self._select(sender)
+                    selected, count = self._select(sender.record)
                     self._backlog.sent += count
                     yield from self._send_all(meta, sender, selected)
                 self._complete(number, record)
@@ -278,43 +302,59 @@ class Batches(Feature):
             else:
                 self._txn.delete(_key(number))
         dirty.clear()
+        self._steps.clear()
 
-    def _as_sender(self, number: int, record: BatchRecord) -> BatchRecord:
-        """Return the record that decides the follow-ups of a completed batch, which may be sent by a later command."""
+    def _as_sender(self, number: int, record: BatchRecord) -> _Sender:
+        """Return what decides the follow-ups of a completed batch, which may be sent by a later command."""
         parent = None if record.parent is None else record.parent[0]
         named = number if record.key else parent
         is_cancelled = named is not None and cancellations.cancelled_by(self._state, named) is not None
-        return msgspec.structs.replace(record, failed=True) if is_cancelled else record
+        step = None if record.key else self._steps.get(number)
+        return _Sender(msgspec.structs.replace(record, failed=True) if is_cancelled else record, step)
 
-    def _next_to_send(self, meta: Meta, record: BatchRecord, *, may_send: bool) -> BatchRecord | None:
-        """Called when the batch `record` completes. Return the batch whose follow-up messages to send now, or None.
+    def _next_to_send(self, meta: Meta, sender: _Sender, *, may_send: bool) -> _Sender | None:
+        """Called when the batch `sender` completes. Return the batch whose follow-up messages to send now, or None.
 
         Follow-ups are sent in order of completion. If earlier batches are still waiting to send theirs, or the log
         entry has used up its quota (`may_send` is false), this batch joins the waiting batches. The oldest of them is
         then returned, or None without quota.
         """
-        if not record.then or self._state.cluster.version < versions.FOLLOW_UP_BACKLOG:
-            return record
+        if not sender.record.then or self._state.cluster.version < versions.FOLLOW_UP_BACKLOG:
+            return sender
         if may_send and self._backlog.first() is None:
-            return record
-        self._backlog.append(meta.wall_ms, records.encode(record))
+            return sender
+        self._backlog.append(meta.wall_ms, records.encode(sender.record), sender.step)
+        if sender.step is not None:
+            self._sent_steps.put(sender.step, SentRecord(None, _stop_of(sender.record)))
         return self._pop_backlog() if may_send else None
 
-    def _pop_backlog(self) -> BatchRecord:
+    def _pop_backlog(self) -> _Sender:
         record = decode_batch(self._backlog.first() or b"")
         assert record.ended_ms is not None, record
-        self._backlog.remove_first(record.ended_ms)
-        return record
+        return _Sender(record, self._backlog.remove_first(record.ended_ms))
 
     def on_backlog_due(self, step: ExpiryStep) -> None:
         """Send the postponed follow-up messages of the batch that has waited longest since it completed."""
-        record = self._pop_backlog()
-        selected, count = self._select(record)
+        sender = self._pop_backlog()
+        selected, count = self._select(sender.record)
         step.budget -= follow_up_backlog.FOLLOW_UP_COST * count
+        positions = []
         for follow_up in selected:
             queue = self._target(step.meta, follow_up)
             step.before_change(queue)
-            self._send(step.meta, follow_up, record, queue)
+            positions.append(self._send(step.meta, follow_up, sender.record, queue))
+        self._record_sent(sender, selected, positions)
+
+    def _record_sent(self, sender: _Sender, selected: list[FollowUp], positions: list[MessagePosition]) -> None:
+        if sender.step is None:
+            return
+
+        stop = _stop_of(sender.record)
+        if stop is None and follow_ups.has_cancelled_step(sender.record.then, selected):
+            stop = "cancelled"
+
+        steps = list(map(sent_steps.describe, positions, [follow_up.part.blob for follow_up in selected]))
+        self._sent_steps.put(sender.step, SentRecord(steps, stop))
 
     def _select(self, record: BatchRecord) -> tuple[list[FollowUp], int]:
         """Return the follow-ups that the batch's outcome sends, and the total number that are sent or dropped."""
@@ -328,18 +368,22 @@ class Batches(Feature):
             self._state, meta, partition_routing.queue_of(self._state, follow_up.queue, follow_up.part)
         )
 
-    def _send_all(self, meta: Meta, record: BatchRecord, selected: list[FollowUp]) -> Iterator[QueueRecord]:
+    def _send_all(self, meta: Meta, sender: _Sender, selected: list[FollowUp]) -> Iterator[QueueRecord]:
         """Enqueue the selected follow-ups. Yield each queue that gained leasable messages."""
+        positions = []
         for follow_up in selected:
             queue = self._target(meta, follow_up)
             ready = queue.leasable
-            self._send(meta, follow_up, record, queue)
+            positions.append(self._send(meta, follow_up, sender.record, queue))
             if queue.leasable > ready:
                 yield queue
+        self._record_sent(sender, selected, positions)
 
     def _complete(self, number: int, record: BatchRecord) -> None:
         if record.key:
             self._retain(number, record)
+        else:
+            parts_ahead.on_complete(self._state, number)
         if record.parent is not None:
             failure: PartOutcome = "cancelled" if record.cancelled else "lost"
             outcome: PartOutcome = "acked" if record.acked else failure
@@ -361,7 +405,7 @@ class Batches(Feature):
             self._txn.delete(name_key(record.key, UNFINISHED))
             self._end_cancellation(number)
 
-    def _send(self, meta: Meta, follow_up: FollowUp, record: BatchRecord, queue: QueueRecord) -> None:
+    def _send(self, meta: Meta, follow_up: FollowUp, record: BatchRecord, queue: QueueRecord) -> MessagePosition:
         """Enqueue one follow-up message, even if the target queue is full. Dead letters bypass queue limits too."""
         # Batch names contain no characters that need escaping in JSON.
         name = b'"batch":"%b",' % record.key.partition("/")[2].encode() if record.key else b""
@@ -374,8 +418,10 @@ class Batches(Feature):
             blob = message_format.with_json_body(blob, result or b"null")
         part = EnqueuePart(follow_up.part.priority, follow_up.part.delay_ms, blob)
         stored = enqueue.store(self._state, meta, queue, [part], [1])
+        [position] = [message[:3] for message in stored.messages()]
         for option in follow_up.options:
-            message_options.decode(option).on_store(self._state, meta, [message[:3] for message in stored.messages()])
+            message_options.decode(option).on_store(self._state, meta, [position])
+        return position
 
     def on_due(self, step: ExpiryStep, key: bytes) -> None:
         """Handle a batch's timer: fail a batch that was never closed, or clean up a finished batch, first its results
@@ -470,7 +516,12 @@ class Batches(Feature):
             self._count_dead_parts(part[0], queue, count)
 
     def _count_dead_parts(self, number: int, queue: int, delta: int) -> None:
-        """Change the number of the batch's parts that are dead letters in this queue by `delta`."""
+        """Change the batch's count of dead letters in this queue by `delta`, and those of the parts ahead."""
+        for ahead in parts_ahead.read(self._state, number):
+            if (record := self._running_for_update(ahead)) is not None:
+                record.dead += delta
+            self._count_dead_parts(ahead, queue, delta)
+
         number, name = self.named_batch(number)
         if name:
             count = int.from_bytes(self._txn.get(dead_parts_key(number, queue)) or b"", "big") + delta
@@ -604,6 +655,9 @@ class Batches(Feature):
             else:
                 self._txn.delete(key)
             record.part += start - begin
+            may_be_step = record.count == 1 and not record.part
+            if may_be_step and (step := self._sent_steps.outcome_position((queue, priority, start))) is not None:
+                self._steps[record.batch] = step
             if record.dead:
                 self._count_dead_parts(record.batch, queue, start - end)
             yield start - first, end - start, record
@@ -711,6 +765,13 @@ GLOBAL_TIMER_HANDLERS[BATCH] = lambda step, key: step.state.component(Batches).o
 GLOBAL_TIMER_HANDLERS[follow_up_backlog.BACKLOG] = lambda step, _key: step.state.component(Batches).on_backlog_due(step)
 GLOBAL_TIMER_HANDLERS[DEAD_PARTS] = lambda step, key: step.state.component(Batches).on_dead_parts_due(step, key)
 CLEANUP_HANDLERS[PARTS] = lambda step, key, value: step.state.component(Batches).on_cleanup(step, key, value)
+
+
+def _stop_of(record: BatchRecord) -> Stop | None:
+    """Return why a step's own outcome stops its chain."""
+    if not record.acked:
+        return "failed"
+    return "cancelled" if record.failed else None
 
 
 def _key(number: int) -> bytes:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from hashlib import blake2b
 from typing import Final
 
@@ -12,7 +12,7 @@ from raftq.queues import keys, records, versions
 from raftq.queues.command_base import Effect, QueueCommand, Refused, handles
 from raftq.queues.enqueue import count_per_part
 from raftq.queues.features import message_options
-from raftq.queues.features.batches import cancellations
+from raftq.queues.features.batches import cancellations, parts_ahead
 from raftq.queues.features.batches.batch_reads import BatchState, state_of
 from raftq.queues.features.batches.batches import Batches, BatchRecord, PartId
 from raftq.queues.features.batches.follow_ups import FAILURE_MESSAGE_AHEAD, has_failure_message, stop_at_dead_letter
@@ -122,6 +122,7 @@ class InBatch(MessageOption, tag=1):
             number = batches.create(
                 BatchRecord("", then, part_id, dead_letter_ends_part=has_failure_message(then), parts=1, left=1)
             )
+            parts_ahead.on_create(state, number, list(_reserved_batches(then)))
             batches.add((number, 0), position, 1)
 
     @override
@@ -158,6 +159,15 @@ def _reserve_follow_ups(state: State, then: list[FollowUp]) -> list[FollowUp]:
                 options.append(FAILURE_MESSAGE_AHEAD)
         reserved.append(msgspec.structs.replace(follow_up, options=options))
     return reserved
+
+
+def _reserved_batches(then: list[FollowUp]) -> Iterator[int]:
+    """Yield a batch number for each of these stored follow-ups, at any depth, that is a part."""
+    for follow_up in then:
+        for option in map(message_options.decode, follow_up.options):
+            if isinstance(option, InBatch):
+                yield from option.part[:1] if option.part else ()
+                yield from _reserved_batches(option.then)
 
 
 def _validate_option(state: State, option: InBatch, depth: int = 1) -> Refused | None:

@@ -5,14 +5,19 @@ about `FOLLOW_UPS_PER_ENTRY_MAX` follow-ups, and `Expire` steps enqueue the rest
 first in, first out, and later batches wait behind it, so follow-ups are enqueued in the order in which their batches
 completed.
 
-Owns the table BACKLOG. Invariant: each record has one timer in WALL_TIMER, at the time when its batch completed.
+Owns the tables BACKLOG and BACKLOG_STEP. Invariants: each record in BACKLOG has one timer in WALL_TIMER, at the time
+when its batch completed. Each record in BACKLOG_STEP belongs to a record in BACKLOG.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
+import msgspec
+
+from raftq.queues import records
 from raftq.queues.keys import table
+from raftq.queues.records import MessagePosition
 from raftq.queues.state import State
 from raftq.queues.timer_index import FirstKeyCache
 
@@ -20,12 +25,16 @@ from raftq.queues.timer_index import FirstKeyCache
 #: BatchRecord.
 BACKLOG = table(b"\x84")
 _END: Final = BACKLOG + b"\xff" * 9
+#: Table: running number in BACKLOG -> the position under which `sent_steps` records the follow-ups, if it does.
+BACKLOG_STEP = table(b"\xf7")
 
 #: Once a log entry has enqueued or dropped this many follow-up messages, those of further batches are postponed to
 #: later `Expire` commands.
 FOLLOW_UPS_PER_ENTRY_MAX: Final = 200
 #: Cost of one follow-up message in the work budget of an `Expire` command, where expiring one message costs 1.
 FOLLOW_UP_COST: Final = 5
+
+_decode_position = msgspec.msgpack.Decoder(MessagePosition).decode
 
 
 class FollowUpBacklog:
@@ -54,7 +63,7 @@ class FollowUpBacklog:
         key = self._first.get()
         return None if key is None else self._txn.get(key)
 
-    def append(self, ended_ms: int, value: bytes) -> None:
+    def append(self, ended_ms: int, value: bytes, step: MessagePosition | None) -> None:
         if self._first.get() is None:
             self._last = 0
         elif self._last is None:
@@ -64,10 +73,19 @@ class FollowUpBacklog:
         self._txn.put(key, value)
         self._first.on_add(key)
         self._wall_timers.add(ended_ms, key)
+        if step is not None:
+            self._txn.put(BACKLOG_STEP + key[1:], records.encode(step))
 
-    def remove_first(self, ended_ms: int) -> None:
+    def remove_first(self, ended_ms: int) -> MessagePosition | None:
+        """Remove the oldest record, and return the `step` with which it was appended."""
         key = self._first.get()
         assert key is not None
         self._txn.delete(key)
         self._first.on_remove(key)
         self._wall_timers.remove(ended_ms, key)
+
+        step = self._txn.get(BACKLOG_STEP + key[1:])
+        if step is None:
+            return None
+        self._txn.delete(BACKLOG_STEP + key[1:])
+        return _decode_position(step)

@@ -61,12 +61,13 @@ class FailureMessageAhead(MessageOption, tag=88):
 
 
 FAILURE_MESSAGE_AHEAD: Final = msgspec.Raw(records.encode(FailureMessageAhead()))
+_ONLY_ON_FAILURE: Final = msgspec.Raw(records.encode(SendCondition("failed")))
 #: The encoded options which show that a follow-up, or one nested in it, is sent on failure. The state machine encodes
 #: the options of stored follow-ups itself, so equal options have equal bytes. Comparing bytes saves decoding the rest
 #: of a chain.
 _FAILURE_OPTIONS: Final = (
     FAILURE_MESSAGE_AHEAD,
-    msgspec.Raw(records.encode(SendCondition("failed"))),
+    _ONLY_ON_FAILURE,
     msgspec.Raw(records.encode(SendCondition("always"))),
 )
 
@@ -108,6 +109,11 @@ def select(state: State, then: Sequence[FollowUp], default: When, *, succeeded: 
             selected += failure_messages
             count += more
     return selected, count
+
+
+def has_cancelled_step(then: Sequence[FollowUp], selected: Sequence[FollowUp]) -> bool:
+    """Return whether `select` has left out a follow-up that a success sends: a part of a cancelled batch."""
+    return any(follow_up not in selected for follow_up in then if _ONLY_ON_FAILURE not in follow_up.options)
 
 
 def drop(state: State, then: Sequence[FollowUp]) -> int:

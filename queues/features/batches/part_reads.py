@@ -11,7 +11,7 @@ from typing import Literal, NamedTuple
 from raftq.queues import dedup, keys, message_format
 from raftq.queues.enqueue import Enqueue, Enqueued, in_request_order
 from raftq.queues.features import message_options, partition_routing
-from raftq.queues.features.batches import cancellations, queues_with_parts
+from raftq.queues.features.batches import cancellations, parts_ahead, queues_with_parts
 from raftq.queues.features.batches.batches import PARTS, Batches, decode_parts
 from raftq.queues.features.batches.commands import InBatch
 from raftq.queues.features.batches.follow_ups import SendCondition
@@ -61,7 +61,7 @@ class PartReads(Reads):
         self, batch: int, queue: str, limit: int, records_max: int, cursor: bytes | None
     ) -> tuple[list[PendingPart], bytes | None]:
         """Return up to `limit` unfinished jobs of a batch in one queue, the oldest of each priority first, and a
-        cursor.
+        cursor. A dead letter stands in for the later steps of its chain.
 
         The table is ordered by queue and not by batch, so this scans up to `records_max` records of all batches. The
         cursor continues the scan, and is None after the last record.
@@ -77,7 +77,8 @@ class PartReads(Reads):
             if seen == records_max or len(found) == limit:
                 return found, key
             parts = decode_parts(value)
-            if parts.batch == batch or batches.named_batch(parts.batch)[0] == batch:
+            is_dead_step = parts.dead and batch in parts_ahead.read(self._state, parts.batch)
+            if is_dead_step or parts.batch == batch or batches.named_batch(parts.batch)[0] == batch:
                 priority, first = keys.position_of(key)
                 live = (number for number, _ in self._state.blocks.live_from(record.number, [priority], first))
                 numbers = islice(takewhile(partial(gt, first + parts.count), live), limit - len(found))
@@ -147,6 +148,12 @@ class PartReads(Reads):
         """Yield the follow-ups of a live message, and then the follow-ups of its batch, depth first."""
         for record in self._state.component(Batches).batches_of(position):
             yield from _steps(record.then, "batch" if record.key else "message", 0)
+
+    def unsent_steps(self, position: MessagePosition) -> Iterator[tuple[NextStep, FollowUp]]:
+        """Yield the follow-ups of a live message without those of its batch, depth first."""
+        for record in self._state.component(Batches).batches_of(position):
+            if not record.key:
+                yield from zip(_steps(record.then, "message", 0), flatten_follow_ups(record.then), strict=True)
 
     def _names_cancelled_batch(self, command: Enqueue) -> bool:
         pending = [applied.option for applied in command.options] if isinstance(command, EnqueueWithOptions) else []

@@ -20,6 +20,7 @@ from raftq.queues.commands import (
     CloseBatch,
     CreateBatch,
     DefineQueue,
+    DefineQueueWithOptions,
     DeleteMessage,
     DeleteQueue,
     EnqueuePart,
@@ -196,6 +197,25 @@ class BatchRules(RuleBasedStateMachine):
                 self.do(Ack(key, number, [Slots(lease_id, list(range(slots)))]))
         self.do(CloseBatch(name))
 
+    @rule(steps=WORKS, dead_ends=st.booleans(), data=st.data())
+    def chains_are_worked_on(self, steps: list[tuple[str, int]], dead_ends: bool, data: st.DataObject) -> None:
+        """Work on chains whose outcomes are stored, and whose later steps are parts."""
+        self.do(SetVersion(versions.SENT_STEPS))
+        given = QueueSettings(dead_letter_queue="default/dead", paused=False, max_failures=1)
+        only = ["dead_letter_queue", "paused", "max_failures"]
+        self.do(DefineQueueWithOptions("default/a", given, True, only, options={"result_ms": 60_000}))
+        name = f"default/k{len(self.model.batches.stored)}"
+        self.do(CreateBatch(name, [], 600_000, 0, dead_ends))
+
+        task = message_format.pack_message(b"1", attributes=b'{"kind":"ship","raftq_keeps_result":true}')
+        last = FollowUp("default/a", EnqueuePart(0, None, message_format.pack([task])), [raw(InBatch(name))])
+        self.add_parts(InBatch(None, [FollowUp(last.queue, last.part, [raw(SendCondition("failed"))])]), 1)
+        self.add_parts(InBatch(None, [last]), 2)
+        self.add_parts(data.draw(options_of((name,), self.has_when)), 2)
+        for what, which in [("reject", 0), ("reject", 0), ("ack", 0), *steps]:
+            self.work(name, what, which, data)
+            self.end_entry()  # compares the views
+
     def add_parts(self, option: InBatch, count: int) -> None:
         self.do(EnqueueWithOptions("default/a", small(b"part", count), options=[AppliedOption(raw(option))]))
 
@@ -250,6 +270,8 @@ class BatchRules(RuleBasedStateMachine):
                 name = self.model.batches.name_of(message.part)
                 assert view.batch_of(queue.id_of(message)) == name
                 letters |= {(name, queue.key)} if message_format.extension_of(message.data).dead else set()
+                for part in message.part.batch.blocked_parts() if message.part else ():
+                    letters.add((self.model.batches.name_of(part), queue.key))
         for batch in named:
             assert view.batch(batch.definition.batch) == batch.info()
             assert view.batch_cancelled_by(batch.definition.batch) == batch.cancelled_by

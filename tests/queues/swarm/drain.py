@@ -11,6 +11,7 @@ from raftq.queues.features.archive_options import DELETED_MODE, FORGOTTEN
 from raftq.queues.features.attempts import REVOCATION
 from raftq.queues.features.backups import BACKUPS
 from raftq.queues.features.batches.batches import BATCH_COUNTERS
+from raftq.queues.features.batches.sent_steps import SENT_SINCE
 from raftq.queues.features.groups.fair_rotation import ROTATION, TURNS
 from raftq.queues.features.groups.fair_schedule import FAIR_SCHEDULE
 from raftq.queues.features.groups.tables import GROUP_PAUSE
@@ -24,7 +25,7 @@ from tests.queues.swarm.replicas import Replicas
 #: Tables that may have records of a queue without messages.
 _OF_EMPTY_QUEUES = {keys.DEDUP_FLOOR, EXCUSED_LEASES, GROUP_PAUSE, REDRIVE, REDRIVE_HISTORY}
 #: Keys that stay when everything was deleted.
-_PERMANENT = {keys.CLUSTER, BACKUPS, BATCH_COUNTERS, ID_SKIP, RETENTION_RESTART, TOKENS}
+_PERMANENT = {keys.CLUSTER, BACKUPS, BATCH_COUNTERS, ID_SKIP, RETENTION_RESTART, SENT_SINCE, TOKENS}
 _YEAR_MS = 365 * 86_400_000
 #: Bounds that turn an endless loop into a failure.
 _ROUNDS_MAX, _STEPS_MAX = 30, 10_000

@@ -24,12 +24,14 @@ def read_all(load: Workload) -> None:
         if view.partitions(key) is None:
             _read_queue(load, key)
     for batch in view.batches("default")[0]:
-        view.dead_letter_queues_of_batch(batch.number)
+        for key in view.dead_letter_queues_of_batch(batch.number):
+            view.pending_parts(batch.number, key, 3, 10, None)
         view.batch_results(batch.number, 0, 10)
         view.parts_to_cancel(batch.number, 20, view.parts_to_cancel(batch.number, 2, None)[1])
     for _, *place in load.message_ids[-5:]:
-        for read in (view.batch_of, view.outcome, view.job, view.moved_to, view.state_of, view.history):
+        for read in (view.batch_of, view.outcome, view.job, view.moved_to, view.state_of, view.history, view.sent_by):
             read((place[0], place[1], place[2]))
+        list(view.unsent_steps((place[0], place[1], place[2])))
     failures = FailureReads(view)
     for key in failures.failure_streaks():
         failures.waiting_count(key)

@@ -223,6 +223,7 @@ class Story:
         await self._rescheduled()
         await self._dropped_result()
         await self._deployed()
+        await self._linked_steps()
         await self._large()
         await self._do(SkipIds())
         await self._do(RestartRetention())
@@ -312,6 +313,19 @@ class Story:
         number, lease = await self._lease(name, 1)
         request = RequestKey("dropped-1", 60 * MINUTE_MS)
         await self._do(commands.AckDroppedResults(name, number, [Slots(lease, [0])], request))
+
+    async def _linked_steps(self) -> None:
+        """Chains with stored outcomes: one has sent its next step, and a batch waits for the other's dead letter."""
+        name = "default/linked"
+        settings = QueueSettings(dead_letter_queue="default/linked-dead")
+        await self._do(DefineQueueWithOptions(name, settings, options={"result_ms": MONTH_MS}))
+        await self._do(CreateBatch(name, [], MONTH_MS, 0))
+        task = _part("ship", attributes=b'{"kind":"ship","raftq_keeps_result":true}')
+        chain = InBatch(None, [FollowUp(name, task, [_raw(InBatch(name))])])
+        await self._do(EnqueueWithOptions(name, [_part("a", "b")], options=[AppliedOption(_raw(chain))]))
+        number, lease = await self._lease(name, 2)
+        await self._do(Ack(name, number, [Slots(lease, [0])]))
+        await self._do(Reject(name, number, [Slots(lease, [1])]))
 
     async def _deployed(self) -> None:
         """Limits that a worker has raised, and a delayed job that was offered to another release."""
@@ -689,6 +703,7 @@ class Story:
     async def _backlog(self) -> None:
         """One ack ends so many chains that a later step sends the last messages."""
         chain = InBatch(None, [FollowUp("default/followers", _part("next"))] * 10)
+        await self._do(DefineQueueWithOptions("default/chains", QueueSettings(), options={"result_ms": MONTH_MS}))
         await self._do(
             EnqueueWithOptions("default/chains", [_part(*["first"] * 22)], options=[AppliedOption(_raw(chain))])
         )

@@ -86,6 +86,9 @@ def of_view(view: View) -> dict[str, Any]:
         found["batches"] = [(one, view.batch_results(one.number, 0, 1000)) for one in batches]
         found["options"] = {key: dict(view.options(key)) for key in queues}
         found["stories"] = {key: _stories(view, info) for key, info in queues.items()}
+    sent = {key: _sent_steps(view, info) for key, info in queues.items()}
+    if any(sent.values()):  # since machine version 24
+        found["sent_steps"] = sent
     # Encode and decode it, so that it equals data read from a file.
     read: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(_plain(found)))
     return read
@@ -105,6 +108,12 @@ def _ended(view: View, queue: QueueInfo) -> dict[str, Any]:
         if any(known):
             found[f"{priority}-{number}"] = known
     return found
+
+
+def _sent_steps(view: View, queue: QueueInfo) -> dict[str, Any]:
+    places = product(range(10), range(1, queue.enqueued + 1))
+    found = {f"{priority}-{number}": view.sent_by((queue.number, priority, number)) for priority, number in places}
+    return {place: record for place, record in found.items() if record is not None}
 
 
 def _stories(view: View, queue: QueueInfo) -> dict[str, Any]:

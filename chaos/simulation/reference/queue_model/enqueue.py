@@ -14,7 +14,7 @@ from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import create_queue
 from raftq.chaos.simulation.reference.queue_model.refusals import TOO_EARLY
 from raftq.chaos.simulation.reference.queue_model.signals import wake_if_signalled
-from raftq.chaos.simulation.reference.queue_state import Message, Queue, size_of
+from raftq.chaos.simulation.reference.queue_state import Message, MessageId, Queue, size_of
 from raftq.queues import commands, message_format
 from raftq.queues.commands import Enqueue, EnqueuePart, InBatch, QueueSettings, Waits
 from raftq.queues.features import message_options, redrives
@@ -191,8 +191,8 @@ def attach_options(
             )
 
 
-def send_follow_up(model: ModelState, meta: Meta, key: str, part: EnqueuePart) -> Message:
-    """Enqueue a follow-up message of a batch or chain.
+def send_follow_up(model: ModelState, meta: Meta, key: str, part: EnqueuePart) -> tuple[Message, MessageId]:
+    """Enqueue a follow-up message of a batch or chain, and return it with its id.
 
     Queue limits do not apply, and a missing queue is created.
     """
@@ -201,7 +201,7 @@ def send_follow_up(model: ModelState, meta: Meta, key: str, part: EnqueuePart) -
     before = len(queue.leasable())
     _store_one(model, meta, queue, part)
     queue.announce_all = queue.announce_all or len(queue.leasable()) > before
-    return queue.messages[-1]
+    return queue.messages[-1], queue.id_of(queue.messages[-1])
 
 
 def route(model: ModelState, key: str, part: EnqueuePart) -> str:
