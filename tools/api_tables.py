@@ -28,7 +28,7 @@ from raftq.api.route_table import ROUTES
 #: Fields that api.md explains once for all requests.
 _COMMON_FIELDS = {"request_id", "request_seconds"}
 #: A table of routes does not list the fields of larger objects.
-_LISTED_FIELDS_MAX = 11
+_LISTED_FIELDS_MAX = 12
 #: Objects whose fields are described after the table of their routes.
 _DESCRIBED_BELOW = {
     req.BatchRequest,

@@ -243,12 +243,14 @@ async def long_poll(exchange: SendRequest, path: str, kind: type[E], wait: float
     return await exchange(request, kind)
 
 
-async def wait_for_completion(exchange: SendRequest, path: str, kind: type[E], wait_seconds: float) -> E:
+async def wait_for_completion(
+    exchange: SendRequest, path: str, kind: type[E], wait_seconds: float, query: str = ""
+) -> E:
     """Long-poll a message or a batch until it has completed or `wait_seconds` have passed, and return its state."""
     check_seconds(wait_seconds=wait_seconds)
     deadline = monotonic() + wait_seconds
     while True:  # poll again if needed: a node that is shutting down responds early
-        found = await long_poll(exchange, path, kind, min(max(deadline - monotonic(), 0.0), WAIT_SECONDS))
+        found = await long_poll(exchange, path, kind, min(max(deadline - monotonic(), 0.0), WAIT_SECONDS), query)
         if found.has_ended or monotonic() >= deadline:
             return found
 

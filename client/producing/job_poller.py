@@ -1,15 +1,46 @@
-"""Sends the long polls that watch one job. A job's body never changes, so only the first poll fetches it."""
+"""Sends the long polls that watch one job or one chain."""
 
 from __future__ import annotations
+
+from collections.abc import Awaitable
 
 from msgspec.structs import replace
 
 from raftq.client.errors import Refused, unknown_field
 from raftq.client.models import Job, with_checkpoints
-from raftq.client.producing.batches import SendRequest, long_poll
+from raftq.client.older_errors import needs_release
+from raftq.client.producing.batches import SendRequest, long_poll, wait_for_completion
+
+_CHAIN = "&chain=true"
+
+
+class ChainPoller:
+    """Reads the step that stands for the chain of a job."""
+
+    def __init__(self, path: str) -> None:
+        self._path = path
+
+    async def poll(self, exchange: SendRequest, wait_seconds: float) -> Job:
+        """Send one long poll."""
+        return await _step_from(long_poll(exchange, self._path, Job, wait_seconds, _CHAIN))
+
+    async def wait(self, exchange: SendRequest, wait_seconds: float) -> Job:
+        """Poll until the chain has ended, or `wait_seconds` have passed."""
+        return await _step_from(wait_for_completion(exchange, self._path, Job, wait_seconds, _CHAIN))
+
+
+async def _step_from(request: Awaitable[Job]) -> Job:
+    try:
+        return with_checkpoints(await request)
+    except Refused as error:
+        if unknown_field(error) != "query.chain":
+            raise
+        raise Refused(409, {"detail": needs_release("Following a chain", "0.15.0"), "reason": "version"}) from None
 
 
 class JobPoller:
+    """A job's body never changes, so only the first poll fetches it."""
+
     def __init__(self, path: str) -> None:
         self._path = path
         self._first: Job | None = None

@@ -70,7 +70,10 @@ class JobWatch(Watch[Job]):
 
 
 def _summary(state: Job | BatchState) -> object:
-    """Return the values whose change is worth reporting. A job's times are left out, since some are estimates."""
+    """Return the values whose change is worth reporting. A job's times are left out, since some are estimates.
+
+    The id changes when a chain reaches another step.
+    """
     if isinstance(state, BatchState):
         return state
-    return state.state, state.progress, state.checkpoints, state.cancelled, state.deliveries, state.failures
+    return state.id, state.state, state.progress, state.checkpoints, state.cancelled, state.deliveries, state.failures

@@ -56,6 +56,19 @@ class Job:
     is_cancelled: bool = False
     #: The value of the signal that has ended the message's wait.
     signal: Any = None
+    #: The previous step of the job's chain.
+    previous: Job | None = field(default=None, repr=False)
+    #: The follow-up jobs that the job's end has sent.
+    sent: list[Job] = field(default_factory=list)
+    #: True if the job or one of its next steps was a part of a cancelled batch when the job ended.
+    has_cancelled_step: bool = False
+
+    @property
+    def awaited_dead_letter(self) -> Job | None:
+        """The dead letter for which a batch with this part waits: the job itself, or an earlier step of its chain."""
+        if self.outcome is not None:
+            return None
+        return self if self.dead_letter else self.previous and self.previous.awaited_dead_letter
 
     @property
     def has_failure_message(self) -> bool:
@@ -95,6 +108,8 @@ class SimulatedCluster:
         self.settings: dict[Key, dict[str, Any]] = {}
         #: The queues that a message, a subscription, a worker or another queue's definition has created.
         self.created_queues: set[Key] = set()
+        #: The queues to which a worker has given `result_seconds`.
+        self.result_queues: set[Key] = set()
         self.topics = SimulatedTopics(new_id)
         self.unsimulated = Unsimulated()
         #: The number of `SimulatedWorker`s that are running jobs.
@@ -403,6 +418,8 @@ class SimulatedCluster:
         if message.batch is not None:
             self._batches[self.names.key(message.namespace, message.batch)].parts.append(job)
         job.then = [self._new_job(follower) for follower in message.then]
+        for step in job.then:
+            step.previous = job
         return job
 
     def _store(self, job: Job) -> None:
@@ -425,7 +442,11 @@ class SimulatedCluster:
         job.outcome = outcome
         sent = []
         succeeded = outcome == "acked" and not self.is_batch_cancelled(job.message)
-        for follower in self._select_followers(job.then, "succeeded", succeeded=succeeded):
+        job.sent = list(self._select_followers(job.then, "succeeded", succeeded=succeeded))
+        is_complete = all(follower in job.sent for follower in job.then if follower.message.when != "failed")
+        job.has_cancelled_step = bool(job.then) and outcome == "acked" and not (succeeded and is_complete)
+
+        for follower in job.sent:
             follower.attributes = _counts([job]) | job.failure
             sent.append(
                 self._send(follower, body=job.result if follower.message.takes_result else follower.message.body)

@@ -276,6 +276,7 @@ class TaskFunction(TaskCaller[P, R_co]):
         super().__init__(self, defaults)
         self._function = function
         self._definition = definition
+        definition.add_result_readers()
 
         # With these attributes, `inspect` and frameworks know that they must await a direct call.
         of_coroutines = ("__code__", "__defaults__", "__kwdefaults__") if inspect.iscoroutinefunction(function) else ()

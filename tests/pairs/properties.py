@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftq import Refused
+from raftq import NotFound, Refused
 from raftq.client.errors import failure_text
 from raftq.testing import Recorder
 from tests.pairs.events import LATE
@@ -50,6 +50,7 @@ def check_delivery(scenario: Scenario) -> None:
     if scenario.options(0).keys() & {"delay_seconds", "eta"}:
         expect("messages that kept their delay", scenario.delayed, len(scenario.sent))
     _check_group_order(scenario, handled)
+    _check_chains(scenario, handled)
     if not Recorder.running:
         _check_cluster(scenario)
 
@@ -126,6 +127,21 @@ def _check_error_callbacks(scenario: Scenario) -> None:
         named,
         {(scenario.queue, each, f"rejected: {failure_text(scenario.final_error())}") for each in ids},
     )
+
+
+def _check_chains(scenario: Scenario, handled: list[int]) -> None:
+    """No chain reads as unfinished at the end, or as done unless its job has run. With all outcomes, each is done."""
+    rows = scenario.rows
+    is_kept = rows["queue"] == "results" and rows["option"] != "follow-up"
+    is_undisturbed = rows["event"] == rows["failure"] == "none"
+    for n, first_id in scenario.chains.items():
+        try:
+            state = scenario.producer.job(scenario.first_queue, first_id, chain=True).state
+        except NotFound:
+            state = "unknown"
+        allowed = {"acked"} if is_kept and is_undisturbed else {"acked", "dead", "unknown"}
+        assert state in allowed, f"the chain of message {n} is {state}"
+        assert state != "acked" or n in handled, f"the chain of message {n} is done, but its job has not run"
 
 
 def _check_group_order(scenario: Scenario, handled: list[int]) -> None:

@@ -81,6 +81,8 @@ class Scenario(Program):
         self.settings: Any = {}
         #: How many messages had the delay or the expiry that they were sent with, when a worker was about to start.
         self.delayed = self.expiring = 0
+        #: The number of a message that was sent as a chain's second step -> the id of the first step.
+        self.chains: dict[int, str] = {}
         #: The ids that the rejected messages had in their queue.
         self.rejected_ids: list[str] = []
         #: Whether a restore has reported that the old messages have lost their dedup ids.

@@ -182,15 +182,20 @@ def by_transaction(scenario: Scenario, numbers: list[int]) -> None:
             next(iter(deliveries)).transact([Enqueue(scenario.queue, messages[direct:])])
 
 
+def _start_chain(scenario: Scenario, number: int, step: Any) -> None:
+    scenario.chains[number] = scenario.first.enqueue(number, then=step).id
+    scenario.producer.change_queue(scenario.first_queue, {"result_seconds": 600})
+
+
 def by_chain(scenario: Scenario, numbers: list[int]) -> None:
     for n in numbers:
-        scenario.first.enqueue(n, then=scenario.message(n))
+        _start_chain(scenario, n, scenario.message(n))
     scenario.run_worker(scenario.sender)
 
 
 def by_chain_result(scenario: Scenario, numbers: list[int]) -> None:
     for n in numbers:
-        scenario.first.enqueue(n, then=scenario.job.with_result(**scenario.options(n)))
+        _start_chain(scenario, n, scenario.job.with_result(**scenario.options(n)))
     scenario.run_worker(scenario.sender)
 
 

@@ -1,11 +1,12 @@
 // The history of one message, oldest event first: as a section of the message panel, and as a page with a shareable URL.
 
 import { attemptLogs } from "./attempt_logs.js";
-import { h, render } from "./dom.js";
+import { h, render, showBidiControls } from "./dom.js";
 import { count, inLocalTime, time } from "./format.js";
 import { get, path } from "./http.js";
-import { callOf } from "./job_call.js";
+import { callOf, isEncrypted } from "./job_call.js";
 import { queueLink } from "./links.js";
+import { compact } from "./lossless_json.js";
 import { cancelMessageButton } from "./message_actions.js";
 import { messageContent, progressFacts } from "./message_content.js";
 import { readMessage } from "./message_search.js";
@@ -22,6 +23,23 @@ const eventRow = (event) => h("li", { class: LEVELS[event.did] }, h("span", { cl
 const untimedRow = (label, text, kind) => h("li", { class: kind }, h("span", { class: "dot" }), h("small", { class: "quiet" }, label), h("span", {}, text));
 const isFuture = (event) => event.did === "expires" || event.did === "delayed";
 
+/** State of a chain's step -> CSS class that colours its dot. */
+const STEP_LEVELS = { dead: "stuck", unknown: "look", unsent: "next" };
+const RESULT_CHARACTERS_MAX = 200;
+const isFinal = ({ state }) => state === "acked" || state === "unknown";
+
+const resultText = (result) => {
+  const json = compact(result);
+  if (isEncrypted(json)) return ", with an encrypted result";
+  return showBidiControls(`, with the result ${json.slice(0, RESULT_CHARACTERS_MAX)}${json.length > RESULT_CHARACTERS_MAX ? "…" : ""}`);
+};
+
+const stepRow = ({ id, queue, depth, call, state, text, result }) => {
+  const name = showBidiControls(call ?? "a step");
+  const parts = ["\u2003".repeat(Math.min(depth, 4)), id ? h("a", { href: urlOf("messages", id), title: `${queue} ${id}` }, name) : name, " ", text];
+  return untimedRow("then", [...parts, result !== undefined && resultText(result)], STEP_LEVELS[state]);
+};
+
 /** List the past, the present and the future of a message. Job checkpoints have no times, and only `message` contains them. */
 const events = (history, message) => {
   const checkpoints = message?.progress && progressFacts(message.progress).checkpoints;
@@ -34,6 +52,7 @@ const events = (history, message) => {
     checkpoints && untimedRow("so far", `passed the checkpoints: ${checkpoints}`),
     holds.map((hold) => untimedRow("now", inLocalTime(hold.text), "look")),
     history.events.filter(isFuture).map(eventRow),
+    (history.chain ?? []).map(stepRow),
     (history.next_steps ?? []).map((step) => untimedRow(step.depth ? "then" : "next", `${"\u2003".repeat(Math.min(step.depth, 4))}${step.text}`, "next")),
   );
 };
@@ -43,6 +62,18 @@ export const messageHistory = (id, message) => {
   const element = h("div", { role: "status" });
   const showError = (error) => render(element, h("p", { class: "quiet" }, error.message));
   load(id).then((history) => render(element, events(history, message)), showError);
+  return element;
+};
+
+/** Return a section with the later steps of a finished job. It stays hidden if the job has none. */
+export const chainSection = (id) => {
+  const element = h("section");
+  element.hidden = true;
+  const show = ({ text, chain }) => {
+    element.hidden = !chain?.length;
+    element.replaceChildren(h("h2", {}, "Chain"), h("p", {}, text), h("ol", { class: "plain story" }, (chain ?? []).map(stepRow)));
+  };
+  load(id).then(show, () => {});
   return element;
 };
 
@@ -84,7 +115,7 @@ export const messageHistoryPage = (id) => {
         content.hidden = !message || (!isLive && message.body.text === "null");
         if (!content.hidden) content.replaceChildren(h("div", {}, callOf(message) && h("h2", { class: "call" }, callOf(message)), messageContent(message)));
       }
-      if (hasEnded(history)) clearInterval(timer);
+      if (hasEnded(history) && (history.chain ?? []).every(isFinal)) clearInterval(timer);
     } catch (error) {
       if (!seen) render(headline, error.message);
       if (error.status === 404 || error.status === 403) clearInterval(timer);

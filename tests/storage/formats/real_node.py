@@ -121,6 +121,7 @@ class Story:
         self._rescheduled_jobs()
         self._raised_limits()
         self._dropped_result()
+        self._linked_steps()
         self._topics()
         self._schedules()
         self._tokens()
@@ -412,6 +413,20 @@ class Story:
         self._do("POST", f"{queue}/ack", {"receipts": [job["receipt"]], "results_dropped": True})
 
         self._ask_later("GET", f"{queue}/messages/{job['id']}?wait=0")
+
+    def _linked_steps(self) -> None:
+        """Chains with stored outcomes: one has sent its next step, and a batch waits for the other's dead letter."""
+        queue = "/v1/queues/NAME.linked"
+        self._do("PUT", queue, {"result_seconds": MONTH, "dead_letter_queue": "NAME.linked.dead"})
+        self._do("PUT", "/v1/batches/NAME.linked", {"open_seconds": HALF_DAY})
+        then = [{"queue": "NAME.linked", "body": "parcel", "attributes": {"kind": "ship"}, "batch": "NAME.linked"}]
+        self._do("POST", f"{queue}/messages", {"messages": [{"body": at, "then": then} for at in range(2)]})
+        good, bad = self._do("POST", f"{queue}/lease", {"max": 2})["messages"]
+        self._do("POST", f"{queue}/ack", {"receipts": [good["receipt"]]})
+        self._do("POST", f"{queue}/reject", {"receipts": [bad["receipt"]]})
+
+        self._ask_later("GET", f"{queue}/messages/{good['id']}?chain=true")
+        self._ask_later("GET", "/v1/batches/NAME.linked/pending")
 
     def _topics(self) -> None:
         self._do("PUT", "/v1/topics/NAME.events")

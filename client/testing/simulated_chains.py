@@ -1,0 +1,59 @@
+"""Finds the step that stands for a chain in the simulated cluster, by the rules of `api/inspection/chains/steps.py`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+from raftq.client.encoding.kinds import KIND
+from raftq.client.errors import Refused
+from raftq.client.testing.simulated_cluster import Job, SimulatedCluster
+from raftq.client.worker.tasks.handler import KEEPS_RESULT
+
+_CANCELLED = "cancelled: this step or its next step is a part of a cancelled batch"
+#: The first step with the earliest of these verdicts stands for the chain.
+_ORDER = ("failed", "unfinished", "unknown", "last", "continued")
+
+
+class _Step(NamedTuple):
+    verdict: str
+    status: dict[str, Any]
+
+
+def chain_status(cluster: SimulatedCluster, first: Job) -> dict[str, Any]:
+    """Return the status of a failed step, or else of an unfinished step, or else of the last, in the API's format.
+
+    Raises Refused if a node would not know the state of the chain.
+    """
+    step = min(_walk(cluster, first), key=lambda step: _ORDER.index(step.verdict))
+    if step.verdict == "unknown":
+        detail = f"The state of the chain is unknown: give each step in {step.status['queue']} result_seconds."
+        raise Refused(404, {"title": "no such message", "detail": detail})
+    return step.status
+
+
+def _walk(cluster: SimulatedCluster, job: Job) -> Iterator[_Step]:
+    status = _status(cluster, job)
+    queue = cluster.names.key(job.message.namespace, status["queue"])
+    is_kept = queue in cluster.result_queues or bool(cluster.settings.get(queue, {}).get("result_seconds"))
+    has_left = "ended_at_ms" in cluster.status(job.message.id)
+    if has_left and not is_kept:
+        yield _Step("unknown", status)
+        return
+
+    if status["state"] == "acked":
+        yield _Step("continued" if job.sent else "last", status)
+    else:
+        yield _Step("failed" if status["state"] == "dead" else "unfinished", status)
+
+    for follower in job.sent if is_kept else ():
+        yield from _walk(cluster, follower)
+
+
+def _status(cluster: SimulatedCluster, job: Job) -> dict[str, Any]:
+    origin = job.dead_letter or job.message
+    marks = {name: job.message.attributes[name] for name in (KIND, KEEPS_RESULT) if name in job.message.attributes}
+    status = {"attributes": marks, **cluster.status(origin.id), "queue": origin.queue}
+    if status["state"] == "acked" and job.has_cancelled_step:
+        return status | {"state": "dead", "reason": _CANCELLED, "result": None}
+    return status
