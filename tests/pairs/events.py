@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 from unittest import mock
@@ -133,6 +134,24 @@ def run_alone_after_crash(scenario: Scenario, queue: str) -> None:
             scenario.work(before_start=crash)
         assert verdicts.count("run") == len(expired) > 0, f"{len(expired)} leases expired, and led to {verdicts}"
         scenario.admin.change_queue(queue, {"max_failures": scenario.settings["max_failures"]})
+
+
+def interrupt_and_release(scenario: Scenario, queue: str) -> None:
+    """A shutdown first interrupts a job in a process, which must clean up, and then count as never attempted."""
+    worker = scenario.worker
+
+    def stop_during_job() -> None:
+        wait_until((scenario.folder / "began").exists, WAIT_SECONDS, "a job begins")
+        worker.stop()
+
+    if scenario.rows["handler"] == "process" and scenario.depth(queue):
+        with (
+            mock.patch.multiple(worker, grace_seconds=0, cleanup_seconds=WAIT_SECONDS),
+            ThreadPoolExecutor() as threads,
+        ):
+            scenario.work("hang", before_start=lambda: threads.submit(stop_during_job))
+        assert (scenario.folder / "cleaned").exists()
+    scenario.work("release")
 
 
 def leave_to_this_release(scenario: Scenario, queue: str) -> None:
@@ -371,7 +390,7 @@ FAILURE = {
     "retry": Steps(second=fail_and_ask_why),
     "pause": Steps(second=lambda scenario, _: scenario.work("pause")),
     "pause of a group": Steps(second=lambda scenario, _: scenario.work("pause group")),
-    "release with a reason": Steps(second=lambda scenario, _: scenario.work("release")),
+    "release with a reason": Steps(second=interrupt_and_release),
     "lease compared with holds": Steps(second=compare_holds_with_lease),
     "lone attempt": Steps(second=run_alone_after_crash),
     "another release": Steps(second=leave_to_this_release),

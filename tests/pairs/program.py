@@ -201,7 +201,7 @@ class Program:
         return BODY[self.rows["body"]].build(number, self.body_bytes - room_for_the_call)
 
     def set_mode(self, mode: str) -> None:
-        """Make `job` succeed, reject all, or `fail`, `pause`, `pause group` or `release` each first attempt."""
+        """Make `job` succeed, hang, reject all, or `fail`, `pause`, `pause group` or `release` each first attempt."""
         (self.folder / "mode").write_text(mode)
 
     def key(self) -> uuid.UUID | None:
@@ -214,6 +214,8 @@ class Program:
         """Do the work of `job`: raise what the mode says, or record the call. key: the result of its checkpoint."""
         mode = (self.folder / "mode").read_text()
         tried = self.folder / f"tried-{hashlib.sha256(fingerprint(body).encode()).hexdigest()}"
+        if mode == "hang":
+            self._hang()
         if mode == "reject":
             tried.write_text(repr(key))
             raise self.final_error() from KeyError(SECRET)
@@ -228,6 +230,13 @@ class Program:
                 "fail": ValueError(SECRET),
             }[mode]
         self._record("job", {"body": fingerprint(body), **metadata})
+
+    def _hang(self) -> None:
+        try:
+            (self.folder / "began").touch()
+            time.sleep(NEVER_SECONDS)
+        finally:
+            (self.folder / "cleaned").touch()
 
     def final_error(self) -> Exception:
         return LookupError(SECRET) if self.rows["failure"] == "retry_on" else Rejected(SECRET)
