@@ -18,21 +18,29 @@ class SharedTimer:
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._waits: dict[asyncio.Future[None], Callable[[], bool] | None] = {}
+        self._is_running = False
 
     def future(self, may_go_on: Callable[[], bool] | None = None) -> asyncio.Future[None]:
         """Return a future that is done after any time up to SHORT_WAIT_SECONDS, or earlier if passed to `wake`.
 
         may_go_on: is called at that time. If it returns True, the future waits for another LONG_WAIT_SECONDS.
         """
-        if not self._waits:
+        if not self._is_running:
+            self._is_running = True
             self._loop.call_later(SHORT_WAIT_SECONDS, self._expire, context=Context())
         future = self._loop.create_future()
         self._waits[future] = may_go_on
         return future
 
+    def wake(self, future: asyncio.Future[None]) -> None:
+        """End the wait, and forget `may_go_on`, which may keep a finished job's result in memory."""
+        self._waits.pop(future, None)
+        _wake_all([future])
+
     def _expire(self) -> None:
         waits = self._waits
         self._waits = {}
+        self._is_running = False
 
         going_on = []
         for future, may_go_on in waits.items():
@@ -49,9 +57,5 @@ class SharedTimer:
 
 def _wake_all(futures: list[asyncio.Future[None]]) -> None:
     for future in futures:
-        wake(future)
-
-
-def wake(future: asyncio.Future[None]) -> None:
-    if not future.done():
-        future.set_result(None)
+        if not future.done():
+            future.set_result(None)
