@@ -23,14 +23,16 @@ class CallQueue(Generic[T]):
         self._lock = threading.Lock()
         self._calls: deque[T] = deque()
         self._idle: list[SimpleQueue[None]] = []
-        #: True from waking a thread until it has taken a call. It then wakes the next one, if a call is left.
-        self._is_waking = False
+        #: The threads that were woken, and have not looked for a call yet.
+        self._waking_count = 0
+        #: The woken threads that have found a call since the queue was last empty.
+        self._needed_count = 0
         self._is_closed = False
 
     def put(self, call: T) -> None:
         with self._lock:
             self._calls.append(call)
-            self._wake_one()
+            self._wake()
 
     def take_or_rest(self, bell: SimpleQueue[None]) -> T | None:
         """Return a waiting call. If there is none, the thread counts as idle, and must call `wait`."""
@@ -42,7 +44,8 @@ class CallQueue(Generic[T]):
         while not self._is_closed:
             bell.get()
             with self._lock:
-                self._is_waking = False
+                self._waking_count -= 1
+                self._needed_count += bool(self._calls)
                 if (call := self._take_or_rest(bell)) is not None:
                     return call
         return self.take_or_rest(bell)
@@ -60,10 +63,14 @@ class CallQueue(Generic[T]):
             return None
 
         call = self._calls.popleft()
-        self._wake_one()  # this call may block
+        if not self._calls:
+            self._needed_count = 0
+        self._wake()  # this call may block
         return call
 
-    def _wake_one(self) -> None:
-        if self._calls and self._idle and not self._is_waking:
-            self._is_waking = True
+    def _wake(self) -> None:
+        """One thread runs many short calls. If a second finds work, the calls block, and each needs its own thread."""
+        wanted = len(self._calls) if self._needed_count >= 2 else min(len(self._calls), 1)
+        while self._idle and self._waking_count < wanted:
+            self._waking_count += 1
             self._idle.pop().put(None)
