@@ -479,7 +479,8 @@ class Leases:
         if self._guard is None:
             return
         late = list[str]()
-        silent_seconds = self._guard.leases.silent_seconds
+        # After a block, a new lease may send a heartbeat before this check runs.
+        silent_seconds = max(self._guard.leases.silent_seconds, self._blocked_seconds)
         for delivery in list(self._held):
             if delivery.place is not None:
                 until = self._guard.leases.extended_until(delivery.place) - self._clock_offset_seconds

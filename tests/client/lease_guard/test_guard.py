@@ -285,6 +285,18 @@ async def test_a_message_whose_lease_the_guard_extended_is_kept_and_its_handler_
     assert (await client.stats("jobs"))["totals"]["acked"] == 1
 
 
+async def test_a_block_is_logged_with_its_length_although_a_heartbeat_precedes_the_check(client, caplog, monkeypatch):
+    monkeypatch.setattr(Extending, "silent_seconds", 0.0)
+    await client.enqueue("jobs", [NewMessage(body=1)])
+    client.leases._start_guard = Extending
+    consumer = client.queue("jobs").consume()
+    consumer.serve(WorkSpec("crunch"))
+    async with await anext(consumer) as delivery:
+        delivery.until, client.leases._blocked_seconds = 0.0, 15.0
+        client.leases._check()
+    assert "crunch blocked this process for 15.0 s" in caplog.text
+
+
 def test_the_guard_starts_in_a_python_made_for_old_versions_of_linux(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr(os, "memfd_create", raising=False)
     guard = guard_module.start(lambda: ClusterAccess([], JSON, None))
