@@ -12,6 +12,7 @@ from typing import Any
 
 from raftq.client.log import Log, RateLimitedLog
 from raftq.client.worker.delivery import HandlerDelivery
+from raftq.client.worker.processes.messages import JobCrashed
 
 #: A lost lease cancels no bulk call, so the wait looks for one this often.
 LEASE_CHECK_SECONDS = 0.1
@@ -54,8 +55,9 @@ class Cleanup:
                 interrupt()
                 await self._wait(call, deliveries)
         finally:
-            if not call.done():
-                self._log.warning(f"{name} is killed, so its `finally` and `with` blocks may not run: {self._remedy()}")
+            if not call.done() or _has_crashed(call):
+                why = self._why_skipped(call, deliveries)
+                self._log.warning(f"{name} is killed, so its `finally` and `with` blocks may not run: {why}")
 
     async def _wait(self, call: asyncio.Future[Any], deliveries: Sequence[HandlerDelivery]) -> None:
         now = asyncio.get_running_loop().time
@@ -64,12 +66,23 @@ class Cleanup:
             seconds = min(LEASE_CHECK_SECONDS, until - now())
             await asyncio.wait([call, self._skipped], timeout=seconds, return_when=asyncio.FIRST_COMPLETED)
 
-    def _remedy(self) -> str:
+    def _why_skipped(self, call: asyncio.Future[Any], deliveries: Sequence[HandlerDelivery]) -> str:
+        if call.done():
+            return "its process has ended at the interruption. Let the job leave the handler of SIGTERM in place"
+        if _has_lost_lease(deliveries):
+            return "it has lost its lease, so its next attempt may have begun"
         if self._skipped.done():
             return "a second signal allows no cleanup, not even with --cleanup"
         if self._seconds:
-            return f"it had up to {self._seconds:g} s to clean up. Raise --cleanup or cleanup_seconds"
+            return (
+                f"it had {self._seconds:g} s to clean up. Raise --cleanup or cleanup_seconds, unless it was in a long "
+                "call in C, such as a query of psycopg2, which does not see the interruption"
+            )
         return "to interrupt it first, pass --cleanup 5s or Worker(cleanup_seconds=5), or raise --grace"
+
+
+def _has_crashed(call: asyncio.Future[Any]) -> bool:
+    return not call.cancelled() and isinstance(call.exception(), JobCrashed)
 
 
 def _has_lost_lease(deliveries: Sequence[HandlerDelivery]) -> bool:

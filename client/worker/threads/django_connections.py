@@ -12,7 +12,7 @@ import select
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import thread as executors
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import partial
 from typing import Any, cast
@@ -29,8 +29,6 @@ _POOL_SIZE = 4
 _TRANSACTION_ABORTED = 3
 #: PQTRANS_ACTIVE: a query has been sent, and its result has not been read.
 _QUERY_RUNNING = 1
-#: How long the server may take to accept the cancellation of a query.
-_CANCEL_SECONDS = 2.0
 
 _log = Log("raftq.worker")
 #: The connections that the current job has checked. None outside a job.
@@ -212,20 +210,18 @@ def _close_old_connections(*, after_call: bool = False) -> None:
             track()
             if after_call:
                 for connection in database.connections.all(initialized_only=True):
-                    end_interrupted_query(connection)
+                    _close_if_in_query(connection)
             django_transactions.roll_back_left()
             database.close_old_connections()
     except Exception as error:
         report_failure("Django", error)
 
 
-def end_interrupted_query(connection: Any) -> None:
+def _close_if_in_query(connection: Any) -> None:
     """A timeout can leave psycopg in a query. The connection then refuses all others, and Django has seen no error."""
     driver = connection.connection
     is_own = driver is not None and connection.vendor == "postgresql" and not connection.allow_thread_sharing
     if is_own and driver.info.transaction_status == _QUERY_RUNNING:
-        with suppress(Exception):  # before psycopg 3.2, the query runs on until the server sends its result
-            driver.cancel_safe(timeout=_CANCEL_SECONDS)
         connection.close()
 
 

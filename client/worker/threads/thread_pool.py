@@ -271,9 +271,10 @@ async def cancel_other_tasks() -> None:
 
 def _abandon(task: asyncio.Task[Any], name: str) -> None:
     _log.error(
-        "abandoned %s, which keeps running after its cancellation: write `except Exception:`, since `except:` also "
-        "catches asyncio.CancelledError",
+        "abandoned %s, which keeps running after its cancellation. It has at most %g s to clean up. If it catches "
+        "asyncio.CancelledError with `except:`, write `except Exception:`",
         name,
+        CLEAN_UP_SECONDS,
     )
     task.cancel()  # cancel again: the task may have caught only the first cancellation
     asyncio._unregister_task(task)  # otherwise `asyncio.run` would wait for the task at shutdown

@@ -2,11 +2,15 @@
 
 import json
 import os
+import signal
 import subprocess
 import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from contextvars import Context
 from pathlib import Path
+from types import SimpleNamespace
 from urllib.parse import parse_qs, urlsplit
 from uuid import uuid4
 
@@ -17,7 +21,10 @@ from django.db import DataError, OperationalError
 from django.db.utils import ConnectionHandler
 
 from raftq.bench import temporary_postgres
+from raftq.client.consuming.leases import WorkSpec
+from raftq.client.worker.processes import child
 from raftq.client.worker.threads import django_connections
+from raftq.node.local.polling import wait_until
 from tests.django.combinations.conditions import CONDITIONS, REQUIRED, covering_combinations
 
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("django-combinations")]
@@ -66,19 +73,42 @@ def test_the_job_after_a_timeout_in_a_query_gets_a_working_connection(postgres_u
     monkeypatch.setattr(django_connections, "_is_configured", lambda: True)
 
     def time_out():
-        connections["default"].cursor().execute("SELECT pg_advisory_lock(7)")
-        connections["default"].connection.pgconn.send_query(b"SELECT pg_sleep(3600)")
+        connections["default"].ensure_connection()
+        connections["default"].connection.pgconn.send_query(b"SELECT pg_sleep(1)")
         raise TimeoutError
 
     def next_job():
         with connections["default"].cursor() as cursor:
-            cursor.execute("SELECT pg_advisory_lock(7), 2")  # waits for the end of the first job's session
-            return cursor.fetchone()[1]
+            cursor.execute("SELECT 2")
+            return cursor.fetchone()[0]
 
     with closing(connections["default"]):
         with pytest.raises(TimeoutError):
             django_connections.call_like_request(time_out)
         assert django_connections.call_like_request(next_job) == 2
+
+
+def test_a_timeout_in_a_process_cancels_the_running_query(postgres_url):
+    def is_sleeping():
+        return observer.execute(
+            "SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND pid = %s", [pid]
+        ).rowcount
+
+    def strike():
+        wait_until(is_sleeping, 60, "the query runs")
+        signal.pthread_kill(threading.main_thread().ident, child.TIMEOUT_SIGNAL)
+
+    worker = SimpleNamespace(lock=child._PipeLock(int), interruption=SimpleNamespace(is_requested=False))
+    previous = signal.getsignal(child.TIMEOUT_SIGNAL)
+    with psycopg.connect(postgres_url, autocommit=True) as observer, closing(psycopg.connect(postgres_url)) as busy:
+        pid = busy.info.backend_pid
+        timeout = child._job_timeout(WorkSpec("work", 1000), SimpleNamespace(), worker)
+        with ThreadPoolExecutor() as threads:
+            threads.submit(strike)
+            with pytest.raises(TimeoutError), timeout:
+                busy.execute("SELECT pg_sleep(3600)")
+        signal.signal(child.TIMEOUT_SIGNAL, previous)
+        wait_until(lambda: not is_sleeping(), 60, "the query ends")
 
 
 def test_a_job_learns_that_the_lock_of_its_first_query_is_lost(postgres_url):

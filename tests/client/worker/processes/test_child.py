@@ -18,7 +18,9 @@ from raftq.client.worker.processes import child
 @pytest.fixture
 def worker() -> Iterator[Any]:
     previous = signal.getsignal(child.TIMEOUT_SIGNAL)
-    yield SimpleNamespace(lock=child._PipeLock(after_use=lambda: None))
+    yield SimpleNamespace(
+        lock=child._PipeLock(after_use=lambda: None), interruption=SimpleNamespace(is_requested=False)
+    )
     signal.signal(child.TIMEOUT_SIGNAL, previous)
 
 
@@ -32,6 +34,14 @@ def test_the_timeout_of_a_job_that_has_ended_cannot_strike_the_next_job(worker: 
     signal.raise_signal(child.TIMEOUT_SIGNAL)  # as if the timer had fired just now: raises no TimeoutError
     timer.join(60)
     assert not timer.is_alive()
+
+
+def test_a_timeout_does_not_break_the_cleanup_of_an_interrupted_job(worker: Any) -> None:
+    delivery = SimpleNamespace(_has_timed_out=False)
+    with child._job_timeout(WorkSpec("work", 1000), delivery, worker):
+        worker.interruption.is_requested = True
+        signal.raise_signal(child.TIMEOUT_SIGNAL)
+    assert not delivery._has_timed_out
 
 
 def test_a_job_that_is_logging_whenever_its_timeout_strikes_gets_the_warning(worker: Any, caplog: Any) -> None:

@@ -14,12 +14,15 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.slow
 
 PROGRAM = """
+import signal
 from raftq import LeaseLost
 
 worker.grace_seconds = 0
 
 def work(body, delivery):
     try:
+        if body == "resets":
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
         Path("began").touch()
         while body == "extends":
             delivery.extend()
@@ -80,9 +83,12 @@ async def test_by_default_a_job_is_killed_and_the_log_names_the_option(client, l
     await assert_released(client)
 
 
-async def test_a_job_that_does_not_finish_its_cleanup_is_killed(client, load, caplog):
-    await (await stopped_during_job(client, load(PROGRAM + SINGLE).worker, "hangs", 0.2))
-    assert "it had up to 0.2 s to clean up" in caplog.text
+@pytest.mark.parametrize(
+    ("body", "seconds", "cause"), [("hangs", 0.2, "it had 0.2 s to clean up"), ("resets", 1000, "handler of SIGTERM")]
+)
+async def test_a_cleanup_that_does_not_finish_is_logged_with_its_cause(client, load, caplog, body, seconds, cause):
+    await (await stopped_during_job(client, load(PROGRAM + SINGLE).worker, body, seconds))
+    assert cause in caplog.text
     await assert_released(client)
 
 
