@@ -22,7 +22,7 @@ def find(batch: BatchState, dead_letter_queues: Sequence[str], now_ms: int) -> I
         return
     # This list can be empty although the batch still counts dead letters, if they were just purged.
     if dead_letter_queues:
-        yield _waiting_cause(batch, dead_letter_queues)
+        yield waiting_cause(batch, dead_letter_queues)
     if batch.fails_ms is not None and 2 * now_ms >= batch.created_ms + batch.fails_ms:
         yield _open_cause(batch, batch.fails_ms, now_ms)
 
@@ -34,7 +34,7 @@ def cancelled_cause(batch: BatchState, part_queue: str) -> Finding:
     return make_finding("cancelled-batch", batch.key, None, batch=name, part_queue=queue)
 
 
-def _waiting_cause(batch: BatchState, dead_letter_queues: Sequence[str]) -> Finding:
+def waiting_cause(batch: BatchState, dead_letter_queues: Sequence[str]) -> Finding:
     queues = [identifiers.queue_name(key) for key in dead_letter_queues]
     return make_finding(
         "waiting-batch",

@@ -439,7 +439,9 @@ class CauseFinder:
         return [cause for schedule in page if (cause := queue_rules.find_for_schedule(schedule)) is not None], cursor
 
     async def _find_remaining_parts(self, cancelled: list[BatchState]) -> list[Finding]:
-        """Return a cause for each of these batches that has a part which its cancellation has not reached."""
+        """Return a cause for each of these batches that has a part which its cancellation has not reached, or
+        that waits for a dead earlier step.
+        """
         findings = []
         scans = deque[tuple[BatchState, bytes | None]]((batch, None) for batch in cancelled)
 
@@ -455,6 +457,8 @@ class CauseFinder:
                 findings.append(batch_rules.cancelled_cause(batch, parts[0].queue))
             elif cursor is not None:
                 scans.append((batch, cursor))
+            elif batch.dead and (queues := self._node.replica.stale().dead_letter_queues_of_batch(batch.number)):
+                findings.append(batch_rules.waiting_cause(batch, queues))  # a cancellation removes no earlier step
         return findings
 
     def _batch_page(self, cancelled: list[BatchState], cursor: str | None) -> tuple[list[Finding], str | None]:

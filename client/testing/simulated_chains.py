@@ -10,7 +10,7 @@ from raftq.client.errors import Refused
 from raftq.client.testing.simulated_cluster import Job, SimulatedCluster
 from raftq.client.worker.tasks.handler import KEEPS_RESULT
 
-_CANCELLED = "cancelled: this step or its next step is a part of a cancelled batch"
+_CANCELLED = "cancelled: this step has succeeded, but it or its next step is a part of a cancelled batch"
 #: The first step with the earliest of these verdicts stands for the chain.
 _ORDER = ("failed", "unfinished", "unknown", "last", "continued")
 

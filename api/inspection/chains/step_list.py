@@ -85,7 +85,8 @@ def summary(steps: list[Step]) -> str:
 
 def _state_of(step: Step) -> tuple[_State, str]:
     if step.verdict is Verdict.FAILED:
-        return "dead", f"failed: {_failure_text(step)}"
+        has_succeeded = step.outcome is not None and step.outcome.state == "acked"
+        return "dead", f"{'done, but its chain has stopped' if has_succeeded else 'failed'}: {_failure_text(step)}"
     if step.live is not None:
         return step.live[1].state, step.live[1].state
     if step.verdict is Verdict.UNFINISHED:

@@ -29,7 +29,7 @@ _LOOKUPS_MAX: Final = 10
 _OUT_OF_REACH: Final = "a step is in a queue that was purged or deleted, or for which the token lacks the scope `read`"
 _NOT_KEPT: Final = "a step has left {}, and its outcome is not kept. Give each step result_seconds to outlast the chain"
 _TOO_OLD: Final = "a step has ended before all nodes were upgraded to a release that records next steps"
-_CANCELLED: Final = "cancelled: this step or its next step is a part of a cancelled batch"
+_CANCELLED: Final = "cancelled: this step has succeeded, but it or its next step is a part of a cancelled batch"
 
 
 class Verdict(IntEnum):

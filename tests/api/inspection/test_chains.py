@@ -123,6 +123,25 @@ async def test_a_chain_whose_next_step_is_in_a_cancelled_batch_has_failed(client
     assert (step["state"], step["reason"].partition(":")[0]) == ("dead", "cancelled")
 
 
+async def test_a_step_that_has_succeeded_before_a_cancelled_part_is_not_listed_as_failed(client):
+    await client("PUT", "/v1/batches/import", {})
+    first = await start(client, SHIP | {"then": [SHIP | {"batch": "import"}]})
+    await client("POST", "/v1/batches/import/cancel", {})
+    await settle(client)
+    await settle(client, "parcels")
+    [step] = (await story(client, first))["chain"]
+    assert step["text"].startswith("done, but its chain has stopped: cancelled: this step has succeeded")
+
+
+async def test_a_cancelled_batch_still_names_the_dead_step_that_it_waits_for(client):
+    await client("PUT", "/v1/batches/import", {})
+    await start(client, SHIP | {"batch": "import"})
+    await settle(client, verb="reject")
+    await client("POST", "/v1/batches/import/cancel", {})
+    causes = (await client("GET", "/v1/causes")).json["causes"]
+    assert "waiting-batch" in [cause["type"] for cause in causes]
+
+
 async def test_the_follow_up_of_a_batch_is_no_step(client):
     await client("PUT", "/v1/batches/import", {"then": [SHIP]})
     first = await start(client, {"queue": "jobs", "body": 2, "batch": "import"})

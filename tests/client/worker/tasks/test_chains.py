@@ -153,7 +153,7 @@ async def play(client, shop, work):
 
 
 DOWN = "rejected: the carrier is down"
-PLAYED = ["ready", date(2030, 1, 7), DOWN, True, "cancelled: this step or its n", DOWN, date(2030, 1, 1)]
+PLAYED = ["ready", date(2030, 1, 7), DOWN, True, "cancelled: this step has succ", DOWN, date(2030, 1, 1)]
 PLAYED += [1, ["parcels.dead"]]
 
 
