@@ -38,14 +38,24 @@ async def read_one(ctx: RequestContext) -> Response:
     deadline = now() + wait_seconds
     _, position = job_status.locate(ctx, await requested_view(ctx))
 
-    step = deciding_step(await walk(ctx, position))
-    while step.verdict is Verdict.UNFINISHED and now() < deadline and not ctx.node.stopping:
+    def may_wait() -> bool:
+        return now() < deadline and not ctx.node.stopping
+
+    steps = await walk(ctx, position)
+    while (step := deciding_step(steps)).verdict is Verdict.UNFINISHED and may_wait():
         await _wait_for_change(ctx, step, min(deadline - now(), _POLL_SECONDS))
-        step = deciding_step(await walk(ctx, position))
+        if _may_have_changed(ctx, steps) or not may_wait():
+            steps = await walk(ctx, position)
 
     if step.verdict is Verdict.UNKNOWN:
         raise Problem("unknown-message", f"The state of the chain is unknown: {step.reason}.")
     return ctx.respond(await _status_of(ctx, step))
+
+
+def _may_have_changed(ctx: RequestContext, steps: list[Step]) -> bool:
+    """This is much cheaper than a walk, which searches the leases of each step's queue."""
+    unfinished = (step for step in steps if step.verdict is Verdict.UNFINISHED)
+    return any(step.live is None or not job_status.is_live(ctx, step.live[0]) for step in unfinished)
 
 
 async def _wait_for_change(ctx: RequestContext, step: Step, seconds: float) -> None:

@@ -154,7 +154,7 @@ def _failure(view: View, step: Step, record: SentRecord | None) -> str | None:
         return _CANCELLED
 
     earlier = [move.reason for move in _dead_letterings(view, step)]
-    return f"{earlier[0] if earlier else 'failed'} (the step was redriven, but its next steps had been dropped)"
+    return f"{earlier[0] if earlier else 'failed'} (the step was redriven, but its chain had stopped by then)"
 
 
 def _dead_letterings(view: View, step: Step) -> list[DeadLetter]:

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+from unittest.mock import AsyncMock
 
 import pytest
 
+from raftq.api.inspection.chains import chain_status
 from raftq.api.inspection.chains.calls import call_of
 from raftq.queues import message_format, versions
 from raftq.queues.features.batches import follow_up_backlog
@@ -101,6 +103,23 @@ async def test_a_wait_lasts_until_the_last_step_has_ended(client):
     await settle(client, "parcels", results=["sent"])
     step = (await waiting).json
     assert (step["queue"], step["result"], step["attributes"]) == ("parcels", "sent", {"kind": "ship"})
+
+
+async def test_a_wait_reads_the_chain_again_only_when_one_of_its_steps_has_ended(client, monkeypatch):
+    first = await start(client, SHIP, {"queue": "jobs", "body": 2})
+    await settle(client)
+    monkeypatch.setattr(chain_status, "_POLL_SECONDS", 0.01)
+    monkeypatch.setattr(chain_status, "walk", walks := AsyncMock(wraps=chain_status.walk))
+    monkeypatch.setattr(chain_status, "_wait_for_change", polls := AsyncMock(wraps=chain_status._wait_for_change))
+
+    waiting = asyncio.ensure_future(chain(client, first, "&wait=20"))
+    await until(lambda: polls.call_count > 3)
+    assert walks.call_count == 1
+
+    assert (await chain(client, first)).json["queue"] == "parcels"  # the watched branch
+    await settle(client, "jobs", "reject", reason="declined")
+    step = (await waiting).json
+    assert (step["queue"], step["state"]) == ("jobs", "dead")
 
 
 async def test_a_chain_whose_next_step_is_postponed_is_not_done(client, monkeypatch):
