@@ -25,6 +25,7 @@ class CommandEntry(NamedTuple):
 
 COMMANDS = {
     "up": CommandEntry("raftq.cli.local.up", "Run a cluster on this machine."),
+    "dev": CommandEntry("raftq.cli.local.dev", "Run a node and a reloading worker, for development."),
     "trial": CommandEntry("raftq.cli.local.local_dev_node", "Run a single node, for tests and for trying raftq."),
     "kill": CommandEntry("raftq.cli.local.local_nodes", "Kill a node of the cluster that `raftq up` runs."),
     "start": CommandEntry("raftq.cli.local.local_nodes", "Start a node that `raftq kill` killed."),
@@ -95,7 +96,7 @@ COMMANDS = {
 #: Sections of `raftq --help`, in the order in which a new user needs them. The last section gets all remaining
 #: commands.
 SECTIONS = {
-    "Start here": ("up", "worker", "jobs", "why", "stats", "top", "enqueue"),
+    "Start here": ("dev", "up", "worker", "jobs", "why", "stats", "top", "enqueue"),
     "Queues": (
         "queues",
         "messages",

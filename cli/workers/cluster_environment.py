@@ -6,7 +6,6 @@ import os
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
 import click
 from click.core import ParameterSource
@@ -14,13 +13,11 @@ from click.core import ParameterSource
 from raftq.cli.common.connection import resolve_credentials, resolve_urls
 from raftq.cli.workers.env_file import url_in_env_file
 from raftq.cli.workers.environ_fallbacks import environ_fallbacks
-from raftq.client.connection import environment
+from raftq.client.connection import development, environment
 from raftq.client.log import Log
-from raftq.common.urls import DEFAULT_URL, node_urls
+from raftq.client.worker.worker import Worker, all_workers
+from raftq.common.urls import DEFAULT_URL, local_address, node_urls
 from raftq.node.exit_codes import Fatal
-
-if TYPE_CHECKING:
-    from raftq.client.worker.worker import Worker
 
 _log = Log("raftq.worker")
 
@@ -53,6 +50,9 @@ def cluster_defaults() -> Iterator[ApplicationImport]:
     with forced_namespace(namespace_flag()), environ_fallbacks(local):
         yield imported
 
+    if development.is_active():
+        check_development_settings([*imported.workers, *all_workers()])
+
     clusters = _clusters_of(imported.workers)
     if not os.environ.get("RAFTQ_URL"):
         if unreadable is not None:
@@ -63,6 +63,17 @@ def cluster_defaults() -> Iterator[ApplicationImport]:
     imported.exported = {name: value for name, value in unset.items() if os.environ.get(name) == value}
     if not had_url:  # otherwise the user has overridden the file
         _warn_of_unused_env_file(clusters)
+
+
+def check_development_settings(workers: Sequence[Worker]) -> None:
+    """Raise `development.Refusal` if a setting or a worker names another cluster than that of `raftq dev`."""
+    named = {
+        ".env": _nodes(url_in_env_file() or ""),
+        "RAFTQ_URL": _nodes(os.environ.get("RAFTQ_URL", "")),
+        "your code": set[str]().union(*_clusters_of(workers)),
+    }
+    for source, nodes in named.items():
+        development.check_urls([f"http://{node}" for node in sorted(nodes)], source)
 
 
 @contextmanager
@@ -90,7 +101,7 @@ def _clusters_of(workers: Sequence[Worker]) -> list[set[str]]:
 def _nodes(urls: str | Sequence[str]) -> set[str]:
     """Return the host and port of each URL, or nothing if a URL is invalid."""
     try:
-        return {url.split("/")[2].replace("localhost:", "127.0.0.1:") for url in node_urls(urls)}
+        return set(map(local_address, node_urls(urls)))
     except ValueError:
         return set()
 

@@ -45,14 +45,16 @@ def attach_to_reloader() -> bool:
     return True
 
 
+def require_reloading() -> None:
+    """Raises Fatal."""
+    if os.name == "nt":
+        raise Fatal(Exit.UNSUPPORTED_SYSTEM, "--reload cannot stop a worker gracefully on Windows: use WSL")
+    if find_spec("watchfiles") is None:
+        raise Fatal(Exit.CONFIG, "--reload needs watchfiles: pip install watchfiles")
+
+
 class Reloader:
     def __init__(self, grace_seconds: float) -> None:
-        """Raises Fatal."""
-        if os.name == "nt":
-            raise Fatal(Exit.UNSUPPORTED_SYSTEM, "--reload cannot stop a worker gracefully on Windows: use WSL")
-        if find_spec("watchfiles") is None:
-            raise Fatal(Exit.CONFIG, "--reload needs watchfiles: pip install watchfiles")
-
         self._stop_seconds = grace_seconds + _EXIT_SECONDS
         self._folder = Path.cwd()
         #: The paths of changed files, or the error that has ended the watch.
@@ -64,16 +66,13 @@ class Reloader:
 
     def run(self) -> None:
         """Run workers until SIGTERM or SIGINT. Raises Fatal."""
-        from raftq.cli.workers.source_watch import SourceWatch  # needs the extra `reload`
-
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, self._on_signal)
 
         stop_watching = threading.Event()
-        changes = SourceWatch(self._folder).changes(stop_watching)
+        changes = self._changed_files(stop_watching)
         watcher = threading.Thread(target=self._watch, args=(changes,), name="raftq-watch")
         watcher.start()
-        _log.info("watching the Python files in %s", self._folder)
         try:
             while not self._is_stopping:
                 self._start_worker()
@@ -92,6 +91,13 @@ class Reloader:
             self._is_worker_signalled = True
             self._worker.send_signal(number)
 
+    def _changed_files(self, stop: threading.Event) -> Iterator[set[str]]:
+        from raftq.cli.workers.source_watch import SourceWatch  # needs the extra `reload`
+
+        changes = SourceWatch(self._folder).changes(stop)
+        _log.info("watching the Python files in %s", self._folder)
+        return changes
+
     def _watch(self, changes: Iterator[set[str]]) -> None:
         try:
             for changed in changes:
@@ -102,19 +108,29 @@ class Reloader:
     def _start_worker(self) -> None:
         command = [sys.executable, *sys.orig_argv[1:]]
         self._is_worker_signalled = False
-        self._worker = subprocess.Popen(command, env=os.environ | {_VARIABLE: str(os.getpid())})  # noqa: S603 - our own
+        self._worker = self._spawn(command, os.environ | {_VARIABLE: str(os.getpid())})
+
+    def _spawn(self, command: list[str], environ: dict[str, str]) -> subprocess.Popen[bytes]:
+        return subprocess.Popen(command, env=environ)  # noqa: S603 - our own
 
     def _wait_for_changes(self) -> set[str]:
         """Return the changed files, or none after a signal."""
         while not self._is_stopping:
+            self._on_poll()
             if self._worker is not None and (code := self._worker.poll()) is not None:
-                _log.warning("the worker has exited with code %d: it starts again when a Python file changes", code)
+                self._on_worker_exit(code)
                 self._worker = None
 
             if changed := self._take_changes(_POLL_SECONDS):
                 _log.info("%s has changed: restarting the worker", os.path.relpath(min(changed), self._folder))
                 return changed
         return set()
+
+    def _on_poll(self) -> None:
+        """Called several times a second."""
+
+    def _on_worker_exit(self, code: int) -> None:
+        _log.warning("the worker has exited with code %d: it starts again when a Python file changes", code)
 
     def _take_changes(self, wait_seconds: float) -> set[str]:
         changed: set[str] = set()

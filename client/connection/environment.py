@@ -6,8 +6,10 @@ Empty variables count as unset, since Docker Compose sets a variable without a v
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple, Protocol
 from weakref import WeakSet
@@ -23,6 +25,10 @@ LOCAL_CA_VARIABLE = "_RAFTQ_LOCAL_CA"
 
 #: The --namespace of `raftq worker`, while it imports an application that may overwrite RAFTQ_NAMESPACE.
 forced_namespace: str | None = None
+
+#: The file of `raftq up` and `raftq dev`. A larger file with that name is the project's own.
+_CLUSTER_FILE = Path("data/cluster.json")
+_CLUSTER_FILE_BYTES_MAX = 1 << 16
 
 _log = Log("raftq.client")
 
@@ -99,6 +105,28 @@ def proxy_variable(url: str) -> str | None:
     if proxy_bypass_environment(rest.partition("/")[0]):  # NO_PROXY has this host
         return None
     return next((name for name in found if name.lower() == f"{scheme}_proxy"), found[0])
+
+
+def warn_of_unused_local_cluster(seeds: Sequence[str]) -> None:
+    """Commands prefer the cluster in ./data, and programs do not. The default port may be another project's."""
+    if seeds[0] is not DEFAULT_URL:
+        return
+
+    local_urls = _urls_in_cluster_file()
+    default_port = DEFAULT_URL.rpartition(":")[2]
+    if local_urls and not any(url.endswith(f":{default_port}") for url in local_urls):
+        _log.warning_once(
+            f"this program uses {DEFAULT_URL}, but raftq's commands in this folder use the cluster in ./data: to use "
+            f"that one, export RAFTQ_URL={','.join(local_urls)}"
+        )
+
+
+def _urls_in_cluster_file() -> list[str]:
+    with suppress(OSError, ValueError, LookupError, TypeError, RecursionError):
+        if _CLUSTER_FILE.is_file() and _CLUSTER_FILE.stat().st_size <= _CLUSTER_FILE_BYTES_MAX:
+            nodes = json.loads(_CLUSTER_FILE.read_bytes())["nodes"]
+            return node_urls([node["api_url"] for node in nodes])
+    return []
 
 
 def warn_of_ignored_namespace() -> None:

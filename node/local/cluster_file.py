@@ -46,6 +46,8 @@ class LocalClusterState(msgspec.Struct):
     secure: bool = False
     #: True if the nodes keep finished messages for a day, unless their own settings say otherwise.
     archive: bool = False
+    #: True if `raftq dev` has created the cluster, and so may run and delete it.
+    development: bool = False
 
     def node(self, node_id: str) -> LocalNode:
         """Return the node with this name. Raises Fatal if there is none."""

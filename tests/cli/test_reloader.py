@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from raftq.cli.workers.reloader import Reloader
+from raftq.cli.workers.reloader import require_reloading
 from raftq.node.exit_codes import Fatal
 from tests.client.fake_nodes import client_of
 
@@ -67,4 +67,4 @@ async def test_the_worker_stops_and_releases_its_job_if_the_reloader_is_killed(r
 def test_without_watchfiles_it_names_the_extra(monkeypatch):
     monkeypatch.setitem(sys.modules, "watchfiles", None)
     with pytest.raises(Fatal, match="pip install watchfiles"):
-        Reloader(0)
+        require_reloading()

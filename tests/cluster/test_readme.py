@@ -1,4 +1,4 @@
-"""The program and the commands of README.md, next to a cluster of `raftq up`."""
+"""The program and the commands of README.md, with `raftq dev`, and next to a cluster of `raftq up`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.up import READY, Up
+from tests.cluster.up import READY, Running, Up, prepare_dev_cluster
 from tests.docs.blocks import NOT_RUN, ROOT, of
 
 pytestmark = pytest.mark.slow
@@ -21,6 +21,23 @@ python -c 'import tasks; tasks.send.enqueue("carol")'
 raftq queues purge raftq.tasks --yes
 raftq queues undelete raftq.tasks --yes
 """
+
+
+def test_the_quick_start_works_as_printed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    program, start, commands = [block.text for block in of(ROOT / "README.md") if "make run" not in block.text][:3]
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("PATH", f"{Path(sys.executable).parent}:{os.environ['PATH']}")
+    monkeypatch.setenv("RAFTQ_URL", url := prepare_dev_cluster(Path("data")))
+    Path("tasks.py").write_text(program)
+
+    dev = Running(*start.splitlines()[-1].split(), raftq=[])
+    try:
+        dev.wait_for("dashboard")
+        subprocess.run(["bash", "-euc", commands.replace("http://127.0.0.1:7701", url)], check=True)
+        dev.wait_for("sending a mail to ada")
+        dev.wait_for("sending a mail to bob")
+    finally:
+        assert dev.interrupt() == 0
 
 
 @pytest.mark.usefixtures("lasting_leader")

@@ -9,8 +9,10 @@ import threading
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+from raftq.common.free_ports import free_port_range
 from raftq.common.node_process import RAFTQ
 from raftq.node.local.cluster_file import ClusterFile, LocalNode
+from raftq.node.local.local_cluster import PEER_PORT_OFFSET, new_state
 from raftq.node.local.polling import wait_until
 
 READY = "Ctrl-C stops the cluster"
@@ -80,6 +82,16 @@ class Up(Running):
 
     def node(self, node_id: str) -> LocalNode:
         return next(node for node in self.nodes() if node.id == node_id)
+
+
+def prepare_dev_cluster(data: Path) -> str:
+    """Make `raftq dev` use free ports. Return the URL of its node."""
+    data.mkdir()
+    state = new_state(data.absolute(), 1, free_port_range(1, PEER_PORT_OFFSET))
+    state.archive = True
+    state.development = True
+    ClusterFile(data).create(state)
+    return state.nodes[0].api_url
 
 
 def run(*arguments: str, environ: Mapping[str, str] | None = None) -> tuple[int, str]:

@@ -59,6 +59,11 @@ def without_path(url: str) -> str:
     return "/".join(url.split("/")[:3])
 
 
+def local_address(url: str) -> str:
+    """Return host and port of a result of `node_url`, with `localhost` as 127.0.0.1."""
+    return url.split("/")[2].rpartition("@")[2].replace("localhost:", "127.0.0.1:")
+
+
 def node_urls(value: str | Iterable[str], *, secure: bool = False, exact: bool = False) -> list[str]:
     """Return `node_url` of each URL. A text may contain several, separated by commas. Raises ValueError, also if there
     is none."""

@@ -18,6 +18,7 @@ class MessageOutbox(Outbox):
 
     def __init__(self, database: str) -> None:
         self._connection = RelayConnection(database)
+        self._connection.check_development()
         self.name = self._connection.name
         self.label = self._connection.label
         self._table: MessageTable | None = None

@@ -76,6 +76,7 @@ class ProjectOutbox(Outbox):
         surveys_others: bool = False,
     ) -> None:
         self._connection = RelayConnection(database or task_database())
+        self._connection.check_development()
         self.backend = backend
         self.name = self._connection.name
         self.label = self._connection.label

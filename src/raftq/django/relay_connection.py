@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 from django.db import connections, transaction
 
+from raftq.client.connection import development
 from raftq.client.log import Log
 from raftq.outbox.connections import (
     IDLE_SECONDS,
@@ -78,6 +79,13 @@ class RelayConnection(Connection):
         self._private_alias = f"raftq relay {next(_numbers)}"
         self._wrapper: Any = None
         self._watchdog = Watchdog(self.name, lambda: self._wrapper.connection.fileno())
+
+    def check_development(self) -> None:
+        """Raise ValueError under `raftq dev`, unless the database is on this machine."""
+        if development.is_active() and self.dialect != "sqlite":
+            settings = self.wrapper.settings_dict
+            parameters = settings["OPTIONS"] | ({"host": settings["HOST"]} if settings["HOST"] else {})
+            development.check_database(self.name, parameters, is_postgres=self.dialect == "postgresql")
 
     @property
     def dialect(self) -> str:  # type: ignore[override] # an alias that is not in use may lack its driver

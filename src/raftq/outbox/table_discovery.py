@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from raftq.client.connection import environment
+from raftq.client.connection import development, environment
 from raftq.outbox import urls
 from raftq.outbox.connections import Connection, PostgresConnection, SqliteConnection
 from raftq.outbox.interfaces import LIST_SECONDS, DatabaseSurvey, Outbox, Table, TableMissing, TableReport
@@ -88,6 +88,8 @@ def open_outbox(url: Any) -> SqlOutbox:
     parsed = urls.parse(url)
     if isinstance(parsed, Path):
         return SqlOutbox(partial(SqliteConnection, parsed), ())
+
+    development.check_database("a PostgreSQL database", parsed.parameters, is_postgres=True)
     return SqlOutbox(partial(PostgresConnection, parsed.parameters), parsed.schemas)
 
 
