@@ -24,10 +24,13 @@ def find(view: View, now_ms: int, records: Sequence[tuple[str, QueueDiscards]], 
         late = view.late_discards().get(key)
         if late is not None and late.at_ms == record.since_ms and late.messages == record.count:
             continue  # `find_late` reports the same messages
+        expired = record.expired - record.dead_letters
+        dead_letters = format_count(record.dead_letters, "dead letter", "dead letters")
         kinds = {
             format_count(record.rejected, "was rejected", "were rejected"): record.rejected,
             f"{record.failed:,} failed too often": record.failed,
-            f"{record.expired:,} expired": record.expired,
+            f"{expired:,} expired": expired,
+            f"{dead_letters} outlived the queue's retention": record.dead_letters,
         }
         yield make_finding(
             "discarded-jobs",
@@ -36,6 +39,7 @@ def find(view: View, now_ms: int, records: Sequence[tuple[str, QueueDiscards]], 
             queue=identifiers.queue_name(key),
             messages=format_count(record.count, "message", "messages"),
             since=format_time(record.since_ms, now_ms),
+            because="" if record.dead_letters == record.count else ", because it had no dead-letter queue",
             kinds=format_list([text for text, count in kinds.items() if count]),
             of_handler=f", for `{shorten(record.handler)}`," if record.handler else "",
             latest=format_time(record.last_ms, now_ms),
@@ -54,7 +58,7 @@ def _advice(view: View, key: str, record: QueueDiscards) -> str:
     mode = view.archive_mode(key).mode
     advice = "The queue now has a dead-letter queue."
     if record.dead_letters == record.count:
-        advice = "These were dead letters. If their end is intended, no action is needed. Otherwise, redrive sooner, "
+        advice = "If their end is intended, no action is needed. Otherwise, redrive sooner, "
         advice += f"or keep them longer with `raftq queues set {name} --retention-seconds SECONDS`."
     elif not _has_dead_letter_queue(view, key):
         advice = f"`raftq queues set {name} --dead-letter-queue {name}.dead` keeps such messages from now on."

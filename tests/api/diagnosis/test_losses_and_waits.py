@@ -64,6 +64,7 @@ async def test_every_kind_of_discard_is_reported_but_no_purge(client: Client, se
         await settle(client, how, reason="no mailbox")
     cause = (await causes(client))["discarded-jobs"]
     assert "1 was rejected, 2 failed too often and 2 expired. The last one, for `Mail`," in cause["text"]
+    assert ", because it had no dead-letter queue: " in cause["text"]
     assert (cause["level"], cause["reason"]) == ("look", "no mailbox")
     assert "replay jobs --outcome dropped --outcome expired --since" in cause["help"]
     text = await redacted(client, "discarded-jobs")
@@ -327,6 +328,18 @@ async def test_hours_of_slow_jobs_are_a_long_wait_before_and_after_the_first_ack
         receipts = await lease(client)
         assert ("long-wait" in await causes(client, JOBS)) == is_long
     assert await causes(client) == {}
+
+
+async def test_a_dead_letter_that_retention_removes_is_reported_with_that_reason(client: Client) -> None:
+    await client("PUT", "/v1/queues/dead", {"retention_seconds": 20})
+    await client("PUT", JOBS, {"dead_letter_queue": "dead"})
+    await send(client)
+    await settle(client, "reject")
+    wait(client, 21)
+    cause = (await causes(client))["discarded-jobs"]
+    assert ": 1 dead letter outlived the queue's retention." in cause["text"]
+    assert "no dead-letter queue" not in cause["text"]
+    assert "raftq queues set dead --retention-seconds" in cause["help"]
 
 
 async def test_a_restarted_leader_reports_the_discards_that_other_nodes_remember(client: Client) -> None:
