@@ -92,7 +92,7 @@ class HangWatch:
         if not self._task.done():
             self._times.log.warning(
                 f"{self._work.name} seems to hang. Its stack, with the innermost call last:\n{stack}",
-                f"Message {delivery.id} of {delivery.queue} has run for {seconds:.0f} s, and is not interrupted. "
+                f"The {delivery._subject} has run for {seconds:.0f} s, and is not interrupted. "
                 "To limit a job, set timeout_seconds. To show that a long job is healthy, call delivery.report()",
             )
 

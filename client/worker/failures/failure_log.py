@@ -55,7 +55,8 @@ class FailureLog:
         has_trace = (is_new or not is_retried) and not isinstance(error, Rejected | JobCrashed)
         trace = error if has_trace else None
         if delivery._job_name is not None:
-            attempt = f"{delivery._job_name}, {attempt}"
+            name = f"task {delivery._job_name}" if delivery._is_task else delivery._job_name
+            attempt = f"{name}, {attempt}"
         _log.log(level, "%s failed: %s (%s)", label(delivery), failure_text(error), attempt, exc_info=_exc_info(trace))
 
     def log_stuck(self, delivery: Delivery, reason: str, error: BaseException | None) -> None:
@@ -118,12 +119,14 @@ def _exc_info(error: BaseException | None) -> tuple[type[BaseException], BaseExc
 def _log_omitted(kind: _FailureKey, period: _Period) -> None:
     level, queue, error, _ = kind
     if period.omitted:
-        _log.log(level, "%d more deliveries of %s failed with %s", period.omitted, queue, error)
+        _log.log(level, "%d more attempts in %s failed with %s", period.omitted, queue, error)
 
 
 def label(delivery: Delivery) -> str:
     """Return a description of the delivery for log messages."""
-    return f"message {delivery.id} of {delivery.queue}, delivery {delivery.deliveries}"
+    if delivery._is_task:
+        return delivery._subject
+    return f"{delivery._subject}, delivery {delivery.deliveries}"
 
 
 def _raise_location(error: BaseException) -> str:
@@ -140,5 +143,5 @@ def log_failed_settlement(delivery: Delivery, error: RaftqError) -> str:
     if isinstance(error, LeaseLost):
         _log.warning("%s", error)
         return "lost"
-    _log.warning("message %s of %s may come again: %s", delivery.id, delivery.queue, error)
+    _log.warning("%s may come again: %s", delivery._subject, error)
     return "unknown"

@@ -72,7 +72,7 @@ class PauseLog:
         period = self._periods.pop((queue, scope))
         period.timer.cancel()
         if period.omitted:
-            text = "%d more deliveries of %s were released, and asked to pause %s for up to %g s"
+            text = "%d more attempts in %s were released, and asked to pause %s for up to %g s"
             _log.info(
                 text, period.omitted, queue, "their groups" if scope == "group" else "the queue", period.longest_seconds
             )

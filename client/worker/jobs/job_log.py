@@ -18,11 +18,10 @@ def log_finished(deliveries: Iterable[Delivery], run_seconds: float) -> None:
     for delivery in deliveries:
         is_done = delivery.acked or not delivery.settling
         _log.debug(
-            "%s %s in %.3f s (message %s of %s, attempt %d)",
+            "%s %s in %.3f s (%s, attempt %d)",
             delivery._job_name,
             "finished" if is_done else "settled its message itself",
             run_seconds,
-            delivery.id,
-            delivery.queue,
+            delivery._subject,
             delivery.failures + 1,
         )

@@ -30,7 +30,7 @@ def test_a_long_job_is_logged_once_if_it_is_unusual_and_shows_no_progress(
     earlier, timeout, progress_until, logged_at, caplog, monkeypatch
 ):
     monkeypatch.setattr(log, "REPEAT_SECONDS", 0)
-    delivery = SimpleNamespace(id="1", queue="jobs", _record=None, _thread_id=None, _read_process_stack=None)
+    delivery = SimpleNamespace(_subject="job 1 of jobs", _record=None, _thread_id=None, _read_process_stack=None)
     times = RunTimes()
     for seconds in earlier:
         times.add_success(seconds)

@@ -50,7 +50,7 @@ async def test_repeated_pauses_are_summarized_and_a_message_that_keeps_pausing_i
     async with scenario.running(worker):
         scenario.queue.add(*range(3))
     lines = [line for line in caplog.messages if "pause" in line]
-    summarized = [int(line.split()[0]) for line in lines if "more deliveries of jobs were released" in line]
+    summarized = [int(line.split()[0]) for line in lines if "more attempts in jobs were released" in line]
     assert sum(" is released, " in line for line in lines) == len(summarized) == 2
     assert sum(summarized) + 2 == len(paused) > 100
     [warning] = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]

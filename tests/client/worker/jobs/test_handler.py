@@ -606,7 +606,7 @@ async def test_many_equal_failures_are_counted(
     await worker.run(signals=False, until_empty=True)
     lines = [record for record in caplog.records if record.levelno == logging.ERROR]
     assert [line.exc_info is not None for line in lines] == [True, True, True, False]
-    assert lines[-1].getMessage() == "5 more deliveries of jobs failed with ConnectionError"
+    assert lines[-1].getMessage() == "5 more attempts in jobs failed with ConnectionError"
 
 
 async def test_djangos_old_connections_are_closed_around_a_plain_handler(

@@ -233,8 +233,9 @@ async def test_the_log_lists_the_tasks_and_shows_each_attempt_without_arguments(
     job = await flaky.aenqueue("secret")
     await drain(worker)
     assert "tasks of raftq.tasks: shop.flaky" in caplog.text
-    assert "OSError (shop.flaky, attempt 1 of 11, the next in 2 s)" in caplog.text
-    assert f"shop.flaky finished in 0.000 s (message {job.id} of raftq.tasks, attempt 2)" in caplog.text
+    failure = f"job {job.id} of raftq.tasks failed: OSError (task shop.flaky, attempt 1 of 11, the next in 2 s)"
+    assert failure in caplog.messages
+    assert f"shop.flaky finished in 0.000 s (job {job.id} of raftq.tasks, attempt 2)" in caplog.text
     assert "secret" not in caplog.text
 
 
