@@ -39,7 +39,7 @@ _CELLS: Mapping[str, Callable[[ListedJob, int], str | None]] = {
     "queue": lambda job, _: job.queue,
     "id": lambda job, _: job.id,
     "from": lambda job, _: job.origin,
-    "handler": lambda job, _: job.handler,
+    "task": lambda job, _: job.handler,
     "worker": lambda job, _: job.worker,
     "running for": lambda job, now_ms: _between(job.started_at_ms, now_ms),
     "age": lambda job, now_ms: _between(job.enqueued_at_ms, now_ms),
@@ -97,7 +97,7 @@ def jobs(state: JobStatus, limit: int, **filters: Any) -> None:
     if print_if_json({"jobs": found.jobs, "complete": found.is_complete, "notes": found.notes, "now_ms": found.now_ms}):
         return
     if found.jobs:
-        _print_jobs(found.jobs, ("queue", "id", "handler", *STATES[state].columns, "body"), found.now_ms)
+        _print_jobs(found.jobs, ("queue", "id", "task", *STATES[state].columns, "body"), found.now_ms)
         if filters["timed_out"]:
             echo(f"timed out: {'' if found.is_complete else 'at least '}{len(found.jobs):,}", err=True)
     else:

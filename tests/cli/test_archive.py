@@ -54,8 +54,8 @@ async def test_an_id_alone_shows_the_call_logs_and_tracebacks_in_every_state(
 
     for shown in (retrying, (await raftq("messages", "show", job.id)).out):
         assert ("shop.export" in shown, '{"customer":"ada"}' in shown) == (True, True)
-        assert "\nlog of delivery 1:\n  found \\x1b[2J3\n  state  acked\n" in shown
-        assert "traceback of delivery 1:\n  in parse_address\n\ntraceback of delivery 2: as above\n" in shown
+        assert "\nlog of attempt 1:\n  found \\x1b[2J3\n  state  acked\n" in shown
+        assert "traceback of attempt 1:\n  in parse_address\n\ntraceback of attempt 2: as above\n" in shown
     as_json = (await raftq("messages", "show", job.id, "--json")).json
     assert (as_json["body"], len(as_json["story"]["logs"])) == ({"customer": "ada"}, 2)
     assert "give the id of a message" in (await raftq("messages", "show", "exports")).error

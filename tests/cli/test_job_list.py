@@ -16,7 +16,7 @@ async def test_jobs_are_listed_with_the_columns_of_their_state(raftq: Raftq) -> 
     await raftq("enqueue", "jobs", "later", "--delay", "1h")
     await raftq("lease", "mail")
     head, row = cells((await raftq("jobs")).out)
-    assert head == ["queue", "id", "handler", "worker", "running for", "attempts", "body"]
+    assert head == ["queue", "id", "task", "worker", "running for", "attempts", "body"]
     assert (row[0], row[-1], "\x1b" in row[2]) == ("mail", '"a"', False)
     assert cells((await raftq("jobs", "scheduled")).out)[0] == ["queue", "id", "due", "body"]
     assert "no ready jobs like that" in (await raftq("jobs", "ready", "--handler", "other")).error

@@ -65,7 +65,7 @@ async def test_a_number_keeps_all_of_its_digits(raftq: Raftq) -> None:
     number, nested = "1234567890.12345678901", '{"n":123456789012345678901234567890,"x":1.50}'
     assert (await raftq("enqueue", "jobs", number, nested, "--body-json")).code == 0
     assert f'"body":{nested}' in (await raftq("messages", "peek", "jobs", "--json")).out
-    assert (await raftq("messages", "show", "jobs", "1-0-2")).out.endswith(f"\n\n{nested}\n")
+    assert (await raftq("messages", "show", "jobs", "1-0-2")).out.endswith(f"\n\nbody:\n{nested}\n")
     assert re.fullmatch(rf"\S+  {number}\n\S+  {re.escape(nested)}\n", (await raftq("lease", "jobs", "--max", "9")).out)
 
 
@@ -196,7 +196,7 @@ async def test_messages_are_shown_without_a_lease(raftq: Raftq) -> None:
     assert delayed["due_ms"] == raftq.node.replica.clock_ms + 60_000
     shown = (await raftq("messages", "show", "jobs", "1-0-1")).out
     assert "\nattribute kind  mail\n" in shown
-    assert shown.endswith("\n\ntwo\nlines\n")
+    assert shown.endswith("\n\nbody:\ntwo\nlines\n")
     assert (await raftq("messages", "delete", "jobs", delayed["id"], "--yes")).out == f"deleted {delayed['id']}\n"
     assert (await raftq("stats", "jobs", "--json")).json["ready"] == 1
 
@@ -257,6 +257,18 @@ async def test_a_worker_in_a_shell_reports_progress_learns_of_a_cancellation_and
     assert (refused.code, """write a text as '"done"'""" in refused.error) == (Exit.USAGE, True)
     await raftq("ack", "jobs", "1.1.0", "--result", '{"pages": 3}')
     assert (await raftq("messages", "show", "jobs", "1-0-1", "--json")).json["result"] == {"pages": 3}
+
+
+async def test_show_labels_the_body_and_the_result_and_says_that_lines_come_later(raftq: Raftq) -> None:
+    await raftq("queues", "create", "jobs", "--result-seconds", "1h")
+    await raftq("enqueue", "jobs", "a")
+    await raftq("lease", "jobs")
+    running = (await raftq("messages", "show", "1-0-1")).out
+    assert running.endswith("appear after it has ended, if its worker uses keep_log.\n\nbody:\na\n")
+    await raftq("ack", "jobs", "1.1.0", "--result", "3")
+    finished = (await raftq("messages", "show", "1-0-1")).out
+    assert finished.endswith("\n\nresult:\n3\n")
+    assert "keep_log" not in finished
 
 
 async def test_show_lists_the_checkpoints_of_a_waiting_and_of_a_dead_job(raftq: Raftq) -> None:
