@@ -51,7 +51,7 @@ def test_each_state_shows_its_jobs_and_keeps_the_filter(page: Any, url: str, cli
     rows, states = page.get_by_role("row"), page.get_by_role("navigation", name="States")
     rows.filter(has_text="rooms").get_by_role("link", name=f"w{MARKUP}").wait_for()
     for tab, text in {
-        "Waiting for a retry": r"HTTP 503.*in \d+ min",
+        "Retrying": r"HTTP 503.*in \d+ min",
         "Scheduled": r"later.*in 2 h",
         "Finished": "acked",
         "Dead": "HTTP 410",

@@ -55,7 +55,7 @@ def test_the_retries_of_one_reason_run_now_and_other_delays_stay(page: Any, url:
     client.nack("mails", leased(client, 1), delay_seconds=3600, reason="no mailbox")
     client.enqueue("mails", [NewMessage(body=0, delay_seconds=3600, wait_for=name) for name in (None, "paid")])
     page.goto(f"{url}/#prints/jobs")
-    page.get_by_role("link", name=re.compile(r"Waiting for a retry\s*4$")).wait_for()
+    page.get_by_role("link", name=re.compile(r"Retrying\s*4$")).wait_for()
     page.goto(f"{url}/#prints/queues/mails")
     see(page, "6 found")
     page.get_by_role("link", name="Reasons", exact=True).click()

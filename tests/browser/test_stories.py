@@ -107,3 +107,45 @@ def test_a_message_of_which_nothing_is_known_says_why(page: Any, url: str, clien
     client.forget_archive("brief")
     page.reload()
     page.get_by_role("heading", name="Only a queue with result_seconds keeps").wait_for()
+
+
+def test_the_panel_of_a_dead_job_has_its_known_id_one_traceback_and_unwrapped_coloured_lines(
+    page: Any, url: str, client: Client
+) -> None:
+    client.define_queue("labels", QueueSettings(dead_letter_queue="labels.dead", max_failures=1))
+    [job] = client.enqueue("labels", [NewMessage(body={}, attributes={"kind": "shop.label"})]).messages
+    [leased] = client.lease("labels", lease_seconds=3600)
+    page.set_viewport_size({"width": 1400, "height": 900})
+    page.goto(f"{url}/#/messages/{job.id}")
+    page.get_by_text("The lines of a running attempt appear after it has ended").wait_for()
+
+    lines = ["INFO shop: no ERROR so far" + ", and more" * 20, "WARNING shop: no ink", "ERROR shop: no paper"]
+    text = "".join(f"2027-01-02 21:24:43.108 UTC {line.replace(':', f' [{job.id}]:')}\n" for line in lines)
+    log = {"id": job.id, "delivery": 1, "log": text, "age_seconds": 0}
+    assert page.request.post(f"{url}/v1/queues/labels/logs", data={"logs": [log]}).ok
+    client.nack("labels", [leased.receipt], traceback="in print_label")
+    page.get_by_role("link", name="Jobs", exact=True).click()
+    page.locator(".tabs a", has_text="Dead").click()
+    page.get_by_role("link", name="shop.label()").click()
+    panel = page.locator(".panel")
+    panel.get_by_label("Traceback").wait_for()
+
+    assert panel.locator(".bar > span").inner_text() == f"{job.id}, 1 attempt"
+    assert panel.locator("summary").inner_text().startswith("Attempt 1, ")
+    assert panel.get_by_text("Where it failed").count() == 1
+    assert panel.locator("pre.log").inner_text().splitlines() == [f"21:24:43.108 UTC {line}" for line in lines]
+    assert panel.locator("pre.log").evaluate("log => log.scrollWidth > log.clientWidth")
+    colours = panel.locator("pre.log span").evaluate_all("lines => lines.map(line => getComputedStyle(line).color)")
+    assert len(set(colours)) == len(lines)
+    assert len(set(page.locator(".jobs .tabs a").evaluate_all("tabs => tabs.map(tab => tab.offsetTop)"))) == 1
+
+
+def test_a_dead_letter_shows_its_traceback_without_the_archive(page: Any, url: str, client: Client) -> None:
+    client.define_queue("stamps", QueueSettings(dead_letter_queue="stamps.dead", max_failures=1))
+    [job] = client.enqueue("stamps", [NewMessage(body=1)]).messages
+    client.nack("stamps", [client.lease("stamps")[0].receipt], traceback="in print_stamp")
+    client.forget_archive("stamps")
+    page.goto(f"{url}/#/messages/{job.id}")
+    page.get_by_text("Logs and tracebacks may be missing").wait_for()
+    page.get_by_role("heading", name="Where it failed").wait_for()
+    assert page.get_by_text("in print_stamp").count() == 1

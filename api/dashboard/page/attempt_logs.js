@@ -9,36 +9,67 @@ import { isEncrypted } from "./job_call.js";
 const RELOAD_MS = 2000;
 const RECENT_MS = 10000;
 
-const textBlock = (label, text) => {
+/** The start of a line in the text format of `raftq worker`. The panel already shows the date and the job's id. */
+const LINE_START = /^\d{4}-\d\d-\d\d (\S+ UTC [A-Z]+ \S+?)(?: \[[\d-]+\])?: /;
+/** The first match in a line is its level, in a text format or in JSON. */
+const LEVEL = /\b(DEBUG|INFO|WARNING|ERROR|CRITICAL)\b|"level": ?"(\w+)"/;
+/** Log level -> CSS class of its colour. */
+const LEVEL_CLASSES = { WARNING: "level look", ERROR: "level stuck", CRITICAL: "level stuck" };
+const RUNNING_NOTE = "The lines of a running attempt appear after it has ended, if its worker uses keep_log.";
+
+const logLine = (line) => {
+  const [, inText, inJson] = line.match(LEVEL) ?? [];
+  const level = inText ?? inJson?.toUpperCase();
+  return h("span", { class: LEVEL_CLASSES[level] }, showBidiControls(line.replace(LINE_START, "$1: ")));
+};
+const logLines = (text) => text.split(/(?<=\n)/).map(logLine);
+
+const textBlock = (label, text, format) => {
   if (!text) return null;
   if (isEncrypted(JSON.stringify(text))) return h("p", { class: "quiet" }, `The ${label.toLowerCase()} is encrypted.`);
-  return h("pre", { class: label.toLowerCase(), tabindex: "0", "aria-label": label }, showBidiControls(text.trimEnd()));
+  return h("pre", { class: label.toLowerCase(), tabindex: "0", "aria-label": label }, format(text.trimEnd()));
 };
 
-const attemptItem = (attempt, history, isLast) =>
+/** After a redrive, a job has a new id, and its attempts count from 1 again. */
+const attemptItem = (attempt, index, attempts) =>
   h(
     "details",
-    { class: "attempt", open: isLast },
-    h("summary", {}, `Attempt ${attempt.delivery}`, attempt.id !== history.now_id && ` as ${attempt.id}`, h("span", { class: "quiet" }, `, ${time(attempt.at_ms)}`)),
-    textBlock("Log", attempt.log),
+    { class: "attempt", open: index === attempts.length - 1 },
+    h("summary", {}, `Attempt ${attempt.delivery}`, attempt.id !== attempts[0].id && ` with the new id ${attempt.id}`, h("span", { class: "quiet" }, `, ${time(attempt.at_ms)}`)),
+    textBlock("Log", attempt.log, logLines),
     attempt.traceback && h("small", { class: "quiet" }, "Where it failed"),
-    textBlock("Traceback", attempt.traceback),
+    textBlock("Traceback", attempt.traceback, showBidiControls),
   );
 
-/** Return `{element, load}`. The section stays hidden while it has nothing to show. A search is costly, so call `load` only when an attempt has ended. */
+/**
+ * Return `{element, load, setMessage}`. The section stays hidden while it has nothing to show.
+ *
+ * load: searches for the logs. That is costly, so call it only when an attempt has begun or ended.
+ * setMessage: adds the traceback of a dead letter, unless the last attempt shows it. Unlike logs, it needs no archive.
+ */
 export const attemptLogs = (id, props = {}) => {
   const element = h("section", { ...props, hidden: true });
+  let latest = { logs: [] };
+  let deadTraceback = null;
   let shown = null;
   let loads = 0;
 
   const show = (history) => {
-    const { logs, logs_note: note } = history;
-    const summary = JSON.stringify([logs, note, history.now_id]);
+    latest = history;
+    const { logs } = history;
+    const notes = [history.logs_note, history.state === "leased" && RUNNING_NOTE].filter(Boolean);
+    const traceback = deadTraceback === logs.at(-1)?.traceback ? null : deadTraceback;
+    const summary = JSON.stringify([logs, notes, traceback]);
     if (summary === shown) return; // keeps the attempts open that the user has opened
     shown = summary;
-    element.hidden = !logs.length && !note;
-    const items = logs.map((attempt, index) => attemptItem(attempt, history, index === logs.length - 1));
-    element.replaceChildren(h("div", {}, h("h2", {}, "Logs"), items, note && h("p", { class: "quiet" }, note)));
+    const hasLogs = logs.length > 0 || notes.length > 0;
+    element.hidden = !hasLogs && !traceback;
+    const logParts = hasLogs && [h("h2", {}, "Logs"), logs.map(attemptItem), notes.map((note) => h("p", { class: "quiet" }, note))].flat();
+    element.replaceChildren(h("div", {}, logParts, traceback && [h("h2", {}, "Where it failed"), h("pre", {}, traceback)]));
+  };
+  const setMessage = (message) => {
+    deadTraceback = message?.dead_letter?.traceback ?? null;
+    show(latest);
   };
   const read = async () => {
     const number = ++loads;
@@ -52,12 +83,13 @@ export const attemptLogs = (id, props = {}) => {
     const isRecent = events.some((event) => event.began_at_ms && Date.now() - event.at_ms < RECENT_MS);
     if (isRecent) setTimeout(() => element.isConnected && read(), RELOAD_MS);
   };
-  return { element, load };
+  return { element, load, setMessage };
 };
 
 /** Return the section for a panel, which shows one moment. */
-export const loadedAttemptLogs = (id) => {
-  const logs = attemptLogs(id);
+export const loadedAttemptLogs = (message) => {
+  const logs = attemptLogs(message.id);
+  logs.setMessage(message);
   logs.load();
   return logs.element;
 };

@@ -57,8 +57,8 @@ const COLUMNS = {
 export const JOB_STATES = {
   running: { label: "Running", columns: ["worker", "attempts", "running"], sort: "running", descending: true, none: "No job is running" },
   ready: { label: "Ready", columns: ["attempts", "age"], sort: "age", descending: true, none: "No job waits for a worker" },
-  retrying: { label: "Waiting for a retry", columns: ["error", "attempts", "due"], sort: "due", none: "No job waits for a retry" },
-  waiting: { label: "Waiting for a signal", columns: ["signal", "due", "send"], sort: "due", none: "No job waits for a signal" },
+  retrying: { label: "Retrying", columns: ["error", "attempts", "due"], sort: "due", none: "No job waits for a retry" },
+  waiting: { label: "Waiting", columns: ["signal", "due", "send"], sort: "due", none: "No job waits for a signal" },
   scheduled: { label: "Scheduled", columns: ["due"], sort: "due", none: "No job is scheduled" },
   dead: { label: "Dead", columns: ["error", "attempts", "ended"], sort: "ended", none: "There are no dead letters" },
   finished: { label: "Finished", columns: ["outcome", "got", "worker", "attempts", "ran", "ended"], sort: "ended", none: "No finished job was found" },

@@ -41,9 +41,8 @@ export const messageContent = (message) => {
   if (message.expires_at_ms) facts.expires = time(message.expires_at_ms);
   if (message.wait_for && !message.waiting) Object.assign(facts, { "waited for": message.wait_for, signal: signalText(message) });
   if (message.cancelled) facts.cancelled = "its worker will stop";
-  const traceback = message.dead_letter?.traceback;
+  if (message.dead_letter) facts["id as a dead letter"] = message.id;
   return [
-    traceback && h("section", {}, h("h2", {}, "Where it failed"), h("pre", {}, traceback)),
     h("h2", {}, message.state === "acked" ? "Result" : "Body"),
     body(message),
     h(

@@ -106,6 +106,7 @@ export const messageHistoryPage = (id) => {
       // A running job saves checkpoints, which add no event.
       if (now !== seen || history.state === "leased") message = await readMessage(history.queue, isLive ? history.now_id : id).catch(() => null);
       seen = now;
+      logs.setMessage(message);
       render(eventsSection, events(history, message));
       const summary = `${now} ${message?.id} ${message?.progress?.text}`;
       if (summary !== shown) {

@@ -53,7 +53,7 @@ export const messagePanel = (queue, message, controls) => {
       isEditable && actionButton("delete", "Delete"),
     ),
     error && h("section", {}, h("h2", {}, "Last error"), h("p", { class: "problem error" }, error)),
-    loadedAttemptLogs(message.id),
+    loadedAttemptLogs(message),
     messageContent(message),
     h("h2", {}, h("a", { href: urlOf("messages", message.id) }, "What happened to it")),
     messageHistory(message.id, message),

@@ -12,9 +12,11 @@ import { urlOf } from "./routing.js";
 export const panelHeading = (message, { move, close, handler }) => {
   const call = callOf(message, handler);
   const attempts = attemptsOf(message);
-  const about = [call && message.id, attempts > 0 && pluralize(attempts, "attempt")].filter(Boolean);
+  // The producer and the worker's log know a dead letter by the id that it had before.
+  const id = message.dead_letter?.id ?? message.id;
+  const about = [call && id, attempts > 0 && pluralize(attempts, "attempt")].filter(Boolean);
   return [
-    h("h2", { class: "call", title: call }, call ?? message.id),
+    h("h2", { class: "call", title: call }, call ?? id),
     h(
       "div",
       { class: "bar" },
