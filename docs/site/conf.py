@@ -114,7 +114,7 @@ MENU = {
         "docs/reference/data-folders",
         "docs/reference/stability",
         "docs/reference/upgrading",
-        "OLDER_UPGRADES",
+        "contributing/older-upgrades",
         "client/TYPES",
         "CHANGELOG",
         "SECURITY",
@@ -133,7 +133,7 @@ MENU = {
     ),
 }
 #: The site's search finds only what users of today's release need.
-NOT_SEARCHED = {*MENU["Internals"], "OLDER_UPGRADES", "client/TYPES"} - {"docs/internals/architecture"}
+NOT_SEARCHED = {*MENU["Internals"], "contributing/older-upgrades", "client/TYPES"} - {"docs/internals/architecture"}
 
 project = html_title = "raftq"
 root_doc = "README"
