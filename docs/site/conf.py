@@ -122,6 +122,7 @@ MENU = {
     "Internals": (
         "docs/internals/architecture",
         "CONTRIBUTING",
+        "contributing/implementation",
         "contributing/glossary",
         "contributing/extending",
         "contributing/guarantees",

@@ -1,12 +1,14 @@
 """The single sign-on of proxies.md, with nginx and a node. Only addresses and files differ from the page.
 
 A stand-in for oauth2-proxy responds to `/oauth2/auth` as the real one does: 202 with a session, and 401 without.
+The same test runs with a route of the reader's application in its place.
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
+import re
 import ssl
 import sys
 from collections.abc import AsyncIterator
@@ -49,19 +51,35 @@ async def create_token(node: LocalNode, session: aiohttp.ClientSession, ca_file:
     assert await shell.wait() == 0
 
 
-@pytest.fixture
-async def browser(tmp_path: Path) -> AsyncIterator[aiohttp.ClientSession]:
+async def check_login(request: web.BaseRequest) -> web.Response:
+    if request.path != "/may-see-jobs" or request.cookies.get("_oauth2_proxy") != "ada":
+        return web.Response(status=401)
+    return web.Response(headers={"X-Auth-Request-Email": "ada@example.com"})
+
+
+def with_own_login(site: str) -> str:
+    """Change the configuration as "Use your application's login" says."""
+    page = (ROOT / "docs/operating/proxies.md").read_text(encoding="utf-8")
+    [directive] = re.findall(r"write `(proxy_pass .*?;)`", page)
+    site = re.sub(r"location /oauth2/ \{.*?\}", "", site, flags=re.DOTALL).replace("/oauth2/start", "/login")
+    return site.replace("proxy_pass http://127.0.0.1:4180;", directive.replace(":8000", ":4180"))
+
+
+@pytest.fixture(params=[check_session, check_login])
+async def browser(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[aiohttp.ClientSession]:
     authority = CertificateAuthority(tmp_path / "tls")
     authority.issue("n1", [])
     files = str(authority.certificate_path("n1")), str(authority.key_path("n1"))
     serving = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     serving.load_cert_chain(*files)
     node, port, site = LocalNode(), free_port(), BLOCKS["nginx"]
+    if request.param is check_login:
+        site = with_own_login(site)
     await node.start(serving)
     node.tokens_required = True
     connector = aiohttp.TCPConnector(ssl=ssl.create_default_context(cafile=authority.certificate), force_close=True)
     async with (
-        RawTestServer(check_session) as oauth2_proxy,
+        RawTestServer(request.param) as oauth2_proxy,
         aiohttp.ClientSession(f"https://127.0.0.1:{port}", connector=connector) as session,
     ):
         await create_token(node, session, authority.certificate, tmp_path)

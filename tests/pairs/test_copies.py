@@ -79,6 +79,7 @@ ROWS = {
     "Dedup id with `dedup_until`": Row(attrgetter("dedup_id"), "unique job"),
     "Replace key": Row(attrgetter("replace_key"), "replace key"),
     "Next steps of a chain": Row(lambda copy: [step.queue for step in copy.then], "follow-up"),
+    "Next steps of a dead letter": Row(lambda copy: [step.queue for step in copy.then], "follow-up", reject),
     "Membership in a batch": Row(attrgetter("batch"), "batch part"),
     "Origin, reason and traceback of a dead letter": Row(origin, prepare=reject),
 }

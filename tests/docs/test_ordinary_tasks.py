@@ -1,0 +1,163 @@
+"""The short recipes of the guides do what their text says. `test_guide.py` checks only what they print."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from raftq import Client, NotFound, Rejected, Worker, current_delivery
+from raftq.node.local.polling import wait_until
+from raftq.testing import Server
+from tests.docs.blocks import ROOT
+from tests.docs.programs import programs_of
+
+pytestmark = pytest.mark.extended
+
+QUEUE = "raftq.tasks"
+WORKER = "from raftq import Worker\nworker = Worker()\n"
+
+
+def example(page: str, heading: str) -> str:
+    [text] = [each.text for each in programs_of(f"docs/writing-jobs/{page}") if each.heading == heading]
+    return text
+
+
+def load(source: str) -> dict[str, Any]:
+    names: dict[str, Any] = {"__name__": "tasks"}
+    exec(compile(WORKER + source, "<example>", "exec", dont_inherit=True), names)  # noqa: S102 - the manual's code
+    return names
+
+
+def work(worker: Worker) -> None:
+    asyncio.run(worker.run(until_empty=True))
+
+
+@pytest.fixture
+def client(raftq_server: Server) -> Iterator[Client]:
+    with Client() as client:
+        yield client
+
+
+def test_a_new_schedule_runs_once_at_the_first_start_of_several_workers(
+    client: Client, capsys: pytest.CaptureFixture[str]
+) -> None:
+    source = example("schedules.md", "Prevent overlapping runs")
+    source += example("schedules.md", "Run at once, and then periodically")
+    source = source.replace("interval_seconds=300", "interval_seconds=86_400").replace("...", 'print("syncing")')
+
+    async def start_together() -> None:
+        await asyncio.gather(*(load(source)["worker"].run(signals=False, until_empty=True) for _ in range(3)))
+
+    asyncio.run(start_together())
+    assert capsys.readouterr().out == "syncing\n"
+    work(load(source.replace('"first"', '"after the dedup window"'))["worker"])
+    assert capsys.readouterr().out == ""
+
+
+def test_the_old_id_of_a_job_that_was_moved_to_the_front_leads_to_its_result(client: Client) -> None:
+    tasks = load("@worker.task(result_seconds=3600)\ndef echo(text: str) -> str: return text")
+    work(tasks["worker"])
+    job = tasks["echo"].enqueue("ada")
+    client.edit_message(QUEUE, job.id, priority=9)
+    assert [copy.id == job.id for copy in client.find(QUEUE)] == [False]
+    work(tasks["worker"])
+    assert job.result(wait_seconds=60) == "ada"
+
+
+def test_a_job_is_retried_beyond_the_default_until_it_expires(client: Client, caplog: pytest.LogCaptureFixture) -> None:
+    source = example("retries.md", "Retry for a time").replace("retries=", "backoff_seconds=delay, retries=")
+    source = source.replace("...", "attempts.append(url); raise ConnectionError")
+    # The 30th retry is due after the job's expiry, which the test cannot wait for.
+    tasks = load(f"attempts = []\ndelay = lambda attempt, error: 0 if attempt < 30 else 3600\n{source}")
+
+    async def work_until_the_long_delay() -> None:
+        working = asyncio.create_task(tasks["worker"].run())
+        await asyncio.to_thread(wait_until, lambda: len(tasks["attempts"]) == 30, 120, "30 attempts")
+        tasks["worker"].stop()
+        await working
+
+    tasks["notify"].enqueue("hook")
+    asyncio.run(work_until_the_long_delay())
+    assert [job.state for job in client.find(QUEUE)] == ["delayed"]
+
+    client.queue(QUEUE).purge()
+    tasks["notify"].using(expires_seconds=1).enqueue("hook")
+    hurried = load(f"attempts = []\ndelay = 0.1\n{source}")
+    work(hurried["worker"])
+    [dead] = client.find(f"{QUEUE}.dead")
+    assert dead.dead_letter.reason.startswith("retention")
+    assert [record.message for record in caplog.records if record.levelname == "ERROR"] == []
+
+
+def test_only_a_dead_job_keeps_its_progress(client: Client) -> None:
+    worker = Worker()
+
+    @worker.task(result_seconds=3600)
+    def scan(fails: bool) -> None:
+        current_delivery().report({"page": 1})
+        if fails:
+            raise Rejected("torn")
+
+    work(worker)
+    jobs = [scan.enqueue(False), scan.enqueue(True)]
+    work(worker)
+    assert [job.status().progress for job in jobs] == [None, {"page": 1}]
+
+
+def test_the_first_list_of_a_bulk_handler_is_short_if_its_bodies_are_large(client: Client) -> None:
+    worker = Worker()
+    lengths = []
+
+    @worker.bulk_handler("pages", size=20)
+    def store(pages: list[str]) -> None:
+        lengths.append(len(pages))
+
+    store.enqueue_many([str(number) * 10_000 for number in range(10)])
+    work(worker)
+    assert lengths[0] < sum(lengths) == 10
+
+
+def test_a_worker_is_seen_alive_and_pauses_and_resumes_at_signals(client: Client, tmp_path: Path) -> None:
+    queue = "pings"  # the node remembers the workers of the other tests' queue
+    page = (ROOT / "docs/writing-jobs/workers.md").read_text(encoding="utf-8")
+    [check] = re.findall(r"`(any\(consumer\.live .*?)`", page)
+
+    def is_alive() -> bool:
+        return eval(check.replace(QUEUE, queue), {"client": client})  # noqa: S307 - the manual's code
+
+    def run_job() -> None:
+        client.queue(queue).enqueue({}, attributes={"kind": "crawler.ping"})
+        wait_until(lambda: not list(client.find(queue)), 120, "the job")
+
+    with pytest.raises(NotFound):
+        is_alive()
+    client.queue(queue).define()
+    assert not is_alive()
+
+    (tmp_path / "crawler.py").write_text(f"{WORKER}@worker.task(queue={queue!r})\ndef ping() -> None: ...")
+    (tmp_path / "pausable.py").write_text(example("workers.md", "Pause one worker"))
+    with subprocess.Popen([sys.executable, "pausable.py"], cwd=tmp_path) as process:
+        try:
+            run_job()
+            assert is_alive()
+
+            process.send_signal(signal.SIGUSR1)
+            wait_until(lambda: not is_alive(), 180, "the pause")
+            assert process.poll() is None
+
+            process.send_signal(signal.SIGUSR2)
+            run_job()
+            assert is_alive()
+
+            process.terminate()
+            process.wait(120)
+        finally:
+            process.kill()
