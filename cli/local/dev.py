@@ -70,7 +70,7 @@ def _restrict_to(urls: list[str]) -> None:
 
 
 def _print_banner(cluster: DevCluster, *, can_reload: bool) -> None:
-    data = "kept until --reset" if cluster.supervise else "of the cluster that already runs, and keeps running"
+    data = "kept until --reset" if cluster.is_own else "of the cluster that another command runs"
     echo("raftq dev is for development only: it has no tokens, and only this machine can reach it.")
     echo(f"  dashboard  {cluster.urls[0]}")
     echo(f"  data       ./{LOCAL_CLUSTER}, {data}")

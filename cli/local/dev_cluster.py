@@ -27,8 +27,10 @@ _HAS_TOKENS = f"the cluster in ./{LOCAL_CLUSTER} has tokens, so it may be in pro
 
 class DevCluster(NamedTuple):
     urls: list[str]
-    #: Restarts a node that has died. None if another command runs the cluster.
-    supervise: Callable[[], None] | None
+    #: False if another command runs the cluster.
+    is_own: bool
+    #: Restarts an own node that has died. Raises Fatal if the other command has ended.
+    supervise: Callable[[], None]
 
 
 @contextmanager
@@ -42,7 +44,7 @@ def dev_cluster(check_urls: Callable[[list[str]], None], *, reset: bool) -> Iter
             raise Fatal(Exit.FOLDER_IN_USE, f"another process uses ./{LOCAL_CLUSTER}: stop it before a --reset")
         urls = _urls(_running_cluster())
         check_urls(urls)
-        yield DevCluster(urls, None)
+        yield DevCluster(urls, is_own=False, supervise=_require_running)
         return
 
     with _locked(LOCAL_CLUSTER):
@@ -53,9 +55,15 @@ def dev_cluster(check_urls: Callable[[list[str]], None], *, reset: bool) -> Iter
         ignore_in_git(cluster.folder, cluster.nodes)
         cluster.start_all()
         supervisor = Supervisor(cluster, restart=True, leader=cluster.wait_ready())
-        yield DevCluster([node.api_url for node in cluster.nodes], supervisor.step)
+        yield DevCluster([node.api_url for node in cluster.nodes], is_own=True, supervise=supervisor.step)
     finally:
         cluster.close()
+
+
+def _require_running() -> None:
+    """Otherwise the worker would serve the next cluster on these ports."""
+    if not folder_lock.is_locked(LOCAL_CLUSTER):
+        raise Fatal(Exit.NOT_READY, f"the cluster in ./{LOCAL_CLUSTER} has been stopped, so its worker stops too")
 
 
 def _running_cluster() -> LocalClusterState:

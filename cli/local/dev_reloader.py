@@ -26,7 +26,7 @@ class DevReloader(Reloader):
     A closed terminal would kill it otherwise. In a mere process group, `breakpoint()` could not read the terminal.
     """
 
-    def __init__(self, grace_seconds: float, supervise: Callable[[], None] | None) -> None:
+    def __init__(self, grace_seconds: float, supervise: Callable[[], None]) -> None:
         super().__init__(grace_seconds)
         self.can_reload = find_spec("watchfiles") is not None
         #: The exit code of the worker that has ended the run, or 0 after a signal.
@@ -35,12 +35,13 @@ class DevReloader(Reloader):
         self._group: int | None = None
 
     def run(self) -> None:
-        if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # respect nohup
-            signal.signal(signal.SIGHUP, self._on_hang_up)
+        for number in (signal.SIGHUP, signal.SIGQUIT):
+            if signal.getsignal(number) is not signal.SIG_IGN:  # respect nohup
+                signal.signal(number, self._on_other_signal)
         super().run()
 
-    def _on_hang_up(self, _number: int, frame: FrameType | None) -> None:
-        if not self._is_stopping:  # the shell repeats the terminal's signal
+    def _on_other_signal(self, _number: int, frame: FrameType | None) -> None:
+        if not self._is_stopping:  # the shell repeats the terminal's SIGHUP
             self._on_signal(signal.SIGTERM, frame)
 
     def _changed_files(self, stop: threading.Event) -> Iterator[set[str]]:
@@ -52,8 +53,7 @@ class DevReloader(Reloader):
         return worker
 
     def _on_poll(self) -> None:
-        if self._supervise is not None:
-            self._supervise()
+        self._supervise()
 
     def _on_worker_exit(self, code: int) -> None:
         is_refused = code == Exit.CONFIG

@@ -12,7 +12,7 @@ import sys
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from importlib.util import cache_from_source, find_spec
 from pathlib import Path
 from queue import Empty, SimpleQueue
@@ -75,9 +75,10 @@ class Reloader:
         watcher.start()
         try:
             while not self._is_stopping:
-                self._start_worker()
-                changed = self._wait_for_changes()
-                self._stop_worker()
+                with _restored_terminal():
+                    self._start_worker()
+                    changed = self._wait_for_changes()
+                    self._stop_worker()
                 _remove_bytecode(changed | self._take_changes(0))
         finally:
             stop_watching.set()
@@ -158,6 +159,23 @@ class Reloader:
             self._worker.kill()
             self._worker.wait()
         self._worker = None
+
+
+@contextmanager
+def _restored_terminal() -> Iterator[None]:
+    """A worker that ends at a debugger's prompt leaves the terminal without echo."""
+    import termios  # missing on Windows
+
+    settings = None
+    with suppress(termios.error):  # the input is no terminal
+        settings = termios.tcgetattr(0)
+    try:
+        yield
+    finally:
+        with suppress(termios.error, OSError):  # the terminal has been closed
+            is_in_foreground = os.tcgetpgrp(0) == os.getpgrp()
+            if settings is not None and is_in_foreground:
+                termios.tcsetattr(0, termios.TCSANOW, settings)
 
 
 def _remove_bytecode(paths: set[str]) -> None:

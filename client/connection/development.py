@@ -57,7 +57,8 @@ def check_database(name: str, parameters: Mapping[str, Any], *, is_postgres: boo
 
 def _is_this_machine(host: str) -> bool:
     is_unix_socket = host.startswith(("/", "@"))
-    if is_unix_socket or host.lower() in ("localhost", socket.gethostname().lower()):
+    is_localhost = host.lower().rpartition(".")[2] == "localhost"
+    if is_unix_socket or is_localhost or host.lower() == socket.gethostname().lower():
         return True
 
     try:

@@ -1,6 +1,8 @@
 """`raftq worker --reload`."""
 
+import os
 import signal
+import subprocess
 import sys
 
 import pytest
@@ -68,3 +70,23 @@ def test_without_watchfiles_it_names_the_extra(monkeypatch):
     monkeypatch.setitem(sys.modules, "watchfiles", None)
     with pytest.raises(Fatal, match="pip install watchfiles"):
         require_reloading()
+
+
+def test_the_terminal_gets_its_echo_back_after_a_worker_has_ended_at_a_debuggers_prompt(tmp_path):
+    program = """
+import fcntl, termios, tty
+from raftq.cli.workers.reloader import Reloader
+
+class Debugged(Reloader):
+    def _start_worker(self):
+        tty.setcbreak(0)
+        self._is_stopping = True
+
+fcntl.ioctl(0, termios.TIOCSCTTY)
+Debugged(0).run()
+print(bool(termios.tcgetattr(0)[3] & termios.ECHO))
+"""
+    controller, terminal = os.openpty()
+    with os.fdopen(controller, "rb"), os.fdopen(terminal, "rb") as stdin:
+        command = [sys.executable, "-c", program]
+        assert subprocess.check_output(command, stdin=stdin, start_new_session=True, cwd=tmp_path) == b"True\n"

@@ -108,7 +108,7 @@ def test_a_running_job_survives_an_edit_a_syntax_error_and_each_stop_without_a_f
     dev.wait_for("the worker has exited")
     Path("tasks.py").write_text(TASKS % 2)
 
-    for number in (signal.SIGINT, signal.SIGHUP):
+    for number in (signal.SIGINT, signal.SIGHUP, signal.SIGQUIT):
         dev.wait_for("version 2, failures 0")
         dev.process.send_signal(number)
         assert dev.end() == 0
@@ -157,7 +157,12 @@ def test_it_serves_a_cluster_of_raftq_up_only_while_that_runs(project):
     dev.wait_for("version 1")
     assert dev.interrupt() == 0
     assert "jobs" in project.queues()
+
+    Path("tasks.py").write_text(TASKS.replace('"jobs"', '"idle"') % 1)
+    dev = project.dev()
+    dev.wait_for("working on")
     assert up.interrupt() == 0
+    assert_refused(dev, "has been stopped", Exit.NOT_READY)
 
     assert_refused(project.dev("--reset"), "was not created by raftq dev")
     assert Path("data/n1/data.mdb").exists()

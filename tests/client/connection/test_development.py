@@ -26,7 +26,9 @@ def test_a_client_may_name_only_the_nodes_of_raftq_dev():
 
 
 @pytest.mark.usefixtures("dev")
-@pytest.mark.parametrize("host", ["", "localhost", "127.0.0.1", "::1", "/run/postgresql", socket.gethostname()])
+@pytest.mark.parametrize(
+    "host", ["", "localhost", "db.localhost", "127.0.0.1", "::1", "/run/postgresql", socket.gethostname()]
+)
 def test_a_database_on_this_machine_is_accepted_until_the_environment_names_another(host, monkeypatch):
     development.check_database("shop", {"host": host}, is_postgres=True)
 
