@@ -85,3 +85,8 @@ def test_wording_may_differ_but_not_the_number_of_warnings_or_the_class_of_an_er
 
     [text] = complaints(old, observe("old words", warning_count=2, error=ValueError), [], is_whole=True)
     assert text.startswith("subject/variant: raised, warnings")
+
+
+def test_a_timeout_on_a_slow_machine_is_no_difference():
+    text = "job 1-0-1 of jobs may come again: it may have happened or not: no answer in time"
+    assert complaints(observe(text), observe(text, warning_count=2), [], is_whole=True) == []
