@@ -19,7 +19,9 @@ _UNSTABLE = re.compile(
     rf"0x[0-9a-f]+|lc_[0-9a-f-]{{36}}|(?<=seconds_left': )[-\d.]+|datetime\({_YEAR},[^)]*\)|{_YEAR}-\d\d-\d\dT[^']*"
 )
 #: Warnings that a slow machine causes.
-_SLOWNESS = re.compile(r"blocked this process|, retrying|waiting for the cluster|no messages come from|no answer in time")
+_SLOWNESS = re.compile(
+    r"blocked this process|, retrying|waiting for the cluster|no messages come from|no answer in time"
+)
 
 
 def show(value):
