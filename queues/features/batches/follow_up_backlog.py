@@ -11,6 +11,7 @@ when its batch completed. Each record in BACKLOG_STEP belongs to a record in BAC
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 import msgspec
@@ -34,7 +35,7 @@ FOLLOW_UPS_PER_ENTRY_MAX: Final = 200
 #: Cost of one follow-up message in the work budget of an `Expire` command, where expiring one message costs 1.
 FOLLOW_UP_COST: Final = 5
 
-_decode_position = msgspec.msgpack.Decoder(MessagePosition).decode
+_decode_position: Callable[[bytes], MessagePosition] = msgspec.msgpack.Decoder(MessagePosition).decode
 
 
 class FollowUpBacklog:
