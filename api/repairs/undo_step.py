@@ -1,4 +1,4 @@
-"""What the parts of an undo share during one request."""
+"""The shared state of an undo during one request."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ class UndoStep:
         return self.ctx.node.replica.stale().queue(self.to_key)
 
     def target_of(self, run: UndoRun) -> Target:
-        """Return the queue that a run fills, which may differ from the one that the request names."""
+        """Return the run's target queue, which may differ from the queue in the request."""
         return Target(self.ctx, identifiers.queue_key(run.to or self.name))
 
     def latest_run_of(self, purge: Purge) -> UndoRun | None:

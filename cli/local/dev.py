@@ -33,7 +33,7 @@ _WORKER_PARAMETERS = [each for each in worker.params if each.name not in ("reloa
 def dev(reset: bool, **options: Any) -> None:
     """Run a node and a reloading worker, for development.
 
-    MODULE[:NAME] and the options are those of `raftq worker`. The node keeps its data in ./data. If `raftq up` runs a
+    It takes the same arguments and options as `raftq worker`. The node keeps its data in ./data. If `raftq up` runs a
     cluster there, only the worker is started. When a Python file changes, and on Ctrl-C, running jobs return to their
     queues without a failure.
 

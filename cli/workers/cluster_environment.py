@@ -66,7 +66,7 @@ def cluster_defaults() -> Iterator[ApplicationImport]:
 
 
 def check_development_settings(workers: Sequence[Worker]) -> None:
-    """Raise `development.Refusal` if a setting or a worker names another cluster than that of `raftq dev`."""
+    """Raise `development.Refusal` if a setting or a worker names a node outside the development cluster."""
     named = {
         ".env": _nodes(url_in_env_file() or ""),
         "RAFTQ_URL": _nodes(os.environ.get("RAFTQ_URL", "")),

@@ -33,7 +33,7 @@ _CANCELLED: Final = "cancelled: this step has succeeded, but it or its next step
 
 
 class Verdict(IntEnum):
-    """What a step says about its chain. The first step with the lowest value stands for the chain."""
+    """The state of a step. The first step with the lowest value determines the state of its chain."""
 
     FAILED = 0
     UNFINISHED = 1

@@ -1,4 +1,4 @@
-"""What all requests of a client share: its probes of the nodes, and what it learns from each response."""
+"""Probes the nodes for all requests of a client, and updates the client's view of the cluster from each response."""
 
 from __future__ import annotations
 
