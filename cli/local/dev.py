@@ -33,7 +33,7 @@ _WORKER_PARAMETERS = [each for each in worker.params if each.name not in ("reloa
 def dev(reset: bool, **options: Any) -> None:
     """Run a node and a reloading worker, for development.
 
-    It takes the same arguments and options as `raftq worker`. The node keeps its data in ./data. If `raftq up` runs a
+    MODULE[:NAME] names the worker, as for `raftq worker`. The node keeps its data in ./data. If `raftq up` runs a
     cluster there, only the worker is started. When a Python file changes, and on Ctrl-C, running jobs return to their
     queues without a failure.
 
@@ -61,7 +61,7 @@ def _run_cluster_and_workers(reset: bool, options: dict[str, Any]) -> None:
         reloader.run()
 
     if reloader.exit_code:
-        raise click.exceptions.Exit(reloader.exit_code)
+        raise SystemExit(reloader.exit_code)  # the worker has printed the reason
 
 
 def _restrict_to(urls: list[str]) -> None:

@@ -39,7 +39,9 @@ def attach_to_reloader() -> bool:
     def stop_when_orphaned() -> None:
         while os.getppid() == int(reloader):
             time.sleep(_POLL_SECONDS)
-        os.kill(os.getpid(), signal.SIGTERM)
+
+        has_own_group = os.getpgrp() == os.getpid()  # then it contains the processes that jobs have started
+        (os.killpg if has_own_group else os.kill)(os.getpid(), signal.SIGTERM)
 
     threading.Thread(target=stop_when_orphaned, name="raftq-reload", daemon=True).start()
     return True

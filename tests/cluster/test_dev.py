@@ -120,6 +120,20 @@ def test_a_running_job_survives_an_edit_a_syntax_error_and_each_stop_without_a_f
     dev.wait_for("version 2, failures 0")
 
 
+def test_no_process_outlives_a_command_that_is_killed(project):
+    dev = project.dev()
+    dev.wait_for("dashboard")
+    project.enqueue()
+    dev.wait_for("version 1")
+    [child] = [int(line.split()[-1]) for line in dev.lines if line.startswith("version")]
+    worker = os.getpgid(child)
+
+    dev.process.kill()
+    wait_until(lambda: not is_alive(child), 90, "the end of the job's process")
+    wait_until(lambda: not is_alive(worker), 90, "the end of the worker")
+    wait_until(lambda: not is_port_taken(project.port), 90, "the end of the node")
+
+
 def test_without_watchfiles_it_runs_and_says_how_to_reload(project):
     setup = "import sys; sys.modules['watchfiles'] = None; from raftq.cli.main import main"
     dev = project.dev(setup=setup)
@@ -225,3 +239,4 @@ def test_a_django_project_whose_database_is_on_another_machine_is_refused(projec
     dev = project.manage("raftq_dev", DATABASE_HOST="db.invalid")
     assert_refused(dev, "the host db.invalid")
     assert "working on" not in dev.text
+    assert dev.text.count("CommandError") == 1
