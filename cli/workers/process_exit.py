@@ -63,13 +63,25 @@ def _end_interrupted_work() -> bool:
 
 def _kill(children: list[BaseProcess]) -> None:
     """First keep each `Pool` from replacing its processes, as its `terminate` does. That method itself can block."""
+    keepers = []
     if pools := sys.modules.get("multiprocessing.pool"):
         for thread in threading.enumerate():
             if getattr(thread, "_target", None) == pools.Pool._handle_workers:
                 vars(thread)["_state"] = pools.TERMINATE
+                keepers.append(thread)
 
     for child in children:
         child.kill()
+
+    # A thread that had already checked its state replaces the processes once more.
+    for thread in keepers:
+        thread.join(JOIN_SECONDS)
+    for child in _daemon_children():
+        child.kill()
+
+
+def _daemon_children() -> list[BaseProcess]:
+    return [child for child in multiprocessing.active_children() if child.daemon]
 
 
 def _shut_down_executors() -> None:
@@ -114,5 +126,5 @@ def exit_now(code: int) -> NoReturn:
     sys.stdout.flush()
 
     # A normal shutdown would end these too, such as the processes of a `Pool`.
-    _kill([child for child in multiprocessing.active_children() if child.daemon])
+    _kill(_daemon_children())
     os._exit(code)

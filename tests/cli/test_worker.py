@@ -248,16 +248,31 @@ def convert(_body: int) -> None:
     assert (process.returncode, out) == (0, b"")
 
 
-def test_a_pool_does_not_replace_the_processes_that_the_worker_kills() -> None:
+def test_no_process_of_a_pool_survives_although_the_pool_is_about_to_replace_them() -> None:
     program = """
-import multiprocessing, os
-from raftq.cli.workers.process_exit import _kill
+import multiprocessing.pool, os, threading
+from raftq.cli.workers import process_exit
 
-pool = multiprocessing.get_context("fork").Pool(2)
-pool.apply(abs, [1])
-_kill(multiprocessing.active_children())
-pool._worker_handler.join(100)
-os._exit(pool._worker_handler.is_alive())
+has_checked_its_state = threading.Event()
+reap = multiprocessing.pool.Pool._join_exited_workers
+
+def reap_after_the_kill(processes):
+    has_checked_its_state.set()
+    processes[0].join()
+    return reap(processes)
+
+multiprocessing.pool.Pool._join_exited_workers = staticmethod(reap_after_the_kill)
+process_exit.JOIN_SECONDS = 100
+pool = multiprocessing.get_context("fork").Pool(1)
+has_checked_its_state.wait()
+
+process_exit._kill(multiprocessing.active_children())
+pool._worker_handler.join(30)
+[replacement] = pool._pool
+replacement.join(30)
+has_survived = replacement.is_alive()
+replacement.kill()
+os._exit(has_survived or pool._worker_handler.is_alive())
 """
     subprocess.run([sys.executable, "-c", program], check=True)
 
