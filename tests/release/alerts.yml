@@ -408,7 +408,7 @@ tests:
             exp_annotations:
               runbook_url: docs/runbooks.md#raftqmessagesdiscarded
               summary: Messages were discarded (1 in 15 minutes).
-              description: "Their queue has no dead-letter queue. The runbook shows how to find it, and how to replay them."
+              description: "Their queue has no dead-letter queue, or they were dead letters that outlived its retention. The runbook shows how to find the queue, and how to replay them."
       - {eval_time: 20m, alertname: RaftqMessagesDiscarded, exp_alerts: []}
       - eval_time: 24m
         alertname: RaftqMessagesDiscarded
@@ -417,7 +417,7 @@ tests:
             exp_annotations:
               runbook_url: docs/runbooks.md#raftqmessagesdiscarded
               summary: Messages were discarded (3 in 15 minutes).
-              description: "Their queue has no dead-letter queue. The runbook shows how to find it, and how to replay them."
+              description: "Their queue has no dead-letter queue, or they were dead letters that outlived its retention. The runbook shows how to find the queue, and how to replay them."
 
   - name: RaftqMessagesDiscarded ignores old messages, a restart and a new node
     interval: 1m
@@ -444,7 +444,7 @@ tests:
             exp_annotations:
               runbook_url: docs/runbooks.md#raftqmessagesdiscarded
               summary: Messages were discarded (1 in 15 minutes).
-              description: "Their queue has no dead-letter queue. The runbook shows how to find it, and how to replay them."
+              description: "Their queue has no dead-letter queue, or they were dead letters that outlived its retention. The runbook shows how to find the queue, and how to replay them."
 
   - name: Many jobs fail
     interval: 30s
