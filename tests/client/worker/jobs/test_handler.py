@@ -487,7 +487,7 @@ async def test_a_hanging_thread_is_abandoned_after_its_timeout(
     worker.handler(QUEUE, retries=0, dead_letter_queue="dead", timeout_seconds=0.01)(lambda _: free.wait())
     try:
         assert await failed(client, worker) == "TimeoutError: it took longer than timeout_seconds=0.01"
-        assert "abandoned 1 running handlers" in caplog.text
+        assert "abandoned 1 running jobs" in caplog.text
     finally:
         free.set()
 
