@@ -209,3 +209,20 @@ async def test_forget_works_with_a_node_that_does_not_know_wait(raftq: Raftq, mo
 async def test_a_search_says_if_the_archive_keeps_no_bodies(raftq: Raftq) -> None:
     await raftq("queues", "set", "mails", "--archive", "no-bodies")
     assert "keeps no bodies of mails" in (await raftq("archive", "list", "mails", "--text", "zoe")).error
+
+
+@pytest.mark.usefixtures("archived")
+async def test_a_job_that_has_succeeded_after_a_redrive_still_shows_its_errors(raftq: Raftq) -> None:
+    await raftq("queues", "create", "exports", "--dead-letter-queue", "dead", "--max-failures", "1")
+    async with AsyncClient(raftq.node.url) as client:
+        job = await client.queue("exports").enqueue("ada")
+        [leased] = await client.lease("exports")
+        await client.nack("exports", [leased.receipt], reason="no zip code")
+        [letter] = (await client.peek("dead")).messages
+        await raftq("messages", "redrive", "dead", letter.id)
+        [leased] = await client.lease("exports")
+        await client.ack("exports", [leased.receipt])
+
+    shown = (await raftq("messages", "show", job.id)).out
+    assert shown.startswith("It has left exports, and is in the archive.")
+    assert "no zip code" in shown

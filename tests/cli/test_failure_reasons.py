@@ -294,3 +294,21 @@ async def test_a_job_whose_retries_are_used_up_shows_all_its_failures_and_its_fi
     assert ["deliveries", "3"] in rows
     assert ["failures", "3"] in rows
     assert ["enqueued", str(letter.dead_letter.enqueued_at_ms)] in rows
+
+
+@pytest.mark.parametrize("result_seconds", [None, 60])
+@pytest.mark.parametrize("retries", [0, 1])
+async def test_a_dead_job_is_summed_up_with_its_last_error_only(raftq: Raftq, retries, result_seconds) -> None:
+    worker = Worker(raftq.node.url, retries=retries, backoff_seconds=0)
+    errors = [OSError("last"), KeyError("earlier")][: retries + 1]
+
+    @worker.task(result_seconds=result_seconds)
+    async def charge() -> None:
+        raise errors.pop()
+
+    job = await charge.aenqueue()
+    await worker.run(signals=False, until_empty=True)
+
+    headline, table, *_ = (await raftq("messages", "show", job.id)).out.split("\n\n")
+    assert headline.endswith(f"its worker gave up at attempt {retries + 1}: OSError: last.")
+    assert ("OSError: last" in table, "earlier" in table) == (True, False)
