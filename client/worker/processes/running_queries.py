@@ -5,14 +5,17 @@ psycopg does so only for KeyboardInterrupt. The query would otherwise keep its l
 
 from __future__ import annotations
 
+import time
 import traceback
 from contextlib import suppress
 from types import FrameType
+from typing import Any
 
 from raftq.client.integrations import imported
 
-#: How long the server may take to accept the cancellation.
+#: How long the server may take to cancel the query.
 CANCEL_SECONDS = 2.0
+_POLL_SECONDS = 0.005
 
 
 def cancel(interrupted: FrameType | None) -> None:
@@ -25,5 +28,16 @@ def cancel(interrupted: FrameType | None) -> None:
         is_psycopg = frame.f_globals.get("__package__") == "psycopg"
         if is_psycopg and isinstance(connection := frame.f_locals.get("self"), psycopg.Connection):
             with suppress(Exception):
+                deadline = time.monotonic() + CANCEL_SECONDS
                 connection.cancel_safe(timeout=CANCEL_SECONDS)
+                _discard_response(connection.pgconn, deadline)
             return
+
+
+def _discard_response(pgconn: Any, deadline: float) -> None:
+    """Until then, the connection refuses all queries, also those of the process's next jobs."""
+    while time.monotonic() < deadline:
+        pgconn.consume_input()
+        if not pgconn.is_busy() and pgconn.get_result() is None:
+            return
+        time.sleep(_POLL_SECONDS)

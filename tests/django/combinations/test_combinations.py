@@ -88,7 +88,9 @@ def test_the_job_after_a_timeout_in_a_query_gets_a_working_connection(postgres_u
         assert django_connections.call_like_request(next_job) == 2
 
 
-def test_a_timeout_in_a_process_cancels_the_running_query(postgres_url):
+def test_a_timeout_in_a_process_cancels_the_running_query_and_frees_its_connection(postgres_url, monkeypatch):
+    monkeypatch.setattr(child.running_queries, "CANCEL_SECONDS", 60)
+
     def is_sleeping():
         return observer.execute(
             "SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND pid = %s", [pid]
@@ -109,6 +111,9 @@ def test_a_timeout_in_a_process_cancels_the_running_query(postgres_url):
                 busy.execute("SELECT pg_sleep(3600)")
         signal.signal(child.TIMEOUT_SIGNAL, previous)
         wait_until(lambda: not is_sleeping(), 60, "the query ends")
+
+        busy.rollback()
+        assert busy.execute("SELECT 7").fetchone() == (7,)
 
 
 def test_a_job_learns_that_the_lock_of_its_first_query_is_lost(postgres_url):
