@@ -37,6 +37,9 @@ def check_result(name: str, result: HandedOver, declared: ValueType | None, rece
 
     declared: the return annotation of a task, or None for a handler.
     """
+    if receiver == "next step" and b"{}" in result.text:
+        _refuse_unloaded_models(result.value)
+
     is_intact = False
     if declared is not None and declared.kind is not Any:
         with OnlyRefusals():
@@ -50,6 +53,16 @@ def check_result(name: str, result: HandedOver, declared: ValueType | None, rece
         if declared is None:
             advice.warn_of_loss(name, result.value)
         advice.warn_of_unset_fields(name, result.value)
+
+
+def _refuse_unloaded_models(result: Any) -> None:
+    """A commit unloads all fields of a row. Its JSON is then empty, and the receiver would get the defaults."""
+    with OnlyRefusals():
+        for record in records_in(result):
+            fields = getattr(type(record), "model_fields", None)
+            if fields and vars(record).keys().isdisjoint(fields):
+                name = type(record).__name__
+                raise ValueWouldChange(f"{name} has no loaded field, like a row after a commit: refresh it first")
 
 
 def _check_as_own_classes(name: str, result: Any, receiver: Receiver) -> None:

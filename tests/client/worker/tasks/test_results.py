@@ -295,6 +295,26 @@ async def test_a_field_that_a_warning_cannot_read_repeats_no_job(client, annotat
     assert (await client.stats(TASKS))["totals"]["acked"] == 2
 
 
+class Row(pydantic.BaseModel):
+    total: int = 0
+
+
+@pytest.mark.parametrize("annotation", [..., Row, list[Row]])
+@with_memory_node
+async def test_a_row_that_a_commit_has_unloaded_never_reaches_the_next_step(client, annotation):
+    worker, got = Worker(client), []
+    row = Row(total=99)
+    vars(row).clear()  # as SQLAlchemy does
+
+    give = returning(worker, annotation, [row] if annotation == list[Row] else row)
+    await give.using(then=taking(worker, Any, got).with_result()).aenqueue()
+    await drain(worker)
+
+    [letter] = [each async for each in client.find(f"{TASKS}.dead")]
+    assert (got, letter.dead_letter.deliveries) == ([], 1)
+    assert "Row has no loaded field" in letter.dead_letter.reason
+
+
 def counting_class(name, validated, **fields):
     def count(value):
         validated.append(name)
