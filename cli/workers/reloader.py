@@ -26,6 +26,8 @@ _VARIABLE = "_RAFTQ_RELOADER"
 #: How long a worker may take to exit after its grace period, before it is killed.
 _EXIT_SECONDS = 15.0
 _POLL_SECONDS = 0.2
+#: Waits for the worker's exit. If a job's subprocess ended earlier, the job could return, and be acked.
+_END_GROUP_AT_EOF = ["/bin/sh", "-c", "read _; kill 0"]
 
 _log = Log("raftq.worker")
 
@@ -41,7 +43,10 @@ def attach_to_reloader() -> bool:
             time.sleep(_POLL_SECONDS)
 
         has_own_group = os.getpgrp() == os.getpid()  # then it contains the processes that jobs have started
-        (os.killpg if has_own_group else os.kill)(os.getpid(), signal.SIGTERM)
+        sweeper = subprocess.Popen(_END_GROUP_AT_EOF, stdin=subprocess.PIPE) if has_own_group else None  # noqa: S603
+        os.kill(os.getpid(), signal.SIGTERM)
+        if sweeper is not None:
+            sweeper.wait()  # keeps the pipe open until this process exits
 
     threading.Thread(target=stop_when_orphaned, name="raftq-reload", daemon=True).start()
     return True

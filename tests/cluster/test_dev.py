@@ -134,6 +134,18 @@ def test_no_process_outlives_a_command_that_is_killed(project):
     wait_until(lambda: not is_port_taken(project.port), 90, "the end of the node")
 
 
+def test_a_job_that_waits_for_its_subprocess_is_not_acked_when_the_command_is_killed(project):
+    Path("tasks.py").write_text(TASKS.replace("\n    time.sleep(1000)", "\n    child.wait()") % 1)
+    project.start("up", "--nodes", "1").wait_for(READY)
+    project.enqueue()
+    dev = project.dev()
+    dev.wait_for("version 1")
+
+    dev.process.kill()
+    dev.end()
+    project.dev().wait_for("version 1, failures 0")
+
+
 def test_without_watchfiles_it_runs_and_says_how_to_reload(project):
     setup = "import sys; sys.modules['watchfiles'] = None; from raftq.cli.main import main"
     dev = project.dev(setup=setup)
