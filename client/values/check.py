@@ -7,6 +7,7 @@ JSON loses, as by a serializer that rounds, is refused only if a next step or a 
 from __future__ import annotations
 
 import functools
+import sys
 from collections.abc import Callable, Iterator
 from typing import Any, Literal
 
@@ -37,8 +38,8 @@ def check_result(name: str, result: HandedOver, declared: ValueType | None, rece
 
     declared: the return annotation of a task, or None for a handler.
     """
-    if receiver == "next step" and b"{}" in result.text:
-        _refuse_unloaded_models(result.value)
+    if "sqlmodel" in sys.modules:
+        _refuse_expired_rows(result.value)
 
     is_intact = False
     if declared is not None and declared.kind is not Any:
@@ -55,14 +56,13 @@ def check_result(name: str, result: HandedOver, declared: ValueType | None, rece
         advice.warn_of_unset_fields(name, result.value)
 
 
-def _refuse_unloaded_models(result: Any) -> None:
-    """A commit unloads all fields of a row. Its JSON is then empty, and the receiver would get the defaults."""
+def _refuse_expired_rows(result: Any) -> None:
+    """A commit unloads the columns of a row. SQLModel leaves them out of the JSON, so they would arrive as defaults."""
     with OnlyRefusals():
         for record in records_in(result):
-            fields = getattr(type(record), "model_fields", None)
-            if fields and vars(record).keys().isdisjoint(fields):
-                name = type(record).__name__
-                raise ValueWouldChange(f"{name} has no loaded field, like a row after a commit: refresh it first")
+            state = getattr(record, "_sa_instance_state", None)
+            if state is not None and state.expired:
+                raise ValueWouldChange(f"a commit has unloaded this {type(record).__name__}: refresh the row first")
 
 
 def _check_as_own_classes(name: str, result: Any, receiver: Receiver) -> None:
