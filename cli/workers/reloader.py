@@ -43,7 +43,7 @@ def attach_to_reloader() -> bool:
             time.sleep(_POLL_SECONDS)
 
         has_own_group = os.getpgrp() == os.getpid()  # then it contains the processes that jobs have started
-        sweeper = subprocess.Popen(_END_GROUP_AT_EOF, stdin=subprocess.PIPE) if has_own_group else None  # noqa: S603
+        sweeper = subprocess.Popen(_END_GROUP_AT_EOF, stdin=subprocess.PIPE) if has_own_group else None  # noqa: S603 - a constant
         os.kill(os.getpid(), signal.SIGTERM)
         if sweeper is not None:
             sweeper.wait()  # keeps the pipe open until this process exits
