@@ -35,7 +35,7 @@ def cancel(interrupted: FrameType | None) -> None:
 
 
 def _discard_response(pgconn: Any, deadline: float) -> None:
-    """Until then, the connection refuses all queries, also those of the process's next jobs."""
+    """Read the cancelled query's response. A connection with an unread response refuses the next job's queries."""
     while time.monotonic() < deadline:
         pgconn.consume_input()
         if not pgconn.is_busy() and pgconn.get_result() is None:
