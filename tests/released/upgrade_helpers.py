@@ -34,6 +34,7 @@ RELEASES = {
     "0.12.0": "f9304399",
     "0.13.0": "acbdaa10",
     "0.14.0": "a0e6bd93",
+    "0.15.0": "c766963f",
 }
 NEWEST = max(RELEASES, key=Version)
 TESTED = list(RELEASES) if os.environ.get("UPGRADE_TESTS") == "all" else ["0.3.0", NEWEST]
