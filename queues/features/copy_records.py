@@ -97,6 +97,11 @@ def _change_count(state: State, change: int) -> None:
         state.txn.delete(COPY_COUNT)
 
 
+def original_number(identity: bytes) -> int:
+    """Return the sequence number of the original, which `api/repairs/copy_identities.py` puts into an identity."""
+    return int.from_bytes(identity[11:18], "big")  # without its highest byte, which has a flag
+
+
 def source_key(page_key: bytes) -> bytes:
     return COPY_SOURCE + page_key[1:]
 

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from raftq.queues import keys, message_format, records, retries, versions
+from raftq.queues import keys, message_format, named_messages, records, retries, versions
 from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, RequestKey, handles, unknown_queue
 from raftq.queues.expiry import QUEUE_TIMER_HANDLERS, TIMER_LOOKUPS, ExpiryStep
 from raftq.queues.features.topics import topics
@@ -39,6 +39,8 @@ HISTORY_MAX = 9
 #: total size. A step always scans its first message, however large.
 SCANNED_MAX = 500
 SCANNED_BYTES_MAX = 1024 * 1024
+#: The additional cost of moving a message that has an external id, where scanning a message costs 1.
+NAME_COST = 2
 #: The reason that is recorded when a message leaves its queue by a redrive.
 REDRIVEN = "redriven"
 #: The reason that is recorded when a message is replaced by an edited copy.
@@ -238,7 +240,7 @@ def _has_lost_target(state: State, record: RedriveRecord) -> bool:
 class RedriveStep:
     """One step of a redrive. The constructor scans messages and plans their moves, and `apply` carries them out."""
 
-    def __init__(self, state: State, meta: Meta, queue: QueueRecord, scanned_max: int) -> None:
+    def __init__(self, state: State, meta: Meta, queue: QueueRecord, cost_max: int) -> None:
         self._state = state
         self._meta = meta
         self._queue = queue
@@ -249,37 +251,42 @@ class RedriveStep:
         #: Number and total size of the messages scanned in this step.
         self.scanned = 0
         self.bytes = 0
+        #: The work of this step, in units of an `Expire` command's budget.
+        self.cost = 0
         self._moves: list[_Move] = []
         #: The redrive's final state if it finishes with this step, or None if it continues.
         self._final_state: str | None
         if state.cluster.version >= versions.AWS and _has_lost_target(state, record):
             self._final_state = "failed"
         else:
-            self._final_state = "done" if self._scan(min(scanned_max, SCANNED_MAX)) else None
+            self._final_state = "done" if self._scan(min(cost_max, SCANNED_MAX)) else None
 
     @property
     def targets(self) -> list[QueueRecord]:
         """The queues that receive messages in this step, in the order of their first message."""
         return list({move.target.key: move.target for move in self._moves}.values())
 
-    def _scan(self, scanned_max: int) -> bool:
+    def _scan(self, cost_max: int) -> bool:
         """Scan ready messages and choose which to move. Return whether the redrive finishes with this step."""
         record = self._record
         moves_max = self._moves_max()
+        name_cost = NAME_COST if self._state.cluster.version >= versions.EXTERNAL_IDS else 0
         ready = Reads(self._state).ready_below(self._queue, record.priority, record.number, record.number_max)
         for message in ready:
             size = message_format.plain_size(message.data)
-            if self.scanned >= scanned_max or len(self._moves) >= moves_max:
+            if self.cost >= cost_max or len(self._moves) >= moves_max:
                 return False
             if self.scanned and self.bytes + size > SCANNED_BYTES_MAX:
                 return False
             self.scanned += 1
+            self.cost += 1
             self.bytes += size
             record.priority = message.priority
             record.number = message.number + 1
             move = self._plan_move(message)
             if move is not None:
                 self._moves.append(move)
+                self.cost += name_cost * named_messages.is_marked(message.data)
             if record.command.limit is not None and record.moved + len(self._moves) >= record.command.limit:
                 return True
         return True
@@ -376,7 +383,7 @@ def prepare_redrive(state: State, meta: Meta, queue: QueueRecord, message: Peeke
         message.enqueued_at_ms,
         meta.wall_ms,
     )
-    return retries.prepare_move(state, meta, queue, data, origin)
+    return retries.prepare_move(state, meta, queue, data, origin, extension.dead)
 
 
 def _on_step_due(step: ExpiryStep, queue: QueueRecord, _key: bytes) -> None:
@@ -388,7 +395,7 @@ def _on_step_due(step: ExpiryStep, queue: QueueRecord, _key: bytes) -> None:
     for changed in (queue, *redrive_step.targets):
         step.before_change(changed)
     redrive_step.apply()
-    step.budget -= max(redrive_step.scanned, 1)
+    step.budget -= max(redrive_step.cost, 1)
     step.bytes_budget -= redrive_step.bytes
 
 

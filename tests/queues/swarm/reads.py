@@ -21,6 +21,7 @@ def read_all(load: Workload) -> None:
         view.may_have_unfit_jobs(key, "new")
         view.unfit_offers(Lease(key, 3), "new", view.wall_ms)
         _look_up_keys(load, key)
+        view.named_jobs(key, "1")
         if view.partitions(key) is None:
             _read_queue(load, key)
     for batch in view.batches("default")[0]:

@@ -224,6 +224,7 @@ class Story:
         await self._dropped_result()
         await self._deployed()
         await self._linked_steps()
+        await self._named()
         await self._large()
         await self._do(SkipIds())
         await self._do(RestartRetention())
@@ -326,6 +327,17 @@ class Story:
         number, lease = await self._lease(name, 2)
         await self._do(Ack(name, number, [Slots(lease, [0])]))
         await self._do(Reject(name, number, [Slots(lease, [1])]))
+
+    async def _named(self) -> None:
+        """Jobs with external ids: one is acked, one is an edited copy, and one is a dropped duplicate."""
+        name = "default/named"
+        await self._do(DefineQueueWithOptions(name, QueueSettings(), options={"result_ms": MONTH_MS}))
+        parts = [_part("export", attributes=b'{"kind":"export","raftq_id":"row %d"}' % row) for row in range(4)]
+        parts[1].dedup_ids = parts[2].dedup_ids = ["once"]
+        await self._do(Enqueue(name, parts[:3]))
+        number, lease = await self._lease(name, 1)
+        await self._do(Ack(name, number, [Slots(lease, [0])]))
+        await self._do(EditMessage(name, number, 0, 2, name, message_format.unpack(parts[3].blob)[0], 0))
 
     async def _deployed(self) -> None:
         """Limits that a worker has raised, and a delayed job that was offered to another release."""

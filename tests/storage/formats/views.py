@@ -89,6 +89,8 @@ def of_view(view: View) -> dict[str, Any]:
     sent = {key: _sent_steps(view, info) for key, info in queues.items()}
     if any(sent.values()):  # since machine version 24
         found["sent_steps"] = sent
+    if "default/named" in queues:  # since machine version 25
+        found["named_jobs"] = [view.named_jobs("default/named", f"row {row}") for row in range(4)]
     # Encode and decode it, so that it equals data read from a file.
     read: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(_plain(found)))
     return read
