@@ -1,0 +1,146 @@
+"""What an undo and a restore do with the later steps of chains, and what they say about them."""
+
+# ruff: noqa: F811 - imported fixtures
+
+import pytest
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
+
+from raftq import NewMessage, NextMessage
+from tests.api.archive.conftest import cluster  # noqa: F401 - a fixture
+from tests.api.conftest import serve  # noqa: F401 - a fixture
+from tests.cli.repairs_helpers import site  # noqa: F401 - a fixture
+
+TOOLS = ["undo of a purge", "undo of a deletion", "restore"]
+REFUND = NextMessage(queue="steps", body="refund", when="failed")
+
+
+def step(body, **fields):
+    return NextMessage(queue="steps", body=body, **fields)
+
+
+async def finish(site, queue):
+    """Ack all messages of the queue, also those that the acks send. Return their bodies."""
+    bodies = []
+    while site.copy(queue) is not None and (messages := await site.client.lease(queue)):
+        bodies += [message.body for message in messages]
+        await site.client.ack(queue, [message.receipt for message in messages])
+    return bodies
+
+
+async def send_beside_batches(site, then):
+    async with site.client.batch("cancelled") as cancelled, site.client.batch("live"):
+        await site.send(then=then)
+    await cancelled.cancel()
+
+
+@pytest.mark.parametrize("tool", TOOLS)
+async def test_a_copy_sends_no_part_of_a_cancelled_batch_and_keeps_the_other_steps(site, tool):
+    ship = step("ship", batch="cancelled", then=[step("after ship")])
+    mail = step("mail", batch="live", then=[step("deep part", batch="cancelled"), step("after mail")])
+    await send_beside_batches(site, [ship, mail])
+    await site.cause_need_for(tool)
+
+    left_out = (await site.repair(tool, "--json")).json["left_out"]
+    assert {kind: left_out[kind]["count"] for kind in ("cancelled_step", "batch")} == {"cancelled_step": 2, "batch": 1}
+    assert await finish(site, "jobs") == [1]
+    assert await finish(site, "steps") == ["mail", "after mail"]
+
+
+@pytest.mark.parametrize("tool", TOOLS)
+async def test_a_dropped_step_is_printed_as_left_out_and_not_as_the_chain_of_a_dead_letter(site, tool):
+    await send_beside_batches(site, [step("ship", batch="cancelled")])
+    await site.cause_need_for(tool)
+
+    ended = await site.repair(tool)
+    assert "parts of a cancelled batch" in ended.out.partition("Left out:")[2]
+    assert "dead letter" not in ended.out + ended.error
+
+
+@pytest.mark.parametrize("then", [[REFUND], [step("mail", then=[REFUND])]])
+async def test_a_restore_keeps_a_cancelled_part_that_has_an_error_callback(site, then):
+    await send_beside_batches(site, [step("ship", batch="cancelled", then=then)])
+    site.back_up()
+
+    assert "cancelled_step" not in (await site.repair("restore", "--as", "copy", "--json")).json["left_out"]
+    await finish(site, "copy")
+    assert "ship" in await finish(site, "steps")
+
+
+def chains(children):
+    batches = st.sampled_from([None, "live", "cancelled"])
+    return st.lists(st.builds(lambda batch, then: step("step", batch=batch, then=then), batches, children), max_size=2)
+
+
+@pytest.fixture
+async def drawn_chains():
+    drawn = []
+
+    @settings(max_examples=25, suppress_health_check=list(HealthCheck))
+    @given(chains(chains(chains(st.just([])))))
+    def draw(then):
+        drawn.append(then)
+
+    draw()
+    return drawn
+
+
+async def test_the_copies_of_any_chains_send_as_many_steps_as_their_originals(site, drawn_chains):
+    async with site.client.batch("cancelled") as cancelled, site.client.batch("live"):
+        await site.client.enqueue("jobs", [NewMessage(body=1, then=then) for then in drawn_chains])
+    await cancelled.cancel()
+    site.back_up()
+    await finish(site, "jobs")
+    of_originals = await finish(site, "steps")
+
+    assert "cancelled_step" in (await site.repair("restore", "--as", "copy", "--json")).json["left_out"]
+    await finish(site, "copy")
+    assert await finish(site, "steps") == of_originals != []
+
+
+async def test_a_copy_under_another_name_counts_the_error_callbacks_that_its_deletion_sends(site):
+    await site.send(then=[step("ship"), REFUND])
+    await site.send(then=[step("ship", then=[REFUND, step("unlock", when="always", then=[REFUND])])])
+    await site.send()
+    site.back_up()
+
+    error = (await site.repair("restore", "--as", "copy")).error
+    assert "have 3 error callbacks. Deleting or purging copy" in error
+    assert "that name jobs still go there" in error
+
+    await site.client.delete_queue("copy")
+    site.cluster.expire()
+    assert sorted(await finish(site, "steps")) == ["refund", "refund", "unlock"]
+
+
+async def test_a_restore_under_the_old_name_or_without_chains_warns_of_no_steps(site):
+    await site.send()
+    site.back_up()
+    assert (await site.repair("restore", "--as", "copy")).error == ""
+
+    await site.send(then=[REFUND])
+    await site.cause_need_for("restore")
+    assert (await site.repair("restore")).error == ""
+
+
+@pytest.mark.parametrize("tool", ["move", "undo of a purge", "undo of a deletion"])
+async def test_a_repair_into_another_queue_says_that_later_steps_keep_the_old_name(site, tool):
+    await site.send(then=[NextMessage(queue="jobs", body="ship")])
+    await site.cause_need_for(tool)
+
+    ended = await site.repair(tool, *([] if tool == "move" else ["--to", "new"]))
+    assert "that name jobs still go there" in ended.out
+    assert await finish(site, "new") == [1]
+    assert await finish(site, "jobs") == ["ship"]
+
+
+@pytest.mark.parametrize("then", [[], [step("ship")]])
+async def test_an_undo_warns_if_dead_letters_return_without_their_next_steps(site, then):
+    await site.client.define_queue("orders", {"dead_letter_queue": "jobs"})
+    await site.send("orders", then=then)
+    [message] = await site.client.lease("orders")
+    await site.client.reject("orders", [message.receipt])
+    await site.cause_need_for("undo of a purge")
+
+    error = (await site.repair("undo of a purge")).error
+    assert ("Warning: 1 dead letter is back without its next steps" in error) == bool(then)
