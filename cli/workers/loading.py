@@ -43,7 +43,8 @@ def load_worker(name: str) -> Worker:
         loaded = getattr(module, variables[0], None)
     except Exception as error:
         where = _application_line(error, module_name)
-        line = f"cannot import {module_name}: {type(error).__name__}: {error}{where}"
+        imported = "the Django project" if module_name == "raftq.django" else module_name
+        line = f"cannot import {imported}: {type(error).__name__}: {error}{where}"
         raise Fatal(Exit.USAGE, ". ".join([line, *getattr(error, "__notes__", ())])) from error
 
     if len(variables) > 1:

@@ -40,19 +40,33 @@ def check_urls(urls: Iterable[str], source: str) -> None:
 
 
 def check_database(name: str, parameters: Mapping[str, Any], *, is_postgres: bool) -> None:
-    """Raise Refusal unless the outbox's database is on this machine. `parameters` have the names of libpq."""
+    """Raise Refusal unless the outbox's database has an address of this machine, which may still be a tunnel.
+
+    `parameters` have the names of libpq.
+    """
     if not is_active():
         return
 
     for key in ("service", "hostaddr", "host"):
-        variable = os.environ.get(f"PG{key.upper()}") if is_postgres else None
-        values = str(parameters.get(key) or variable or "").split(",")
+        values = _parameter(parameters, key, is_postgres=is_postgres).split(",")
         others = [value for value in values if value and (key == "service" or not _is_this_machine(value))]
         if others:
             raise Refusal(
                 f"raftq dev would move the outbox rows of {name}, with the {key} {others[0]}, into its own cluster: "
                 "use a database on localhost, or use raftq worker"
             )
+
+
+def describe_database(name: str, parameters: Mapping[str, Any], *, is_postgres: bool) -> str:
+    """Return the name and the address of a database, without its credentials."""
+    values = {key: _parameter(parameters, key, is_postgres=is_postgres) for key in ("hostaddr", "host", "port")}
+    address = ", ".join(f"{key} {value}" for key, value in values.items() if value)
+    return f"{name} ({address})" if address else name
+
+
+def _parameter(parameters: Mapping[str, Any], key: str, *, is_postgres: bool) -> str:
+    variable = os.environ.get(f"PG{key.upper()}") if is_postgres else None
+    return str(parameters.get(key) or variable or "")
 
 
 def _is_this_machine(host: str) -> bool:

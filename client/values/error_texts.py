@@ -21,6 +21,8 @@ _MSGSPEC_EXPECTED = re.compile(
 )
 #: pydantic's error types whose location ends with the name of a field.
 _FIELD_ERRORS = {"missing": "missing", "extra_forbidden": "unknown", "unexpected_keyword_argument": "unknown"}
+#: How `describe` words the error of a validator. pydantic has its own types for ValueError, assertions and paths.
+_OF_VALIDATOR = re.compile(r"a validator raised|\b(value_error|assertion_error|path_not_file|path_not_directory)\b")
 
 
 def safe_name(name: object) -> str:
@@ -53,6 +55,11 @@ def describe(error: BaseException, declared: Collection[str]) -> str:
     if _MSGSPEC_EXPECTED.fullmatch(text):
         return _at("e" + re.sub(r", got \d+$", "", text[1:]), path)
     return _at("invalid enum value" if text.startswith("Invalid enum value") else "invalid value", path)
+
+
+def blames_validator(text: str) -> bool:
+    """Return whether a text with the output of `describe` says that a validator has raised."""
+    return _OF_VALIDATOR.search(text) is not None
 
 
 def _pydantic_text(detail: Mapping[str, Any], declared: Collection[str]) -> str:

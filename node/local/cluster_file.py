@@ -77,7 +77,7 @@ class ClusterFile:
         except OSError as error:
             raise Fatal(Exit.CONFIG, f"cannot read {self.path}: {error.strerror}") from error
         except ValueError as error:
-            line = f"{self.path} is not a file of raftq up: use another folder, with --data ({error})"
+            line = f"{self.path} is not a file of raftq: move it away, or give raftq up another --data ({error})"
             raise Fatal(Exit.CONFIG, line) from error
 
     def create(self, state: LocalClusterState) -> None:
@@ -107,7 +107,7 @@ class ClusterFile:
         try:
             encoded = msgspec.json.encode(state)
         except UnicodeEncodeError as error:
-            line = f"the path of {self.path.parent} is not UTF-8: use another folder, with --data"
+            line = f"the path of {self.path.parent} is not UTF-8: use another folder"
             raise Fatal(Exit.CONFIG, line) from error
         try:
             with self._temporary.open("wb") as file:

@@ -8,6 +8,7 @@ from contextlib import closing
 import pytest
 
 from raftq.cli.workers.log_setup import LogFlags, logging_defaults
+from raftq.client.connection import development
 from raftq.client.lease_guard import guard
 
 DEFAULT = ["import", "app", "working", "warning"]
@@ -48,6 +49,7 @@ def lines_with(capsys):
         (lambda: logging.basicConfig(level="DEBUG"), {}, ALL),
         (lambda: logging.basicConfig(level="ERROR"), {"level": "debug"}, ALL),
         (lambda: logging.basicConfig(level="ERROR"), {}, ["warning"]),
+        (lambda: logging.basicConfig(level="WARNING"), {"is_terminal": True}, ["warning"]),
         (lambda: logging.basicConfig(handlers=[logging.NullHandler()]), {}, ["warning"]),
         (lambda: logging.root.handlers[0].setLevel("ERROR"), {}, ["warning"]),
         (lambda: logging.root.addHandler(logging.NullHandler()), {}, DEFAULT),
@@ -55,6 +57,22 @@ def lines_with(capsys):
     ],
 )
 def test_flags_beat_the_application_which_hides_warnings_only_on_purpose(lines_with, configure, options, shown):
+    assert [line.split()[-1] for line in lines_with(configure, **options)] == shown
+
+
+@pytest.mark.parametrize(
+    ("configure", "options", "shown"),
+    [
+        (lambda: None, {}, DEFAULT),
+        (lambda: logging.basicConfig(level="WARNING"), {}, ["working", "warning"]),
+        (lambda: logging.basicConfig(level="WARNING"), {"is_terminal": True}, ["job", "working", "warning"]),
+        (lambda: logging.root.handlers[0].setLevel("ERROR"), {}, ["working", "warning"]),
+        (lambda: logging.basicConfig(level="WARNING"), {"level": "warning"}, ["warning"]),
+        (lambda: logging.getLogger("raftq").setLevel("ERROR"), {}, ["import", "app"]),
+    ],
+)
+def test_raftq_dev_shows_its_worker_despite_a_quiet_root_logger(lines_with, monkeypatch, configure, options, shown):
+    monkeypatch.setenv(development.NODES_VARIABLE, "http://127.0.0.1:7701")
     assert [line.split()[-1] for line in lines_with(configure, **options)] == shown
 
 

@@ -101,3 +101,9 @@ async def test_every_operation_of_a_transaction(client: AsyncClient) -> None:
     stats = await client.stats("jobs")
     assert (stats["ready"], stats["delayed"], stats["totals"]["acked"]) == (1, 1, 1)
     assert [message.body for message in await client.lease("others")] == [b"\xff"]
+
+
+@pytest.mark.parametrize("keywords", [{}, {"requeue": False}])
+def test_reject_with_the_arguments_of_celerys_exception_names_rejected(keywords: dict[str, typing.Any]) -> None:
+    with pytest.raises(TypeError, match=r"raise raftq\.Rejected\(reason\)"):
+        Reject("the card is invalid", **keywords)

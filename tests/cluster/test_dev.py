@@ -236,6 +236,22 @@ def test_it_exits_before_a_worker_starts_if_the_code_names_another_machine(proje
     assert not is_port_taken(project.port)
 
 
+def test_its_start_names_the_database_of_its_outbox_without_the_password(project):
+    with socket.socket() as tunnel:  # bound, so that no other program has the port
+        tunnel.bind(("127.0.0.1", 0))
+        port = tunnel.getsockname()[1]
+        dev = project.dev("--outbox", f"postgresql://ada:secret@127.0.0.1:{port}/shop")
+        dev.wait_for(f"the PostgreSQL database shop (host 127.0.0.1, port {port})")
+        dev.interrupt()
+    assert "secret" not in dev.text
+
+
+def test_a_cluster_file_of_the_project_gets_advice_that_works_without_a_flag(project):
+    Path("data").mkdir()
+    Path("data/cluster.json").write_text("[]")
+    assert_refused(project.dev(), "is not a file of raftq: move it away")
+
+
 def test_a_django_project_runs_its_worker(project):
     assert project.manage("migrate").end() == 0
     dev = project.manage("raftq_dev", "--concurrency", "1")

@@ -56,6 +56,11 @@ def test_an_error_in_the_tasks_of_an_app_stops_the_worker_and_names_the_setting(
         load(text)
 
 
+def test_a_syntax_error_is_blamed_on_its_file_and_not_on_raftq_or_the_app(load):
+    with pytest.raises(Fatal, match=r"^cannot import the Django project: SyntaxError: .*own/tasks\.py:1\)$"):
+        load("", own="def (")
+
+
 @pytest.mark.parametrize("name", ["foreign", "foreign.apps.Config"])
 def test_only_the_apps_that_the_setting_names_are_left_out(load, name):
     assert load("import missing_library", RAFTQ_EXCLUDE_APPS=[name]) is tasks.worker

@@ -176,3 +176,36 @@ def test_under_a_recorder_the_transaction_of_a_test_case_does_not_count(shop):
     finally:
         TestCase._rollback_atomics(blocks)
     assert shop.seen == ["outside", "inside"]
+
+
+class Replica:
+    """A proxy with an alias of its own, by which a project's tests let a replica see the rows of their transaction."""
+
+    alias = "orders"
+
+    def __init__(self, connection):
+        self._connection = connection
+
+    def __getattr__(self, name):
+        return getattr(self._connection, name)
+
+
+@pytest.mark.parametrize("share", [lambda connection: connection, Replica])
+def test_two_aliases_with_one_connection_are_one_transaction(shop, share):
+    own = connections["orders"]
+    connections["orders"] = share(connections["default"])
+    try:
+        with transaction.atomic():
+            shop.note.enqueue("committed")
+        with suppress(KeyError), transaction.atomic():
+            shop.note.enqueue("rolled back")
+            raise KeyError
+    finally:
+        connections["orders"] = own
+    assert shop.run() == ["committed"]
+
+
+def test_raftq_dev_names_the_database_behind_an_alias():
+    from raftq.django.message_outbox import MessageOutbox
+
+    assert MessageOutbox("default").name_with_address() == f"the database default, which is {settings.DATABASE}"

@@ -31,6 +31,8 @@ def import_task_modules() -> None:
     for app in apps_with_tasks():
         try:
             import_module(f"{app}.tasks")
+        except SyntaxError:  # a slip in the project's own code, which the setting would only hide
+            raise
         except Exception as error:
             error.add_note(f'If {app}.tasks has no tasks for raftq, add "{app}" to the setting RAFTQ_EXCLUDE_APPS')
             raise

@@ -1,8 +1,10 @@
 """Jobs that wait for another release get their hour, starve no others, and are named by `raftq why`."""
 
 import asyncio
+from dataclasses import dataclass
 from types import SimpleNamespace
 
+import pydantic
 import pytest
 
 from raftq import AsyncClient, Delivery, NewMessage, Worker
@@ -146,3 +148,41 @@ def test_why_names_the_unknown_kind_and_the_newer_worker_gets_the_progress(has_c
             assert seen == ["half"]
 
     virtual_time.run(run())
+
+
+@dataclass
+class Mail:
+    template: str
+
+    def __post_init__(self):
+        raise FileNotFoundError(self.template)
+
+
+class Letter(pydantic.BaseModel):
+    template: str
+
+    @pydantic.field_validator("template")
+    @classmethod
+    def exists(cls, template):
+        raise ValueError(template)
+
+
+@pytest.mark.parametrize(("kind", "names_environment"), [(Mail, True), (Letter, True), (int, False)])
+@with_memory_node
+async def test_a_job_whose_validator_raises_waits_and_the_warning_names_the_environment(
+    client, caplog, kind, names_environment
+):
+    async def send(mail): ...
+
+    send.__annotations__["mail"] = kind
+    worker = Worker(client, task_queue=QUEUE)
+    worker.task(name="send", retries=0)(send)
+    attributes = {"kind": "send", "raftq_kind_for": QUEUE}
+    await client.queue(QUEUE).enqueue({"mail": {"template": "welcome.txt"}}, attributes=attributes)
+
+    async with at_work(worker):
+        await asyncio.sleep(1)
+
+    assert "left to newer workers" in caplog.text
+    assert ("this worker's environment" in caplog.text) == names_environment
+    assert (await client.stats(QUEUE))["delayed"] == 1
