@@ -3,7 +3,7 @@
 import functools
 from collections import defaultdict
 from dataclasses import dataclass
-from datetime import UTC
+from datetime import UTC, date
 from decimal import Decimal
 from enum import Enum
 from pathlib import Path
@@ -20,6 +20,7 @@ from sqlalchemy import orm
 
 from raftq import BulkResult, JobFailed, Worker
 from raftq.client.encoding.body_encoding import encode, encode_limited
+from raftq.client.values import reused_results
 from raftq.client.values.hand_over import copy_of_body, hand_over
 from raftq.testing import Recorder
 from tests.client.worker.memory_worker import drain, with_memory_node
@@ -159,6 +160,41 @@ def test_a_bulk_result_is_its_copy_only_if_its_object_was_reused_for_another_val
     is_reused = {row: len({value for other, value in calls if other == row}) > 1 for row, _ in calls}
     expected = [{"number": value if is_reused[row] else 99} for row, value in calls]
     assert results_of(give, len(calls), atomic=atomic) == expected
+
+
+def late_change_warnings(caplog):
+    return [text for text in caplog.messages if "after its last succeed()" in text]
+
+
+@pytest.mark.parametrize("late_change", [dict.clear, lambda row: row.update(saved=True), None])
+def test_a_reused_result_keeps_its_values_and_a_change_after_the_last_call_warns_once(late_change, caplog, monkeypatch):
+    monkeypatch.setattr(reused_results._log, "_warned", set())
+
+    def give(result, numbers):
+        row = {}
+        for number in numbers:
+            result.succeed(number, fill(row, number))
+        if late_change:
+            late_change(row)
+
+    for _ in range(2):
+        assert results_of(give, 3) == [{"number": 0}, {"number": 1}, {"number": 2}]
+    assert len(late_change_warnings(caplog)) == (1 if late_change else 0)
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_a_struct_in_a_reused_result_stays_itself(is_nested):
+    def give(result, numbers):
+        struct = Tagged(None)
+        row = {"day": date(2030, 1, 2), "status": struct} if is_nested else struct
+        for number in numbers:
+            struct.content = number
+            result.succeed(number, row)
+
+    structs = [{"type": "Tagged", "CONTENT": number} for number in range(3)]
+    assert results_of(give, 3) == (
+        [{"day": "2030-01-02", "status": each} for each in structs] if is_nested else structs
+    )
 
 
 def test_a_row_whose_id_is_filled_in_afterwards_computes_its_fields_from_that_id():
