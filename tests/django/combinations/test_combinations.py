@@ -2,29 +2,24 @@
 
 import json
 import os
-import signal
 import subprocess
 import sys
-import threading
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, nullcontext, suppress
 from contextvars import Context
 from pathlib import Path
-from types import SimpleNamespace
 from urllib.parse import parse_qs, urlsplit
 from uuid import uuid4
 
 import django
 import psycopg
 import pytest
-from django.db import DataError, OperationalError
+from django.db import DataError, OperationalError, transaction
 from django.db.utils import ConnectionHandler
 
 from raftq.bench import temporary_postgres
-from raftq.client.consuming.leases import WorkSpec
-from raftq.client.worker.processes import child
 from raftq.client.worker.threads import django_connections
-from raftq.node.local.polling import wait_until
+from tests.client.worker.processes import query_helpers
+from tests.client.worker.processes.query_program import SLOW, strike_in_query
 from tests.django.combinations.conditions import CONDITIONS, REQUIRED, covering_combinations
 
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("django-combinations")]
@@ -88,32 +83,39 @@ def test_the_job_after_a_timeout_in_a_query_gets_a_working_connection(postgres_u
         assert django_connections.call_like_request(next_job) == 2
 
 
-def test_a_timeout_in_a_process_cancels_the_running_query_and_frees_its_connection(postgres_url, monkeypatch):
-    monkeypatch.setattr(child.running_queries, "CANCEL_SECONDS", 60)
+@pytest.fixture
+def timing_out(postgres_url, monkeypatch):
+    """Runs a query on Django's connection, and interrupts the slow one as a job's timeout does."""
+    connections = ConnectionHandler({"default": new_postgres_database(postgres_url)})
+    monkeypatch.setattr(transaction, "connections", connections)
+    with closing(connections["default"]) as connection:
+        connection.cursor().execute("CREATE TABLE marks (mark text)")
+        strike_in_query(postgres_url, connection.connection.info.backend_pid)
+        yield lambda query: connection.cursor().execute(query)
 
-    def is_sleeping():
-        return observer.execute(
-            "SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND pid = %s", [pid]
-        ).rowcount
 
-    def strike():
-        wait_until(is_sleeping, 60, "the query runs")
-        signal.pthread_kill(threading.main_thread().ident, child.TIMEOUT_SIGNAL)
+def test_no_commit_hook_runs_for_a_transaction_that_a_timeout_has_undone(timing_out):
+    def order():
+        with transaction.atomic():
+            timing_out("INSERT INTO marks VALUES ('undone')")
+            transaction.on_commit(lambda: hooks.append("committed"))
+            with suppress(TimeoutError):
+                timing_out(SLOW)
 
-    worker = SimpleNamespace(lock=child._PipeLock(int), interruption=SimpleNamespace(is_requested=False))
-    previous = signal.getsignal(child.TIMEOUT_SIGNAL)
-    with psycopg.connect(postgres_url, autocommit=True) as observer, closing(psycopg.connect(postgres_url)) as busy:
-        pid = busy.info.backend_pid
-        timeout = child._job_timeout(WorkSpec("work", 1000), SimpleNamespace(), worker)
-        with ThreadPoolExecutor() as threads:
-            threads.submit(strike)
-            with pytest.raises(TimeoutError), timeout:
-                busy.execute("SELECT pg_sleep(3600)")
-        signal.signal(child.TIMEOUT_SIGNAL, previous)
-        wait_until(lambda: not is_sleeping(), 60, "the query ends")
+    hooks = []
+    with pytest.raises(django.db.InternalError, match="nothing was committed"), query_helpers.job():
+        order()
+    assert (hooks, timing_out("SELECT * FROM marks").fetchall()) == ([], [])
 
-        busy.rollback()
-        assert busy.execute("SELECT 7").fetchone() == (7,)
+
+@pytest.mark.parametrize("is_savepoint", [False, True])
+def test_a_job_can_save_that_it_has_timed_out(timing_out, is_savepoint):
+    with query_helpers.job(), transaction.atomic() if is_savepoint else nullcontext():
+        with suppress(TimeoutError), transaction.atomic():
+            timing_out("INSERT INTO marks VALUES ('undone')")
+            timing_out(SLOW)
+        timing_out("INSERT INTO marks VALUES ('timed out')")
+    assert timing_out("SELECT * FROM marks").fetchall() == [("timed out",)]
 
 
 def test_a_job_learns_that_the_lock_of_its_first_query_is_lost(postgres_url):
