@@ -262,6 +262,7 @@ def reap_after_the_kill(processes):
     return reap(processes)
 
 multiprocessing.pool.Pool._join_exited_workers = staticmethod(reap_after_the_kill)
+multiprocessing.pool.Pool._wait_for_updates = staticmethod(lambda *_: None)  # it would wait until the replacement dies
 process_exit.JOIN_SECONDS = 100
 pool = multiprocessing.get_context("fork").Pool(1)
 has_checked_its_state.wait()
@@ -273,6 +274,22 @@ replacement.join(30)
 has_survived = replacement.is_alive()
 replacement.kill()
 os._exit(has_survived or pool._worker_handler.is_alive())
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def test_all_thread_pools_share_one_deadline_at_the_exit() -> None:
+    program = """
+import multiprocessing.pool, os, threading
+from raftq.cli.workers import process_exit
+
+pools = [multiprocessing.pool.ThreadPool(1) for _ in range(10)]
+waits = []
+join = threading.Thread.join
+threading.Thread.join = lambda thread, seconds: (waits.append(seconds), join(thread, seconds))
+
+process_exit._kill([])
+os._exit(len(waits) != 10 or sum(seconds > 0 for seconds in waits) > 2)
 """
     subprocess.run([sys.executable, "-c", program], check=True)
 
