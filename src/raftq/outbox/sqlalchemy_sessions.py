@@ -54,11 +54,16 @@ def _bind(session: Any) -> Any:
 
 
 def _connections(session: Any) -> set[Any]:
-    """Return the connections of the session's transaction.
+    """Return the connections of the session's transaction."""
+    transaction = session.get_transaction()
+    if transaction is None:
+        return set()
+    if hasattr(transaction, "connections"):
+        return set(transaction.connections)
 
-    This reads a private attribute, since SQLAlchemy has no public way to list them.
-    """
-    return {entry[0] for entry in getattr(session.get_transaction(), "_connections", {}).values()}
+    # Before 2.1.7, SQLAlchemy has only a private attribute. A default for it would turn `_check_atomic` off in silence.
+    entries = getattr(transaction, "_connections")  # noqa: B009 - in this form, `make check` lists the private name
+    return {entry[0] for entry in entries.values()}
 
 
 def _has_written(connection: Any) -> bool | None:
