@@ -10,47 +10,73 @@ from hypothesis import strategies as st
 
 import raftq
 from tests.released.oracle import comparison
-from tests.released.oracle.comparison import ASPECTS, Intended, complaints
+from tests.released.oracle.comparison import ASPECTS, complaints
 from tests.released.oracle.observation import Observation
 
 PROGRAMS = ("lazy/result", "lazy/chain", "stop/by_a_call")
-differences = st.sets(st.tuples(st.sampled_from(PROGRAMS), st.sampled_from(ASPECTS)))
+#: The program and the aspect of each difference -> its new value.
+differences = st.dictionaries(st.tuples(st.sampled_from(PROGRAMS), st.sampled_from(ASPECTS)), st.sampled_from("ab"))
 
 
-def side(changed=()):
+def side(changed):
     return {
-        program: {"texts": []} | {aspect: {"label": (program, aspect) in changed} for aspect in ASPECTS}
+        program: {"texts": []} | {aspect: {"label": changed.get((program, aspect), "old")} for aspect in ASPECTS}
         for program in PROGRAMS
     }
 
 
+def pins(listed):
+    intended = {}
+    for (program, aspect), value in listed.items():
+        intended.setdefault(program, []).append(f"{aspect}, label: {value}")
+    return intended
+
+
 @given(changed=differences, listed=differences)
-def test_the_comparison_passes_only_if_the_list_names_exactly_the_differences(changed, listed):
-    intended = [Intended(*program.split("/"), aspect) for program, aspect in listed]
-    texts = complaints(side(), side(changed), intended, is_whole=True)
+def test_the_comparison_passes_only_if_the_list_pins_exactly_the_new_observations(changed, listed):
+    texts = complaints(side({}), side(changed), pins(listed), is_whole=True)
 
-    assert {text.partition(":")[0] for text in texts} == {program for program, _ in changed ^ listed}
-
-
-def test_a_wildcard_covers_the_variants_of_one_subject():
-    new = side({(program, "runs") for program in PROGRAMS})
-    [text] = complaints(side(), new, [Intended("lazy", "*", "runs")], is_whole=True)
-
-    assert text.startswith("stop/by_a_call: runs")
+    assert {text.split()[1] for text in texts} == {program for (program, _), _ in changed.items() ^ listed.items()}
 
 
-def test_an_entry_of_a_subject_that_has_not_run_fails_only_the_whole_comparison():
-    intended = [Intended("numpy", "*", "runs")]
+@given(value=st.text(), padding=st.sampled_from(["", "x" * 1000]))
+def test_the_printed_lines_pin_a_difference_to_its_last_character(value, padding, tmp_path_factory):
+    def arriving(text):
+        seen = Observation()
+        seen.arrived("label", padding + text)
+        return {"lazy/result": seen.as_json()}
 
-    assert complaints(side(), side(), intended, is_whole=False) == []
-    assert complaints(side(), side(), intended, is_whole=True) == ["numpy/*: runs is listed, but does not differ"]
+    old = {"lazy/result": Observation().as_json()}
+    [text] = complaints(old, arriving(value), {}, is_whole=True)
+    path = tmp_path_factory.getbasetemp() / "intended.toml"
+    path.write_text(f'[[difference]]\nreason = "A cure."\n{text}\n', encoding="utf-8")
+    intended = comparison.read_intended(path)
+
+    assert complaints(old, arriving(value), intended, is_whole=True) == []
+    assert len(complaints(old, arriving(f"{value}!"), intended, is_whole=True)) == 1
 
 
-def test_an_entry_needs_a_reason(tmp_path):
+def test_an_entry_of_a_program_that_has_not_run_fails_only_the_whole_comparison():
+    intended = pins({("numpy/result", "runs"): "a"})
+
+    assert complaints(side({}), side({}), intended, is_whole=False) == []
+    assert complaints(side({}), side({}), intended, is_whole=True) == ["# numpy/result is listed, but does not exist"]
+
+
+@pytest.mark.parametrize(
+    ("entry", "error"),
+    [
+        ('"lazy/result" = ["runs, label: 1"]', "needs a reason"),
+        ('reason = "A cure."', "needs a program"),
+        ('reason = "A cure."\n"lazy/result" = []', "pins nothing"),
+        ('reason = "A cure."\n"lazy/result" = "runs, label: 1"', "needs a list"),
+    ],
+)
+def test_an_incomplete_entry_is_refused(entry, error, tmp_path):
     path = tmp_path / "intended.toml"
-    path.write_text('[[difference]]\nprograms = ["lazy/*"]\naspects = ["runs"]\nreason = ""\n')
+    path.write_text(f"[[difference]]\n{entry}\n")
 
-    with pytest.raises(AssertionError, match="a field is empty"):
+    with pytest.raises(AssertionError, match=error):
         comparison.read_intended(path)
 
 
@@ -58,11 +84,11 @@ def test_an_emptied_list_keeps_only_its_explanation(tmp_path):
     path = tmp_path / "intended.toml"
     shutil.copy(comparison.INTENDED, path)
     with path.open("a") as file:
-        file.write('\n[[difference]]\nprograms = ["lazy/*"]\naspects = ["runs"]\nreason = "A cure."\n')
-    assert Intended("lazy", "*", "runs") in comparison.read_intended(path)
+        file.write('\n[[difference]]\nreason = "A cure."\n"lazy/result" = ["runs, label: 1"]\n')
+    assert comparison.read_intended(path)["lazy/result"] == ["runs, label: 1"]
 
     comparison.empty_list(path)
-    assert comparison.read_intended(path) == []
+    assert comparison.read_intended(path) == {}
     assert path.read_text().startswith("# The intended differences")
 
 
@@ -81,12 +107,13 @@ def test_wording_may_differ_but_not_the_number_of_warnings_or_the_class_of_an_er
         __module__ = "raftq.internal"
 
     old = observe("old words")
-    assert complaints(old, observe("new words", error=InternalError), [], is_whole=True) == []
+    assert complaints(old, observe("new words", error=InternalError), {}, is_whole=True) == []
 
-    [text] = complaints(old, observe("old words", warning_count=2, error=ValueError), [], is_whole=True)
-    assert text.startswith("subject/variant: raised, warnings")
+    [text] = complaints(old, observe("old words", warning_count=2, error=ValueError), {}, is_whole=True)
+    assert '"raised, call: ValueError"' in text
+    assert '"warnings, WARNING: 2"' in text
 
 
 def test_a_timeout_on_a_slow_machine_is_no_difference():
     text = "job 1-0-1 of jobs may come again: it may have happened or not: no answer in time"
-    assert complaints(observe(text), observe(text, warning_count=2), [], is_whole=True) == []
+    assert complaints(observe(text), observe(text, warning_count=2), {}, is_whole=True) == []

@@ -1,36 +1,29 @@
 """Finds the differences between two sides, and holds them against the list of intended differences."""
 
+import hashlib
+import json
 import tomllib
-from dataclasses import dataclass
-from fnmatch import fnmatchcase
 from pathlib import Path
 
 INTENDED = Path(__file__).with_name("intended.toml")
 ASPECTS = ("arrived", "runs", "raised", "warnings")
-
-
-@dataclass(frozen=True)
-class Intended:
-    """One aspect of one pattern of the list."""
-
-    subject: str
-    variants: str
-    aspect: str
-
-    def covers(self, program, aspect):
-        subject, _, variant = program.partition("/")
-        return (subject, aspect) == (self.subject, self.aspect) and fnmatchcase(variant, self.variants)
+#: A digest replaces the rest of a longer line.
+LINE_LENGTH_MAX = 200
 
 
 def read_intended(path=INTENDED):
-    intended = []
+    """Return each listed program -> the lines that pin its new observation."""
+    intended = {}
     for entry in tomllib.loads(path.read_text(encoding="utf-8")).get("difference", []):
-        assert entry.keys() == {"programs", "aspects", "reason"}, f"give programs, aspects and a reason: {entry}"
-        assert all(entry.values()), f"a field is empty: {entry}"
-        assert set(entry["aspects"]) <= set(ASPECTS), f"the aspects are {ASPECTS}: {entry}"
-        for pattern in entry["programs"]:
-            subject, _, variants = pattern.partition("/")
-            intended += [Intended(subject, variants, aspect) for aspect in entry["aspects"]]
+        reason = entry.pop("reason", "")
+        assert reason, f"an entry needs a reason: {entry}"
+        assert entry, f"an entry needs a program: {reason}"
+
+        for program, lines in entry.items():
+            assert program not in intended, f"{program} is listed twice"
+            assert isinstance(lines, list), f"{program} needs a list of the lines that the comparison prints"
+            assert lines, f"{program} pins nothing"
+            intended[program] = lines
     return intended
 
 
@@ -41,41 +34,57 @@ def empty_list(path=INTENDED):
 
 
 def complaints(old, new, intended, *, is_whole):
-    """Return a text for each program that differs without an entry, and for each entry without a difference.
+    """Return a text for each program whose differences are not exactly the listed ones.
 
-    `old` and `new` map each program to its observation. Unless `is_whole`, some subjects have not run.
+    `old` and `new` map each program to its observation. Unless `is_whole`, some programs have not run.
     """
     assert old.keys() == new.keys()
     texts = []
-    unused = list(intended)
     for program in old:
-        unlisted = []
-        for aspect in ASPECTS:
-            if old[program][aspect] == new[program][aspect]:
-                continue
-            covering = [entry for entry in intended if entry.covers(program, aspect)]
-            unused = [entry for entry in unused if entry not in covering]
-            if not covering:
-                unlisted.append(aspect)
-        if unlisted:
-            texts.append(_describe(program, unlisted, old[program], new[program]))
+        listed = intended.get(program, [])
+        found = _changes(old[program], new[program])
+        if set(found) != set(listed):
+            texts.append(_describe(program, old[program], new[program], listed))
 
-    subjects = {program.partition("/")[0] for program in old}
-    stale = [entry for entry in unused if is_whole or entry.subject in subjects]
-    return texts + [
-        f"{entry.subject}/{entry.variants}: {entry.aspect} is listed, but does not differ" for entry in stale
+    if is_whole:
+        texts += [f"# {program} is listed, but does not exist" for program in intended if program not in old]
+    return texts
+
+
+def _changes(before, after):
+    """Return a line with the value in `after` for each label whose value differs."""
+    return [
+        _line(aspect, label, after[aspect].get(label))
+        for aspect in ASPECTS
+        for label in sorted(before[aspect].keys() | after[aspect].keys())
+        if before[aspect].get(label) != after[aspect].get(label)
     ]
 
 
-def _describe(program, aspects, old, new):
-    lines = [f"{program}: {', '.join(aspects)}"]
-    for aspect in aspects:
-        for label in sorted(old[aspect].keys() | new[aspect].keys()):
-            before = old[aspect].get(label)
-            after = new[aspect].get(label)
-            if before != after:
-                lines += [f"  - {aspect}, {label}: {before}", f"  + {aspect}, {label}: {after}"]
+def _line(aspect, label, value):
+    if value is None:
+        shown = "nothing"
+    elif isinstance(value, list):
+        shown = " | ".join(value)
+    else:
+        shown = value
 
-    lines += [f"    only old: {text}" for text in dict.fromkeys(old["texts"]) if text not in new["texts"]][:3]
-    lines += [f"    only new: {text}" for text in dict.fromkeys(new["texts"]) if text not in old["texts"]][:3]
-    return "\n".join(line[:300].replace("\n", " ") for line in lines)
+    line = f"{aspect}, {label}: {shown}"
+    if len(line) <= LINE_LENGTH_MAX:
+        return line
+    return f"{line[:LINE_LENGTH_MAX]}... sha256:{hashlib.sha256(line.encode()).hexdigest()[:12]}"
+
+
+def _describe(program, old, new, listed):
+    """Return the program's lines for the list, below comments that help to judge them."""
+    found = _changes(old, new)
+    comments = [f"{program} differs" if found else f"{program} is listed, but does not differ"]
+    comments += [f"  before: {line}" for line in _changes(new, old)]
+    comments += [f"  listed, but not observed: {line}" for line in listed if line not in found]
+    comments += [f"  only old: {text}" for text in dict.fromkeys(old["texts"]) if text not in new["texts"]][:3]
+    comments += [f"  only new: {text}" for text in dict.fromkeys(new["texts"]) if text not in old["texts"]][:3]
+
+    lines = ["# " + " ".join(comment[:300].splitlines()) for comment in comments]
+    if found:
+        lines += [f'"{program}" = [', *(f"  {json.dumps(line, ensure_ascii=False)}," for line in found), "]"]
+    return "\n".join(lines)

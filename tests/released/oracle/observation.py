@@ -75,7 +75,10 @@ class Observation(logging.Handler):
         self._texts = []
 
     def arrived(self, label, value):
-        self._values[label].append(_UNSTABLE.sub("#", show(value)))
+        self.arrived_as_text(label, _UNSTABLE.sub("#", show(value)))
+
+    def arrived_as_text(self, label, text):
+        self._values[label].append(text)
 
     def ran(self, label):
         with self.lock:

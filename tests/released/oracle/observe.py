@@ -1,6 +1,6 @@
 """Runs programs with the raftq on the path, and writes what each has seen.
 
-Usage: python -m tests.released.oracle.observe OUTPUT SOURCE PATTERN MODULE...
+Usage: python -m tests.released.oracle.observe OUTPUT PATTERN MODULE...
 """
 
 import gc
@@ -14,7 +14,7 @@ from pathlib import Path
 import raftq
 from raftq.testing import Server
 from tests.released.oracle.observation import Observation
-from tests.released.oracle.program import PROGRAMS, Run, WorkerFailed
+from tests.released.oracle.program import PROGRAMS, Run, WorkerFailed, check_source
 
 
 def load(modules, pattern):
@@ -29,7 +29,7 @@ def observe(name, client):
     seen = run.seen
     with seen.listening():
         try:
-            PROGRAMS[name](run)
+            PROGRAMS[name].function(run)
         except WorkerFailed as failure:
             seen = Observation()  # how far the other jobs have got is a matter of chance
             with seen.catching("worker"):
@@ -42,12 +42,13 @@ def observe(name, client):
         gc.collect()
         gc.freeze()
 
-    run.delete_queues()
+    if PROGRAMS[name].uses_node:
+        run.delete_queues()
     return seen.as_json()
 
 
-def main(output, source, pattern, *modules):
-    assert Path(raftq.__file__).is_relative_to(source), f"raftq comes from {raftq.__file__}, and not from {source}"
+def main(output, pattern, *modules):
+    check_source()
     observations = {}
     if names := load(modules, pattern):
         with Server(seconds=600) as server, raftq.Client(server.url) as client:

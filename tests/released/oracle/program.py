@@ -4,15 +4,18 @@ A program is a function of a `Run`. It may use only public names of raftq, since
 """
 
 import asyncio
+import os
 import re
+from collections.abc import Callable
 from dataclasses import dataclass
+from pathlib import Path
 
 import raftq
 from tests.released.oracle.observation import Observation
 
 #: No program needs nearly as long, even on a busy machine.
 DEADLINE_SECONDS = 600
-#: The name of each program, as SUBJECT/VARIANT -> its function.
+#: The name of each program, as SUBJECT/VARIANT -> its `Program`.
 PROGRAMS = {}
 
 
@@ -20,9 +23,21 @@ class WorkerFailed(Exception):
     """The worker's `run` has raised the cause of this error."""
 
 
-def register(name, function):
+@dataclass(frozen=True)
+class Program:
+    function: Callable
+    #: False for a program that runs under the `Recorder`, and so leaves no queues.
+    uses_node: bool
+
+
+def register(name, function, *, uses_node=True):
     assert name not in PROGRAMS, f"two programs are named {name}"
-    PROGRAMS[name] = function
+    PROGRAMS[name] = Program(function, uses_node)
+
+
+def check_source():
+    source = os.environ["ORACLE_SOURCE"]
+    assert Path(raftq.__file__).is_relative_to(source), f"raftq comes from {raftq.__file__}, and not from {source}"
 
 
 def program(function):
@@ -37,7 +52,8 @@ class Run:
 
     name: str
     seen: Observation
-    client: raftq.Client
+    #: None in a worker's own process, which only declares functions.
+    client: raftq.Client | None
 
     def queue(self, name="jobs"):
         """Return a queue name that no other program uses, since raftq gives some warnings once for each queue."""
@@ -50,10 +66,12 @@ class Run:
 
     def work(self, worker):
         """Run the worker until no job is due, and note how many messages are left: dead letters, and jobs that wait."""
+        has_started = asyncio.Event()
 
         @worker.task(name="started")
-        def started():
+        async def started():
             """Without any job, the worker could be stopped during its start."""
+            has_started.set()
 
         async def serve():
             try:
@@ -62,7 +80,8 @@ class Run:
                 raise WorkerFailed from error
 
         async def stop_when_idle():
-            while not await asyncio.to_thread(self._is_idle):
+            await has_started.wait()
+            while not await asyncio.to_thread(self.is_idle):
                 await asyncio.sleep(0.02)
             worker.stop()
 
@@ -75,6 +94,9 @@ class Run:
         self.note_messages_left()
 
     def note_messages_left(self):
+        if not _messages(self.client.stats(), "ready", "delayed", "leased"):
+            return
+
         for name in self._queue_names():
             stats = self.client.stats(name)
             if _messages(stats, "ready", "delayed", "leased"):
@@ -85,7 +107,7 @@ class Run:
         for name in self._queue_names():
             self.client.delete_queue(name)
 
-    def _is_idle(self):
+    def is_idle(self):
         """One request counts all queues, so that a step is not missed on its way between two of them."""
         try:
             dead_letters = self.client.stats(self.queue("dead"))["ready"]

@@ -6,15 +6,31 @@ import raftq
 from raftq.testing import Recorder
 from tests.released.oracle.program import register
 
-ROUTES = ("argument", "body", "result", "chain", "stored", "untyped_chain", "handler_chain", "bulk", "checkpoint")
+ROUTES = (
+    "argument",
+    "many_arguments",
+    "body",
+    "many_bodies",
+    "result",
+    "chain",
+    "stored",
+    "untyped_chain",
+    "handler_chain",
+    "bulk",
+    "batch",
+    "checkpoint",
+)
+#: The name of each value -> its annotation, and the function that builds it.
+SAMPLES = {}
 UNTYPED = object()
 
 
 def add(name, annotation, build):
     """Register the programs of a value. `build` returns a new copy of the value."""
     build()  # a broken sample would raise the same error on both sides
+    SAMPLES[name] = (annotation, build)
     for route in ROUTES:
-        register(f"{name}/{route}", partial(under_recorder, route, annotation, build))
+        register(f"{name}/{route}", partial(under_recorder, route, annotation, build), uses_node=False)
     register(f"{name}/node", partial(on_node, annotation, build))
 
 
@@ -45,7 +61,7 @@ def on_node(annotation, build, run):
 
 
 class Route:
-    """One way of a value. Each name of `ROUTES` is a method, which declares functions and enqueues their job."""
+    """One way of a value. Each name of `ROUTES` is a method, which declares functions and returns a sender."""
 
     def __init__(self, run, worker, name, annotation, build):
         self._run = run
@@ -57,9 +73,14 @@ class Route:
         self._queue = run.queue(name)
         self._job = None
 
+        self._send = None
+        with self._seen.catching(name):
+            self._send = getattr(self, name)()
+
     def send(self):
-        with self._seen.catching(self._name):
-            getattr(self, self._name)()
+        if self._send is not None:
+            with self._seen.catching(self._name):
+                self._send()
 
     def read(self):
         if self._job is not None:
@@ -67,26 +88,42 @@ class Route:
                 self._seen.arrived(self._name, self._job.result())
 
     def argument(self):
-        self._task(self._taking(self._annotation)).enqueue(self._build())
+        take = self._task(self._taking(self._annotation))
+        return lambda: take.enqueue(self._build())
+
+    def many_arguments(self):
+        take = self._task(self._taking(self._annotation))
+        return lambda: take.enqueue_many([take.message(self._build())])
 
     def body(self):
-        self._worker.handler(self._queue)(self._taking(self._annotation)).enqueue(self._build())
+        take = self._worker.handler(self._queue)(self._taking(self._annotation))
+        return lambda: take.enqueue(self._build())
+
+    def many_bodies(self):
+        take = self._worker.handler(self._queue)(self._taking(self._annotation))
+        return lambda: take.enqueue_many([self._build()])
 
     def result(self):
-        self._job = self._task(self._giving(self._annotation)).enqueue()
+        give = self._task(self._giving(self._annotation))
+
+        def send():
+            self._job = give.enqueue()
+
+        return send
 
     def chain(self):
-        self._task(self._giving(self._annotation)).using(then=self._next_step(self._annotation)).enqueue()
+        return self._task(self._giving(self._annotation)).using(then=self._next_step(self._annotation)).enqueue
 
     def stored(self):
         """The next step gets the JSON of a typed result."""
-        self._task(self._giving(self._annotation)).using(then=self._next_step(UNTYPED)).enqueue()
+        return self._task(self._giving(self._annotation)).using(then=self._next_step(UNTYPED)).enqueue
 
     def untyped_chain(self):
-        self._task(self._giving(UNTYPED)).using(then=self._next_step(UNTYPED)).enqueue()
+        return self._task(self._giving(UNTYPED)).using(then=self._next_step(UNTYPED)).enqueue
 
     def handler_chain(self):
-        self._worker.handler(self._queue)(self._giving(UNTYPED)).enqueue(then=self._next_step(UNTYPED))
+        give = self._worker.handler(self._queue)(self._giving(UNTYPED))
+        return partial(give.enqueue, then=self._next_step(UNTYPED))
 
     def bulk(self):
         give = self._giving(UNTYPED)
@@ -96,13 +133,31 @@ class Route:
             result.succeed(bodies[0], give())
             return result
 
-        self._worker.bulk_handler(self._queue, size=1)(self._named(succeed)).enqueue(1, then=self._next_step(UNTYPED))
+        handler = self._worker.bulk_handler(self._queue, size=1)(self._named(succeed))
+        return partial(handler.enqueue, 1, then=self._next_step(UNTYPED))
+
+    def batch(self):
+        """The value is the result of a part, which the follow-up reads."""
+
+        def collect():
+            self._seen.ran(f"{self._name} takes")
+            self._seen.arrived(self._name, raftq.current_delivery().results())
+
+        part = self._task(self._giving(self._annotation))
+        # Without `when`, deleting a dead part would send the follow-up during the next program.
+        follow_up = self._task(self._named(collect)).using(when="succeeded")
+
+        def send():
+            with self._run.client.batch(self._queue, then=follow_up.message()) as batch:
+                part.using(batch=batch).enqueue()
+
+        return send
 
     def checkpoint(self):
         def save():
             self._seen.arrived(self._name, raftq.checkpoint("value", self._giving(self._annotation)))
 
-        self._task(self._named(save)).enqueue()
+        return self._task(self._named(save)).enqueue
 
     def _task(self, function):
         return self._worker.task(result_seconds=600)(function)

@@ -1,5 +1,7 @@
 """The databases of the samples that are rows."""
 
+from pathlib import Path
+
 import django
 import sqlalchemy
 from django.conf import settings
@@ -9,16 +11,19 @@ from sqlalchemy.orm import Session
 
 from tests.released.oracle.values.common import A_TIME
 
+_DATABASE = Path("django.sqlite")
+
 settings.configure(
     INSTALLED_APPS=["django.contrib.contenttypes", "django.contrib.auth"],
-    DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "django.sqlite"}},
+    DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": _DATABASE}},
     USE_TZ=True,
 )
 django.setup()
-call_command("migrate", verbosity=0)
-
 User = get_user_model()
-User.objects.create(username="a", date_joined=A_TIME).groups.create(name="g")
+
+if not _DATABASE.exists():  # a worker's process finds the database of its producer
+    call_command("migrate", verbosity=0)
+    User.objects.create(username="a", date_joined=A_TIME).groups.create(name="g")
 
 
 def committed(row, *, refresh):

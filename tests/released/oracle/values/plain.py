@@ -300,6 +300,8 @@ add("dict_or_list", dict | list, lambda: [1])
 add("two_dataclasses", Line | Base, lambda: Base(1))
 add("dataclass_or_dict", Base | dict, lambda: {"error": "x"})
 add("bytes", bytes, lambda: b"\xff\0")
+add("dict_bytes", dict, lambda: {"file": b"\xff\0"})
+add("typed_dict_bytes", dict[str, bytes], lambda: {"file": b"\xff\0"})
 add("big", list[Line], lambda: [Line("a", i, Decimal(i)) for i in range(1200)])
 add("too_big", list[int], lambda: list(range(30000)))
 
