@@ -86,6 +86,33 @@ async def test_a_url_that_fails_repeats_no_other_callback(run_example, failure):
     assert [posts[f"/{number}"] for number in range(8)] == [1] * 8
 
 
+@pytest.mark.parametrize(("headers", "requests"), [({}, 1), ({"Retry-After": "1"}, 6)])
+async def test_a_request_that_can_never_pass_does_not_block_its_queue(run_example, headers, requests):
+    gets = Counter()
+
+    async def receive(request):
+        gets[request.path] += 1
+        return web.Response(status=429 if request.path == "/huge" else 200, headers=headers)
+
+    await (runner := web.ServerRunner(web.Server(receive))).setup()
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        await web.SockSite(runner, server).start()
+        async with running() as node, client_of(node) as client:
+            worker = raftq.Worker(client, retries=0, concurrency=1)
+            download = run_example("writing-jobs/outages.md", "def download", worker=worker).download
+            for path in "huge", "small":
+                await download.aenqueue(f"http://127.0.0.1:{server.getsockname()[1]}/{path}")
+
+            working = asyncio.create_task(worker.run(until_empty=True))
+            while not (await asyncio.wait([working], timeout=0.01))[0]:
+                if not node.replica.stale().queue("default/originals").leased:
+                    node.replica.later(1)
+            await working
+            assert node.replica.stale().message_count("default/originals.dead") == 1
+        await runner.cleanup()
+    assert gets == {"/huge": requests, "/small": 1}
+
+
 async def test_the_web_app_copes_with_unknown_and_finished_jobs(run_example, monkeypatch):
     async with running() as node, client_of(node) as client:
         monkeypatch.setattr(raftq, "AsyncClient", lambda: client)
