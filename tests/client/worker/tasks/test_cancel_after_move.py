@@ -131,3 +131,27 @@ async def test_a_cancellation_that_may_have_happened_is_reported_as_unknown(clie
 def test_a_recorder_cancels_no_unknown_job():
     with Recorder():
         assert not task(Worker()).job("9-0-9").cancel()
+
+
+@pytest.mark.parametrize("is_redriven", [False, True])
+@pytest.mark.parametrize("end", ["ack", "nack", "reject"])
+@pytest.mark.parametrize("settings", [{}, {"result_seconds": 60}])
+@with_memory_node
+async def test_cancel_is_false_for_a_running_job_that_ends_meanwhile(client, monkeypatch, settings, end, is_redriven):
+    if is_redriven:
+        job = await dead_job(client, **settings)
+        await redrive(client)
+    else:
+        await client.define_queue("jobs", {"dead_letter_queue": "dead", **settings})
+        job = await task(Worker(client)).aenqueue(7)
+    leased = await client.lease("jobs")
+    real = client.cancel_message
+
+    async def after_the_end(queue, message_id):
+        if leased:
+            await getattr(client, end)("jobs", [leased.pop().receipt])
+        return await real(queue, message_id)
+
+    monkeypatch.setattr(client, "cancel_message", after_the_end)
+    assert not await job.acancel()
+    assert (leased, await ids(client)) == ([], [])
