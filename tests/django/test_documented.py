@@ -23,7 +23,7 @@ pytestmark = pytest.mark.extended
 BIN = Path(sys.executable).parent
 PAGE = (blocks.ROOT / "docs/integrations/django.md").read_text(encoding="utf-8")
 ALL_BLOCKS = [block.text for block in blocks.of(blocks.ROOT / "docs/integrations/django.md")]
-WORKER_BLOCKS, BLOCKS = ALL_BLOCKS[:5], ALL_BLOCKS[5:]
+WORKER_BLOCKS, BLOCKS = ALL_BLOCKS[:6], ALL_BLOCKS[6:]
 
 
 class Project:
@@ -126,7 +126,7 @@ def test_views_enqueue_for_the_handlers_of_a_worker(project: Project) -> None:
 
 
 def test_one_setting_runs_the_tasks_of_all_apps_and_views_also_in_processes(raftq_server, tmp_path):
-    settings, jobs, tasks, view, commands = WORKER_BLOCKS
+    settings, jobs, tasks, view, commands, lookup = WORKER_BLOCKS
     project = Project(tmp_path, raftq_server.url)
     project.run("django-admin startproject mysite . && mkdir accounts")
     without_backport = "import sys\nsys.modules['django_tasks'] = None"
@@ -136,6 +136,7 @@ def test_one_setting_runs_the_tasks_of_all_apps_and_views_also_in_processes(raft
         "mysite/urls.py": "from mysite.jobs import worker\n@worker.task\ndef of_view(): print('of a view')",
         "accounts/tasks.py": tasks,
         "view.py": f"{view}from mysite.urls import of_view\nof_view.enqueue()",
+        "lookup.py": lookup.replace("wait_seconds=5", "wait_seconds=60"),
     }
     for name, text in files.items():
         with (tmp_path / name).open("a") as file:
@@ -146,6 +147,12 @@ def test_one_setting_runs_the_tasks_of_all_apps_and_views_also_in_processes(raft
     project.run("python manage.py shell < view.py")
     assert "Checked: 1 waiting" in project.run("python manage.py raftq_check")
     assert project.run(f"{work} --processes 1 --until-empty") == "of a view\nwelcome, ada\n"
+
+    with project.start(work) as worker:
+        try:
+            assert project.run("python manage.py shell < lookup.py").splitlines()[-1] == "cancelled: True"
+        finally:
+            worker.terminate()
 
 
 def test_each_option_is_in_the_page() -> None:

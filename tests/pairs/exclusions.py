@@ -70,8 +70,8 @@ INEXPRESSIBLE = [
     # A bulk handler has no `kind`.
     "handler=bulk, kinds=*",
     # An SQS consumer runs no tasks, and the attribute `kind` would be one too many for AWS.
-    "handler=SQS consumer, kinds=task",
-    "send=SQS|SNS, option=attributes, kinds=task",
+    "handler=SQS consumer, kinds=task|named task",
+    "send=SQS|SNS, option=attributes, kinds=task|named task",
     # A checkpoint belongs to a worker's job with one message.
     "handler=bulk|SQS consumer, checkpoint=one",
     # An SQS consumer has no codec and no worker, and can neither pause its queue nor give a reason.

@@ -136,7 +136,7 @@ HANDLER: dict[str, dict[str, Any]] = {
     "Recorder": {},
     "SQS consumer": {},
 }
-KINDS: dict[str, dict[str, Any]] = {"one": {}, "two": {"kind": "job"}, "task": {}}
+KINDS: dict[str, dict[str, Any]] = {"one": {}, "two": {"kind": "job"}, "task": {}, "named task": {}}
 
 
 def _new_key() -> uuid.UUID:
@@ -194,7 +194,7 @@ class Program:
 
     @property
     def is_task(self) -> bool:
-        return self.rows["kinds"] == "task"
+        return self.rows["kinds"].endswith("task")
 
     def body(self, number: int) -> Any:
         room_for_the_call = 64 * self.is_task

@@ -51,6 +51,8 @@ def check_delivery(scenario: Scenario) -> None:
         expect("messages that kept their delay", scenario.delayed, len(scenario.sent))
     _check_group_order(scenario, handled)
     _check_chains(scenario, handled)
+    if scenario.rows["kinds"] == "named task":
+        _check_names(scenario, handled)
     if not Recorder.running:
         _check_cluster(scenario)
 
@@ -142,6 +144,23 @@ def _check_chains(scenario: Scenario, handled: list[int]) -> None:
         allowed = {"acked"} if is_kept and is_undisturbed else {"acked", "dead", "unknown"}
         assert state in allowed, f"the chain of message {n} is {state}"
         assert state != "acked" or n in handled, f"the chain of message {n} is done, but its job has not run"
+
+
+def _check_names(scenario: Scenario, handled: list[int]) -> None:
+    """No external id reads as unfinished at the end, or as done unless its job has run. With outcomes, each is done."""
+    rows = scenario.rows
+    is_kept = rows["queue"] == "results" and rows["send"] != "declared schedule"
+    is_undisturbed = rows["event"] == rows["failure"] == "none"
+    for n in scenario.sent:
+        try:
+            job = scenario.job.task.job_by_external_id(f"row {n}")
+            state = scenario.root.job(job.queue, job.id).state
+        except NotFound:
+            state = "unknown"
+        has_run = n in handled or "dedup_id" in scenario.options(n)
+        allowed = {"acked"} if is_kept and is_undisturbed and has_run else {"acked", "dead", "unknown"}
+        assert state in allowed, f"the external id of message {n} is {state}"
+        assert state != "acked" or has_run, f"the external id of message {n} is done, but its job has not run"
 
 
 def _check_group_order(scenario: Scenario, handled: list[int]) -> None:

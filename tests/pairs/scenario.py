@@ -143,7 +143,8 @@ class Scenario(Program):
     # Sending.
 
     def options(self, number: int) -> dict[str, Any]:
-        return OPTION[self.rows["option"]](self, number) | GROUP[self.rows["group"]](number)
+        name = {"external_id": f"row {number}"} if self.rows["kinds"] == "named task" else {}
+        return OPTION[self.rows["option"]](self, number) | GROUP[self.rows["group"]](number) | name
 
     def message(self, number: int) -> Any:
         return self.job.message(self.body(number), **self.options(number))
@@ -153,8 +154,9 @@ class Scenario(Program):
         body, options = self.body(number), self.options(number)
         if not self.is_task:
             return body, options
+        name = {"raftq_id": options.pop("external_id")} if "external_id" in options else {}
         return {"body": json.loads(json_text(body))}, options | {
-            "attributes": {"kind": "job", **options.get("attributes", {})}
+            "attributes": {"kind": "job", **name, **options.get("attributes", {})}
         }
 
     def new_message(self, number: int) -> NewMessage:

@@ -98,6 +98,11 @@ class Nodes:
         process.communicate()  # closes its input, which stops it as SIGTERM does
         assert process.returncode == 0, log.read_text()
 
+    def kill(self, node: str) -> None:
+        process, _ = self._running.pop(node)
+        process.kill()
+        process.communicate()
+
     def close(self) -> None:
         for process, _ in self._running.values():
             process.kill()

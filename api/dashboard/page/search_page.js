@@ -1,6 +1,6 @@
-// The Search view: finds a text in the whole namespace, in the names of queues and workers, in messages of any state, in finished jobs, and in stored signals.
+// The Search view: finds a text in the whole namespace: in the names of queues and workers, as an external id, in messages of any state, in finished jobs, and in stored signals.
 
-import { h, isolated, render } from "./dom.js";
+import { h, isolated, render, showBidiControls } from "./dom.js";
 import { mayReadArchive } from "./finished_job_list.js";
 import { outcomeOf } from "./finished_job_panel.js";
 import { age, clock, count, pluralize } from "./format.js";
@@ -60,6 +60,17 @@ const signalLines = (signals) => [
   signals.slice(0, NAMES_MAX).map(({ queue, name, value, delivered }) => h("p", { class: "signal-match" }, queueLink(queue), isolated` stores the signal ${name} with the value ${JSON.stringify(value).slice(0, EXCERPT_MAX)}.`, DELIVERY[delivered])),
   signals.length > NAMES_MAX && h("p", { class: "quiet" }, "More signals match: search for a longer text."),
 ];
+
+/** A text that is no valid id has no jobs, and neither has a cluster of an older version. */
+const externalIdLines = async (text) => {
+  try {
+    const { jobs } = await get(`v1/jobs/external?${new URLSearchParams({ external_id: text, ...(!live.leader && { consistency: "stale" }) })}`);
+    const link = ({ id, task }) => h("a", { class: "name", href: urlOf("messages", id) }, showBidiControls(task ?? "a job"), ` ${id}`);
+    return jobs.map((job) => h("p", { class: "matches external-id" }, h("span", { class: "quiet" }, "External id of"), link(job), h("span", {}, `${job.state} in`), queueLink(job.queue)));
+  } catch (error) {
+    return [404, 409, 422].includes(error.status) ? [] : h("p", { class: "problem" }, `The search leaves out external ids: ${error.message}`);
+  }
+};
 
 export const searchPage = (params) => {
   let text;
@@ -152,13 +163,14 @@ export const searchPage = (params) => {
 
   const findNames = async () => {
     const wanted = text;
-    const { consumers } = await get("v1/consumers").catch(() => ({ consumers: [] }));
+    const [{ consumers }, jobs] = await Promise.all([get("v1/consumers").catch(() => ({ consumers: [] })), externalIdLines(text)]);
     if (wanted !== text) return;
     const queues = [...live.queues.keys()].filter((name) => contains(name, text)).sort();
     const workers = [...new Set(consumers.map((consumer) => consumer.worker))].filter((name) => contains(name, text)).sort();
     const worker = (name) => h("a", { class: "name", href: withFilter(urlOf("workers"), { text: name }) }, name);
     render(
       names,
+      jobs,
       line("Queues", queues.map(queueLink), h("a", { href: withFilter(urlOf("queues"), { name: text }) }, `all ${count(queues.length)}`)),
       line("Workers", workers.map(worker), h("a", { href: withFilter(urlOf("workers"), { text }) }, `all ${count(workers.length)}`)),
     );

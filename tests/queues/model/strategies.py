@@ -47,7 +47,7 @@ SETTINGS = st.builds(
 REQUESTS = st.one_of(st.none(), st.none(), st.builds(RequestKey, IDS, st.sampled_from([1, 1_000, 60_000])))
 
 #: Attributes of the messages of a part, in turn.
-ATTRIBUTES = st.sampled_from([[b""], [b'{"n":1}'], [b"", b'{"n":1}', b'{"n":2.5,"c":"red"}']]).map(cycle)
+ATTRIBUTES = st.sampled_from([[b""], [b'{"n":1}'], [b"", b'{"n":1}', b'{"n":2.5,"c":"red","raftq_id":"0"}']]).map(cycle)
 #: Group keys of the messages of a part, in turn.
 GROUPS = st.sampled_from([[b""], [b"a"], [b"a", b"", b"b"], [b"b", b"b", b"a"]]).map(cycle)
 FILTERS = st.sampled_from(

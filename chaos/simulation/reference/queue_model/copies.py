@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from raftq.chaos.simulation.reference.queue_model import enqueue
+from raftq.chaos.simulation.reference.queue_model import enqueue, external_ids
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.refusals import UNKNOWN_QUEUE
 from raftq.chaos.simulation.reference.queue_state import Message, Queue, ReceivedCopy, split_into_singles
@@ -76,8 +76,12 @@ def enqueue_copies(model: ModelState, meta: Meta, command: EnqueueCopies) -> Rep
         needed = [copy.part for copy in copies if copy.queue is queue and copy.is_needed]
         if refusal := enqueue.check_limits(model, needed, queue):
             return refusal
-    for copy in copies:
-        _apply(model, meta, copy)
+    for key in shares:
+        own = [copy for copy in copies if copy.queue.key == key]
+        for copy in own:
+            _apply(model, meta, copy)
+        for copy in own:
+            _record_name(model, copy)
     copies.sort(key=lambda copy: copy.index)
     reply = CopiesEnqueued(copies[0].queue.number, None, [(*copy.position, not copy.is_needed) for copy in copies])
     reply.outcomes = bytes(copy.outcome + TAKES_KEY * copy.takes_key for copy in copies)
@@ -191,10 +195,19 @@ def _apply(model: ModelState, meta: Meta, copy: _Copy) -> None:
         if [message.replace_key] == copy.part.replace_keys and not message.superseded:
             message.replace_key = None
     if number is not None:
-        enqueue.store_messages(model, meta, [copy.part], queue)
+        enqueue.store_unnamed(model, meta, [copy.part], queue)
         queue.messages[-1].first = copy.first
         copy.position = copy.part.priority, number
         _shorten_window(copy)
+
+
+def _record_name(model: ModelState, copy: _Copy) -> None:
+    [data] = message_format.unpack(copy.part.blob)
+    job = copy.queue.number, *copy.position
+    if copy.is_needed:
+        external_ids.on_repair(model, copy.queue, data, job)
+    elif copy.outcome == DUPLICATE:
+        external_ids.on_store(model, copy.queue, data, job, is_duplicate=True)
 
 
 def _shorten_window(copy: _Copy) -> None:

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from raftq.chaos.simulation.reference import queue_state
+from raftq.chaos.simulation.reference.queue_model import external_ids
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import create_queue
 from raftq.chaos.simulation.reference.queue_model.refusals import TOO_EARLY
@@ -45,6 +46,17 @@ def check_limits(model: ModelState, parts: list[EnqueuePart], queue: Queue) -> R
 
 
 def store_messages(model: ModelState, meta: Meta, parts: list[EnqueuePart], queue: Queue) -> Enqueued:
+    reply = store_unnamed(model, meta, parts, queue)
+    singles = queue_state.split_into_singles(parts)
+    if any(part.request_indexes for part in parts):
+        singles.sort(key=lambda single: single[0])
+    for (_, part), message in zip(singles, reply.messages(), strict=True):
+        external_ids.on_store(model, queue, message_format.unpack(part.blob)[0], message[:3], is_duplicate=message[3])
+    return reply
+
+
+def store_unnamed(model: ModelState, meta: Meta, parts: list[EnqueuePart], queue: Queue) -> Enqueued:
+    """Store messages, and ignore their external ids."""
     stored = [
         (position, *_store_one(model, meta, queue, part)) for position, part in queue_state.split_into_singles(parts)
     ]
@@ -143,6 +155,7 @@ def add_successor(
     message.progress = older.progress if model.version >= 10 else b""
     message.history = [*older.history, Move(move)] if model.version >= 10 else []
     queue.add(message)
+    external_ids.on_move(model, queue, message, older)
 
 
 def check_options(model: ModelState, command: Enqueue | commands.Publish) -> Refused | None:
@@ -199,7 +212,7 @@ def send_follow_up(model: ModelState, meta: Meta, key: str, part: EnqueuePart) -
     key = model.receiver(route(model, key, part))
     queue = model.queues.get(key) or create_queue(model, meta, key, QueueSettings())
     before = len(queue.leasable())
-    _store_one(model, meta, queue, part)
+    store_messages(model, meta, [part], queue)
     queue.announce_all = queue.announce_all or len(queue.leasable()) > before
     return queue.messages[-1], queue.id_of(queue.messages[-1])
 

@@ -3,17 +3,27 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from typing import Any
+from typing import Any, NamedTuple
 
 from raftq.chaos.simulation.reference import queue_state
 from raftq.chaos.simulation.reference.batch_model import Batches
 from raftq.chaos.simulation.reference.message_options import MessageOptions
-from raftq.chaos.simulation.reference.queue_state import Message, Partitioned, Queue, Topic
+from raftq.chaos.simulation.reference.queue_state import Message, MessageId, Partitioned, Queue, Topic
 from raftq.queues import commands, replies
 from raftq.queues.features.backups import BackupRecord
+from raftq.queues.features.external_ids import Rank, Source
 from raftq.queues.features.quarantine.quarantines import Quarantine, holding_queue
 from raftq.queues.replies import Reply
 from raftq.replication.state_machine import Meta
+
+
+class Name(NamedTuple):
+    """The job that an external id leads to."""
+
+    job: MessageId
+    source: Source
+    rank: Rank
+    expires_ms: int | None = None
 
 
 class ModelState(ABC):
@@ -30,6 +40,8 @@ class ModelState(ABC):
         self.topics: dict[str, Topic] = {}
         self.partitioned: dict[str, Partitioned] = {}
         self.outcomes = queue_state.Outcomes()
+        #: (`owner_of_queue`, external id, kind) -> its job.
+        self.names: dict[tuple[str, str, str], Name] = {}
         #: Queue key -> the metadata that clients have stored with the queue.
         self.metadata: dict[str, dict[str, str]] = {}
         #: Queue key -> its archive mode, and the log index at which its archive was last erased.

@@ -16,6 +16,7 @@ from raftq.queues.features import redrives
 from raftq.queues.features.topics import filters
 from raftq.queues.replies import Refused, Reply
 from raftq.replication.state_machine import Meta
+from raftq.requests import EXTERNAL_ID
 
 
 def is_invalid_target(model: ModelState, target: str | None, queue: Queue) -> bool:
@@ -34,31 +35,32 @@ def start_redrive(model: ModelState, meta: Meta, command: Redrive, queue: Queue)
     return queue.redrive.info()
 
 
-def step_redrive(
-    model: ModelState, meta: Meta, queue: Queue, redrive: RedriveState, scanned_max: int
-) -> tuple[int, int]:
-    """Scan and move the redrive's next messages, at most `scanned_max`.
+def step_redrive(model: ModelState, meta: Meta, queue: Queue, redrive: RedriveState, cost_max: int) -> tuple[int, int]:
+    """Scan and move the redrive's next messages, until they cost `cost_max`.
 
-    Return the number of messages scanned, and their size in bytes.
+    Return the cost of the scanned messages, and their size in bytes.
     """
     command = redrive.command
     if model.version >= 7 and command.target is not None and command.target not in model.queues:
         redrive.end("failed", meta.wall_ms)
         return 0, 0
     moves_max = redrives.SCANNED_MAX if command.per_second is None else max(command.per_second // 10, 1)
-    scanned = size = moved = 0
+    scanned = cost = size = moved = 0
     more = False
     for message in [
         m for m in queue.in_state("ready") if m.sort_key >= redrive.cursor and m.number < redrive.number_max
     ]:
-        more = scanned >= min(scanned_max, redrives.SCANNED_MAX) or moved >= moves_max
+        more = cost >= min(cost_max, redrives.SCANNED_MAX) or moved >= moves_max
         more = more or (scanned > 0 and size + message_format.plain_size(message.data) > redrives.SCANNED_BYTES_MAX)
         if more:
             break
         scanned += 1
         size += message_format.plain_size(message.data)
         redrive.cursor = (message.sort_key[0], message.sort_key[1] + 1)
-        moved += redrive_one(model, meta, queue, command, message)
+        is_moved = redrive_one(model, meta, queue, command, message)
+        is_named = EXTERNAL_ID.encode() in message_format.unpack_message(message.data).attributes
+        moved += is_moved
+        cost += 1 + redrives.NAME_COST * (is_moved and is_named and model.version >= versions.EXTERNAL_IDS)
         if command.limit is not None and redrive.moved + moved >= command.limit:
             break
     redrive.moved += moved
@@ -70,7 +72,7 @@ def step_redrive(
         per_second = command.per_second
         throttled_ms = max(due_ms + moved * 1000 // per_second, meta.wall_ms - 1_000) if per_second and moved else 0
         redrive.due_ms = throttled_ms or meta.wall_ms + 1
-    return scanned, size
+    return cost, size
 
 
 def redrive_one(model: ModelState, meta: Meta, queue: Queue, command: Redrive, message: Message) -> bool:

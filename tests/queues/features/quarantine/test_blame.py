@@ -10,8 +10,9 @@ import pytest
 
 from raftq.chaos.simulation.reference import table_audit
 from raftq.queues import commands as c
-from raftq.queues import expiry, keys
+from raftq.queues import expiry, keys, message_format
 from raftq.queues.features.batches.batches import BATCH
+from raftq.queues.features.external_ids import NAMED_JOB
 from raftq.queues.features.quarantine import blame
 from raftq.queues.features.schedules.schedules import SCHEDULE
 from raftq.queues.features.topics.topics import TOPIC
@@ -123,6 +124,26 @@ CASES = {name: (*case, in_bad_queue, f"queue {BAD}") for name, case in IN_BAD_QU
     "timer of a batch": ([CREATE_BATCH], c.Expire(), in_table(BATCH), "batch default/import"),
 }
 
+NAMED = c.EnqueuePart(0, None, message_format.pack([message_format.pack_message(b"1", attributes=b'{"raftq_id":"7"}')]))
+NAMED_THEN = [c.AppliedOption(msgspec.Raw(c.encode(c.InBatch(then=[c.FollowUp(BAD, NAMED)]))))]
+OF_NAMES: dict[str, tuple[list[Any], Any]] = {
+    "transaction": ([], c.Transact("default", [c.Enqueue(GOOD, [NAMED]), c.Enqueue(BAD, [NAMED])])),
+    "publish": ([], c.Publish(NEWS, [NAMED])),
+    "then": (
+        [c.EnqueueWithOptions(GOOD, [NAMED], options=NAMED_THEN), LEASED[1]],
+        c.Ack(GOOD, GOOD_NUMBER, FIRST_LEASE),
+    ),
+    "redrive": ([c.Enqueue(GOOD, [NAMED]), c.Redrive(GOOD, BAD)], c.Expire()),
+    "move": ([c.Enqueue(GOOD, [NAMED])], c.MoveMessages(GOOD, BAD)),
+}
+
+
+def in_names_of_bad_queue(key: bytes) -> bool:
+    return key[:1] == NAMED_JOB and keys.queue_of(key) == BAD_NUMBER
+
+
+CASES |= {f"name in a {name}": (*case, in_names_of_bad_queue, f"queue {BAD}") for name, case in OF_NAMES.items()}
+
 
 @pytest.mark.parametrize("name", CASES)
 def test_one_quarantine_contains_the_defect(node: Node, name: str) -> None:
@@ -138,6 +159,15 @@ def test_one_quarantine_contains_the_defect(node: Node, name: str) -> None:
     node.txn.is_defective = lambda _key: False
     assert [node.apply(item) for item in (c.LiftQuarantine(owner), c.Expire())] == [None] * 2
     table_audit.check(node.txn)
+
+
+def test_a_defect_in_the_check_of_a_name_is_blamed_on_its_queue(node: Node) -> None:
+    node.apply(c.Enqueue(BAD, [NAMED]))
+    node.txn.is_defective = in_names_of_bad_queue
+    node.now_ms += 60_000
+    assert node.apply(c.Expire()) == f"queue {BAD}"
+    assert node.apply(Void(node.index, f"queue {BAD}", "KeyError", "")) is None
+    assert node.apply(c.Expire()) is None
 
 
 def test_a_failure_in_reading_the_leased_messages_is_blamed_on_their_queue(

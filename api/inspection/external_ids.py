@@ -1,0 +1,116 @@
+"""The route handlers that find jobs by their external id."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final, Literal
+
+from raftq.api.http import identifiers, problems
+from raftq.api.http.response_schemas import Milliseconds, ResponseStruct
+from raftq.api.http.responses import Response
+from raftq.api.inspection.chains.steps import may_read, queue_name
+from raftq.api.request.context import RequestContext
+from raftq.api.request.proposals import check_version
+from raftq.api.request.reads import bool_parameter, requested_view
+from raftq.api.routes.messages import job_status
+from raftq.api.routes.messages.message_search import run_scan
+from raftq.queues import versions
+from raftq.queues.features.external_ids import NamedJob
+from raftq.queues.records import MessagePosition
+from raftq.queues.views.view import View
+from raftq.requests import UNKNOWN_EXTERNAL_ID
+
+#: A job can move while its lease is searched.
+_LOOKUPS_MAX: Final = 10
+_QUEUES_PER_STEP: Final = 100
+_JOBS_MAX: Final = 1000
+
+
+class ExternalIdMatch(ResponseStruct):
+    """A job that has the external id."""
+
+    queue: str
+    id: str
+    #: The first 200 characters of the job's attribute `kind`. null if it has none.
+    task: str | None
+    state: Literal["ready", "delayed", "leased", "acked", "dead"]
+    #: When the job, or the original of a copy, was enqueued.
+    enqueued_at_ms: Milliseconds
+
+
+class ExternalIdMatches(ResponseStruct):
+    """The jobs that have an external id, the newest first."""
+
+    jobs: list[ExternalIdMatch]
+
+
+async def find_in_queue(ctx: RequestContext) -> Response:
+    """GET /v1/queues/{queue}/jobs/external?external_id=&task=&body=&consistency=: Find the newest job with an external
+    id, also as a dead letter or after it has finished. 404 does not mean that the job is done."""
+    bool_parameter(ctx, "body")
+    external_id = await _external_id(ctx)
+
+    for _ in range(_LOOKUPS_MAX):
+        view = ctx.node.replica.stale()
+        if view.queue(ctx.queue) is None:  # the first enqueue creates it
+            name = identifiers.queue_name(ctx.queue)
+            raise problems.Problem("unknown-queue", f"There is no queue {name}. {UNKNOWN_EXTERNAL_ID}", queue=name)
+        if not (found := view.named_jobs(ctx.queue, external_id, ctx.query.get("task"))):
+            raise problems.Problem("unknown-message", UNKNOWN_EXTERNAL_ID)
+
+        position = found[0].position
+        if status := await job_status.current_status(ctx, view.partition(ctx.queue, position[0]), position):
+            return ctx.respond(status)
+    raise problems.Problem("overloaded", "The job keeps moving. Retry.", retry_after=1)
+
+
+async def find_in_namespace(ctx: RequestContext) -> Response:
+    """GET /v1/jobs/external?external_id=&consistency=: List the job of each task that has an external id, in all queues
+    that the token may read. The list has at most 1,000 jobs. An empty list does not mean that a job is done."""
+    external_id = await _external_id(ctx)
+    #: The present position of each job -> the job. After a move, two queues know one job.
+    found: dict[MessagePosition, ExternalIdMatch] = {}
+    await run_scan(ctx, _scan(ctx, external_id, found))
+    return ctx.respond(ExternalIdMatches(sorted(found.values(), key=lambda job: -job.enqueued_at_ms)))
+
+
+async def _external_id(ctx: RequestContext) -> str:
+    """Return the id in the query, once the node is up to date. Raises Problem 409 or 422."""
+    external_id = identifiers.checked_id("query.external_id", ctx.query.get("external_id", ""))
+    await requested_view(ctx)
+    check_version(ctx, versions.EXTERNAL_IDS, "Lookups by external id")
+    return external_id
+
+
+def _scan(ctx: RequestContext, external_id: str, found: dict[MessagePosition, ExternalIdMatch]) -> Iterator[int]:
+    namespace = identifiers.namespace()
+    cursor = None
+    while True:
+        queues, cursor = ctx.node.replica.stale().counters_page(namespace, "", _QUEUES_PER_STEP, cursor, oldest=False)
+        for key in [queue.key for queue in queues if may_read(ctx, queue.key)]:
+            view = ctx.node.replica.stale()
+            jobs = view.named_jobs(key, external_id)
+            for job in jobs[: _JOBS_MAX - len(found)]:
+                found.setdefault(*_describe(view, key, job))
+            yield len(jobs)
+
+        if cursor is None or len(found) >= _JOBS_MAX:
+            return
+        yield len(queues)
+
+
+def _describe(view: View, key: str, job: NamedJob) -> tuple[MessagePosition, ExternalIdMatch]:
+    """Return the present position of the job, and its entry in the response."""
+    outcome = view.outcome(job.position)
+    position = job.position
+    if outcome is not None and outcome.position is not None:
+        queue = view.queue(outcome.position[0])
+        assert queue is not None, outcome
+        position = queue.number, *outcome.position[1:]
+    elif (finished := view.finished_history(job.position)) is not None and finished.final_position is not None:
+        position = finished.final_position[1]
+
+    state = view.state_of(position) if outcome is None or outcome.state == "moved" else outcome.state
+    assert state is not None, job
+    message_id = identifiers.message_id(*job.position)
+    return position, ExternalIdMatch(queue_name(view, key), message_id, job.kind or None, state, job.rank[0])
