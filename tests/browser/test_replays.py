@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from raftq.client.models import NewMessage
+from raftq.client.models import NewMessage, NextMessage
 from raftq.client.sync import Client
-from tests.browser.steps import choose, open_queue, see
+from tests.browser.steps import choose, open_queue, press, see
 
 pytestmark = pytest.mark.browser
 
@@ -53,3 +53,17 @@ def test_the_prompt_of_a_purge_warns_that_it_may_evict_earlier_purges(page, url,
     open_queue(page, url, "pallets")
     choose(page, "Purge")
     see(page, "It may push earlier purges out of the archive")
+
+
+def test_an_undo_warns_of_dead_letters_that_return_without_their_next_steps(
+    page: Any, url: str, client: Client
+) -> None:
+    client.queue("chained").define(dead_letter_queue="chained.dead")
+    client.queue("chained").enqueue(1, then=[NextMessage(queue="chained", body=2)])
+    client.reject("chained", [message.receipt for message in client.lease("chained")])
+    client.purge_queue("chained.dead")
+
+    open_queue(page, url, "chained.dead")
+    press(page, "Undo")
+    page.locator("dialog [type=submit]").click()
+    see(page, "1 dead letter is back without its next steps.")
