@@ -1,7 +1,7 @@
 """Follows a job or a batch until it ends, and yields its state whenever that has changed.
 
 A node responds to a long poll as soon as the job or batch ends, but not when it makes progress. So a watch is a series
-of short long polls: it sees the end at once, and other changes within `POLL_SECONDS`. It keeps no state on any node, so
+of short long polls: it sees the end at once, and other changes within `poll_seconds`. It keeps no state on any node, so
 a change of the leader only delays one poll.
 """
 
@@ -11,10 +11,14 @@ from collections.abc import Awaitable, Callable
 from typing import Generic, Self, TypeVar
 
 from raftq.client.models import BatchState, Job
+from raftq.client.validation import check_seconds
 
 E = TypeVar("E", Job, BatchState)
 
-POLL_SECONDS = 1.0
+#: Each poll is a linearizable read, so shorter ones would load the leader for changes that no person can see.
+_POLL_SECONDS_MIN = 0.05
+#: As for the other long polls, since nodes limit their length.
+_POLL_SECONDS_MAX = 20.0
 
 
 class Watch(Generic[E]):
@@ -23,8 +27,13 @@ class Watch(Generic[E]):
     It is not a generator, so that it can be continued after an error or a timeout, and needs no closing.
     """
 
-    def __init__(self, read: Callable[[float], Awaitable[E]]) -> None:
+    def __init__(self, read: Callable[[float], Awaitable[E]], poll_seconds: float) -> None:
+        check_seconds(poll_seconds=poll_seconds)
+        if poll_seconds is None or poll_seconds < _POLL_SECONDS_MIN:
+            raise ValueError(f"poll_seconds must be at least {_POLL_SECONDS_MIN}, not {poll_seconds!r}")
+
         self._read: Callable[[float], Awaitable[E]] = read
+        self._poll_seconds = min(poll_seconds, _POLL_SECONDS_MAX)
         #: The `_summary` of the state that was yielded last. None before the first.
         self._last: object = None
         self._has_ended = False
@@ -40,7 +49,7 @@ class Watch(Generic[E]):
 
     @property
     def _wait_seconds(self) -> float:
-        return 0.0 if self._last is None else POLL_SECONDS
+        return 0.0 if self._last is None else self._poll_seconds
 
     def _accept(self, state: E) -> bool:
         """Remember the state, and return whether it has changed."""
@@ -55,8 +64,10 @@ class JobWatch(Watch[Job]):
     and with `for` elsewhere.
     """
 
-    def __init__(self, read: Callable[[float], Awaitable[Job]], read_blocking: Callable[[float], Job]) -> None:
-        super().__init__(read)
+    def __init__(
+        self, read: Callable[[float], Awaitable[Job]], read_blocking: Callable[[float], Job], poll_seconds: float
+    ) -> None:
+        super().__init__(read, poll_seconds)
         self._read_blocking = read_blocking
 
     def __iter__(self) -> Self:

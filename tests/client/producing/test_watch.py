@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import threading
 from collections.abc import AsyncIterator, Iterator
+from functools import partial
 from typing import Any
+from urllib.parse import parse_qsl
 
 import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
 
 from raftq import AsyncClient, Client, Delivery, NotFound, Refused, Rejected, SyncDelivery, Worker
 from raftq.api.request.context import RequestContext
 from raftq.api.routes.messages.large_json import BodyConverter
-from raftq.client.producing import watch
 from raftq.client.testing import simulated_routes
 from raftq.testing import Recorder
 from tests.client.fake_nodes import Node
@@ -28,8 +32,7 @@ def recorder() -> Iterator[Recorder]:
 
 
 @pytest.fixture
-async def client(node: Node, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[AsyncClient]:
-    monkeypatch.setattr(watch, "POLL_SECONDS", 0.01)
+async def client(node: Node) -> AsyncIterator[AsyncClient]:
     async with AsyncClient(node.url) as client:
         await client.queue("jobs").define(result_seconds=60)
         yield client
@@ -37,7 +40,7 @@ async def client(node: Node, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[A
 
 async def test_a_watch_yields_each_change_once_and_ends_with_the_outcome(client: AsyncClient) -> None:
     message = await client.queue("jobs").enqueue(1)
-    states = client.watch("jobs", message.id)
+    states = client.watch("jobs", message.id, poll_seconds=0.05)
     assert (await anext(states)).state == "ready"
     with pytest.raises(TimeoutError):  # nothing has changed, and the watch can be continued
         await asyncio.wait_for(anext(states), 0.05)
@@ -60,7 +63,7 @@ async def test_a_watch_fetches_the_body_once_unless_the_node_is_older(
         parse_query(ctx, [name for name in allowed if name != "body"], schema)
 
     await client.queue("jobs").define(result_seconds=60, dead_letter_queue="dead")
-    states = client.watch("jobs", (await client.queue("jobs").enqueue(b"\xff")).id)
+    states = client.watch("jobs", (await client.queue("jobs").enqueue(b"\xff")).id, poll_seconds=0.05)
     [leased], seen = await client.lease("jobs"), [await anext(states)]
     monkeypatch.setattr(BodyConverter, "convert", lambda *args: fetched.append(1) or convert(*args))
     if is_older_node:
@@ -90,7 +93,7 @@ async def test_a_batch_is_watched_until_it_is_done(client: AsyncClient) -> None:
     async with client.batch("b") as batch:
         for body in (1, 2):
             await client.queue("jobs").enqueue(body, batch=batch)
-    states, seen = batch.watch(), []
+    states, seen = batch.watch(poll_seconds=0.05), []
     async for state in states:
         seen.append((state.state, state.acked))
         await asyncio.gather(*[client.ack("jobs", [each.receipt]) for each in await client.lease("jobs")])
@@ -242,3 +245,70 @@ def test_the_recorder_shows_the_traceback_and_the_progress_of_a_dead_job(recorde
     [job] = convert.watch(message.id)
     assert (job.state, job.progress) == ("dead", 5)
     assert "in convert" in job.dead_letter.traceback
+
+
+def watch_methods(client: Client) -> list[Any]:
+    """Return each blocking `watch`, of a job or a batch that does not end."""
+    worker = Worker()
+
+    @worker.task(result_seconds=60)
+    def task() -> None: ...
+
+    @worker.handler("jobs", result_seconds=60)
+    def handler(_body: int) -> None: ...
+
+    @worker.bulk_handler("lists", size=2, result_seconds=60)
+    def bulk_handler(_bodies: list[int]) -> None: ...
+
+    with client.batch("import") as batch:
+        client.queue("parts").enqueue(1, batch="import")
+
+    return [
+        task.enqueue().watch,
+        partial(task.enqueue().watch, chain=True),
+        partial(handler.watch, handler.enqueue(1).id),
+        partial(bulk_handler.watch, bulk_handler.enqueue(1).id),
+        partial(client.watch, "jobs", handler.enqueue(1).id),
+        batch.watch,
+    ]
+
+
+@settings(max_examples=10)
+@given(st.none() | st.floats(min_value=0.05) | st.integers(1, 100))
+def test_each_watch_polls_for_as_long_as_it_is_told_and_a_node_allows(poll_seconds: float | None) -> None:
+    options = {} if poll_seconds is None else {"poll_seconds": poll_seconds}
+    waits = []
+
+    def end_the_watch(_routes: Any, path: str, _response: Any) -> None:
+        raise LookupError(path)
+
+    def note_wait(text: str) -> Any:
+        waits.append(float(dict(parse_qsl(text))["wait"]))
+        return parse_qsl(text)
+
+    with Recorder(), Client(NOWHERE) as client, pytest.MonkeyPatch.context() as patch:
+        methods = watch_methods(client)
+        patch.setattr(simulated_routes, "POLL_SECONDS", 0)
+        patch.setattr(simulated_routes, "parse_qsl", note_wait)
+        patch.setattr(simulated_routes.SimulatedRoutes, "_count_poll", end_the_watch)
+        for method in methods:
+            with pytest.raises(LookupError):
+                list(method(**options))
+
+    assert waits == pytest.approx([0, min(poll_seconds or 1, 20)] * len(methods), abs=0.001)
+
+
+@pytest.mark.parametrize("poll_seconds", [0.049, 0, -1, math.nan, None, "1", True])
+def test_each_watch_refuses_an_invalid_poll_seconds_at_the_call(recorder: Recorder, poll_seconds: Any) -> None:
+    with Client(NOWHERE) as client:
+        for method in watch_methods(client):
+            with pytest.raises((TypeError, ValueError), match="poll_seconds must be"):
+                method(poll_seconds=poll_seconds)
+
+
+async def test_a_node_takes_the_longest_poll(client: AsyncClient) -> None:
+    message = await client.queue("jobs").enqueue(1)
+    states = client.watch("jobs", message.id, poll_seconds=math.inf)
+    await anext(states)
+    await client.cancel_message("jobs", message.id)
+    assert [job.state async for job in states] == ["dead"]
