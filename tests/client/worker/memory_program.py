@@ -1,0 +1,88 @@
+"""Jobs that hold a device's memory when they fail. The garbage collector is off, so only reference counts free it."""
+
+import asyncio
+import gc
+import json
+import os
+import time
+import weakref
+
+from raftq import BulkResult, Rejected, Worker, checkpoint
+from raftq.client.worker.processes.worker_import import WorkerLocation
+
+VARIABLE = "MEMORY_PROGRAM"
+
+in_use = weakref.WeakSet()
+
+
+class Memory:
+    pass
+
+
+def infer(how):
+    gc.disable()
+    in_use.add(activations := Memory())  # noqa: F841 - the frame holds the memory
+    match how:
+        case "raises":
+            raise MemoryError("the input is too long")
+        case "rejects":
+            raise Rejected("no such model")
+        case "raises from another error":
+            try:
+                infer("raises")
+            except MemoryError as error:
+                raise RuntimeError("no answer") from error
+        case "fails in a checkpoint":
+            checkpoint("answer", infer, "raises")
+        case "times out":
+            time.sleep(3600)
+
+
+def build(mode, is_bulk, has_middleware, timeout_seconds, client=None):
+    worker = Worker(client, processes=1, retries=0, circuit_breaker_seconds=0)
+    worker.place = WorkerLocation(__name__, "worker")
+
+    def job(how: str):
+        return len(in_use) if how == "measure" else infer(how)
+
+    async def async_job(how: str):
+        if how == "times out":
+            gc.disable()
+            in_use.add(activations := Memory())  # noqa: F841 - the frame holds the memory
+            await asyncio.sleep(3600)
+        return job(how)
+
+    def bulk(hows: list[str]):
+        result = BulkResult()
+        for how in hows:
+            result.succeed(how, job(how))
+        return result
+
+    async def async_bulk(hows: list[str]):
+        if "times out" in hows:
+            await async_job("times out")
+        return bulk(hows)
+
+    async def middleware(_delivery, proceed):
+        await proceed()
+
+    if has_middleware:
+        worker.middleware(middleware)
+
+    options = {
+        "process": mode == "process",
+        "result_seconds": 600,
+        "dead_letter_queue": "dead",
+        "timeout_seconds": timeout_seconds,
+    }
+    if is_bulk:
+        worker.bulk_handler("jobs", size=4, **options)(async_bulk if mode == "coroutine" else bulk)
+    else:
+        worker.handler("jobs", concurrency=1, **options)(async_job if mode == "coroutine" else job)
+    return worker
+
+
+def __getattr__(name):
+    if name != "worker":
+        raise AttributeError(name)
+    return build(*json.loads(os.environ[VARIABLE]))
