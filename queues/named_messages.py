@@ -5,6 +5,7 @@ Nothing here raises, whatever the bytes are.
 
 from __future__ import annotations
 
+from struct import unpack_from
 from typing import Final
 
 from raftq.queues import message_format
@@ -25,11 +26,18 @@ def is_marked(data: bytes, start: int = 0) -> bool:
 
 def count_marked(blob: bytes) -> int:
     """Return at least the number of the blob's messages that have an external id. It is 0 for nearly all others."""
-    count = message_format.count_valid(blob)
+    count = int.from_bytes(blob[:4], "little")
     if len(blob) < count * _SEARCHED_BYTES:
         return min(blob.count(_MARK), count)
 
-    base = 4 + 4 * count
-    if count <= 1:
-        return count * is_marked(blob, base)
-    return sum([is_marked(blob, base + start) for start in [0, *message_format.end_offsets(blob)[:-1]]])
+    # This runs for each large message, so it calls no function for one without attributes.
+    found = 0
+    size_at = first_size_at = 4 + 4 * count + message_format.ATTRIBUTES_SIZE_OFFSET
+    try:
+        for end in unpack_from(f"<{count}I", blob, 4) if count else ():
+            if blob[size_at] or blob[size_at + 1]:
+                found += is_marked(blob, size_at - message_format.ATTRIBUTES_SIZE_OFFSET)
+            size_at = first_size_at + end
+    except IndexError:  # the blob is malformed
+        return count
+    return found
