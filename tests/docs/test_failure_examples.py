@@ -86,7 +86,7 @@ async def test_a_url_that_fails_repeats_no_other_callback(run_example, failure):
     assert [posts[f"/{number}"] for number in range(8)] == [1] * 8
 
 
-@pytest.mark.parametrize(("headers", "requests"), [({}, 1), ({"Retry-After": "1"}, 6)])
+@pytest.mark.parametrize(("headers", "requests"), [({}, range(1, 2)), ({"Retry-After": "1"}, range(2, 7))])
 async def test_a_request_that_can_never_pass_does_not_block_its_queue(run_example, headers, requests):
     gets = Counter()
 
@@ -110,7 +110,8 @@ async def test_a_request_that_can_never_pass_does_not_block_its_queue(run_exampl
             await working
             assert node.replica.stale().message_count("default/originals.dead") == 1
         await runner.cleanup()
-    assert gets == {"/huge": requests, "/small": 1}
+    assert gets["/huge"] in requests  # a delivery that meets the pause is released without a request
+    assert gets["/small"] == 1
 
 
 async def test_the_web_app_copes_with_unknown_and_finished_jobs(run_example, monkeypatch):

@@ -330,7 +330,7 @@ def watch_and_cancel(scenario: Scenario, queue: str) -> None:
         message = NewMessage(body="cancelled", group=scenario.options(0).get("group"))
         [enqueued] = scenario.receiver.enqueue(scenario.queue, [message]).messages
         if scenario.is_watched:
-            watch = scenario.job.watch(enqueued.id)
+            watch = scenario.job.watch(enqueued.id, poll_seconds=0.05)
             job = scenario.await_(anext(watch)) if is_async else next(watch)
             states = ("ready", "delayed") if scenario.rows["queue"] == "timed" else ("ready",)
             assert (job.state in states, job.body) == (True, "cancelled"), job

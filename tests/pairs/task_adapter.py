@@ -33,8 +33,8 @@ class TaskAdapter:
     def with_result(self, **options):
         return self.task.using(**options).with_result()
 
-    def watch(self, job_id):
-        return self.task.job(job_id).watch()
+    def watch(self, job_id, *, poll_seconds):
+        return self.task.job(job_id).watch(poll_seconds=poll_seconds)
 
     def cancel(self, job_id):
         return self.task.job(job_id).cancel()
