@@ -46,6 +46,7 @@ MENU = {
         "docs/writing-jobs/handlers",
         "docs/writing-jobs/topics",
         "docs/writing-jobs/client",
+        "docs/writing-jobs/models",
         "docs/writing-jobs/testing",
         "docs/writing-jobs/deploy",
         "docs/writing-jobs/apply",

@@ -76,6 +76,7 @@ RUN_BY = {
     "docs/operating/by-hand.md": "tests/cluster/test_secret_rotation.py",
     "docs/reference/cli.md": "tests/cluster/test_cli.py",
     "docs/writing-jobs/deploy.md": "tests/docs/test_deploy.py",
+    "docs/writing-jobs/models.md": "tests/docs/test_models.py",
     "docs/integrations/django.md": "tests/django/test_documented.py",
     "docs/operating/docker-machines.md": "tests/docker/test_node_yml.py",
     "docs/getting-started/install.md": "tests/docs/test_install.py",
