@@ -21,8 +21,6 @@ from tests.storage.formats.real_node import Request, ask
 
 #: Classes of `raftq` that only the client creates.
 _OF_CLIENT = {"Consumer", "Delivery", "Queue", "Stream", "SyncDelivery", "SyncQueue", "SyncStream"}
-#: Commands for developers of raftq.
-_FOR_DEVELOPERS = {"bench", "chaos", "simulate"}
 
 
 def names() -> Iterator[str]:
@@ -61,7 +59,7 @@ def commands(path: str = "raftq", command: click.Command = raftq) -> Iterator[st
         yield from (f"{path} {option}" for option in [*parameter.opts, *parameter.secondary_opts])
     if isinstance(command, click.Group):
         context = click.Context(command)
-        for name in {*command.list_commands(context)} - _FOR_DEVELOPERS:
+        for name in command.list_commands(context):
             if (found := command.get_command(context, name)) is not None:
                 yield from commands(f"{path} {name}", found)
 
