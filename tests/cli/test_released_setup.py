@@ -15,8 +15,9 @@ from cryptography import x509
 from raftq.cli.main import run
 from raftq.node.credentials.certificate_authority import CertificateAuthority
 from raftq.node.settings import config_sources
+from tests.storage.helpers import FORMATS
 
-RELEASED = sorted((Path(__file__).parents[1] / "storage" / "formats").glob("*/setup.tar"))
+RELEASED = sorted(FORMATS.glob("*/setup.tar"))
 
 
 @pytest.mark.parametrize("released", RELEASED, ids=[file.parent.name for file in RELEASED])

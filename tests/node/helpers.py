@@ -1,7 +1,5 @@
 from __future__ import annotations
 
-from pathlib import Path
-
 import msgspec
 
 from raftq.replication.network.wire import Recovery
@@ -18,7 +16,6 @@ RECOVERY = Recovery(
     stops_old_site=True,
 )
 
-FORMATS = Path(real_node.__file__).parent
 #: Run raftq with its clock set to the moment in the first argument.
 AT = """
 import runpy, sys, time

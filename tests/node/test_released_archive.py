@@ -27,9 +27,10 @@ from raftq.queues.archive.records import (
     Logged,
     Messages,
 )
-from tests.node.helpers import AT, FORMATS, check
+from tests.node.helpers import AT, check
 from tests.storage.formats.real_archive import FLAGS
 from tests.storage.formats.real_node import Recorded, running
+from tests.storage.helpers import FORMATS
 
 RECORDED = sorted(file.parent for file in FORMATS.glob("*/archive/responses.json"))
 TYPES = {FINISHED: Messages, PURGED: Messages, EVENTS: Cleared, REMAINS: Leftover, LOGS: Logged, TRACEBACKS: Logged}

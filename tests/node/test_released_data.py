@@ -12,9 +12,10 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from tests.node.helpers import AT, FORMATS, check
+from tests.node.helpers import AT, check
 from tests.storage.formats import views
 from tests.storage.formats.real_node import Recorded, running, secure
+from tests.storage.helpers import FORMATS
 
 pytestmark = pytest.mark.slow
 

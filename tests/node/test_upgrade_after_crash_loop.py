@@ -10,12 +10,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.storage.formats import real_node, views
+from tests.storage.formats import views
 from tests.storage.formats.real_node import Request, ask, running
+from tests.storage.helpers import FORMATS
 
 pytestmark = pytest.mark.slow
 
-STOPPED = Path(real_node.__file__).parent / "stopped"
+STOPPED = FORMATS / "stopped"
 #: The bodies in each queue, without that of the one message that was deleted.
 BODIES = {
     "surplus_turn": {"jobs": list(range(519))},

@@ -19,6 +19,7 @@ from raftq.queues.versions import VERSION_MAX
 from tests.released import client_models, machine_rules, openapi_names, surface
 from tests.released.oracle import comparison
 from tests.storage.formats import real_archive, real_cluster, real_node
+from tests.support import recordings
 from tools.releases import CHANGELOG, VERSION_FILE, checked_out_release, git
 
 FORMATS = Path("tests/storage/formats")
@@ -75,8 +76,8 @@ def _record_nodes(version: str) -> None:
         real_archive.main(raftq, f"{data}/archive")
         real_cluster.main(sys.executable, data, frames)
 
-        shutil.copytree(data, FORMATS / version)
-        shutil.copytree(frames, FRAMES / version)
+        recordings.pack(Path(data), FORMATS, version)
+        recordings.pack(Path(frames), FRAMES, version)
 
 
 def _edit(file: Path, pattern: str, replacement: str) -> None:

@@ -13,6 +13,7 @@ from raftq.replication.proposals import LocalProposal, Proposals
 from raftq.replication.replica_config import ReplicaConfig
 from raftq.replication.stage_metrics import Stages
 from raftq.replication.state_machine import NextEntry
+from tests.support import recordings
 
 #: A command of the replica itself.
 OWN = LocalProposal(None, None)
@@ -44,12 +45,13 @@ def names(batch: list[bytes]) -> list[str]:
     return [commands.decode(one).queue for one in batch]  # type: ignore[union-attr]
 
 
-FRAMES = Path(__file__).parent / "frames"
+FRAMES = recordings.unpacked(Path(__file__).parent / "frames")
 WIRES = [import_module(f"tests.replication.frames.wire_{release.replace('.', '_')}") for release in versions.RELEASES]
 
 
 def released(name: str) -> bytes:
-    return (FRAMES / name).read_bytes()
+    """Return the frame `RELEASE/KIND`. A kind alone names a frame of 0.1.0."""
+    return (FRAMES / (name if "/" in name else f"0.1.0/{name}")).read_bytes()
 
 
 def payload(name: str) -> memoryview:

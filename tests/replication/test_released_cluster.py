@@ -1,6 +1,6 @@
 """The nodes of a released version were killed, and continue with today's code.
 
-`tests/storage/formats/<version>/` has their folders, which `tests/storage/formats/real_cluster.py` describes.
+`tests/storage/formats/<version>.tar.xz` has their folders, which `tests/storage/formats/real_cluster.py` describes.
 """
 
 from __future__ import annotations
@@ -23,11 +23,10 @@ from raftq.storage.environment import Environment
 from tests.replication.replicas import Replicas, drain, free_addresses
 from tests.storage.formats import views
 from tests.storage.formats.real_cluster import peer_address
+from tests.storage.helpers import FORMATS
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.sweep
-
-FORMATS = Path(__file__).parents[1] / "storage" / "formats"
 
 
 def for_each_release(name: str) -> pytest.MarkDecorator:

@@ -1,6 +1,6 @@
 """Nodes of the released versions and of today understand each other.
 
-`frames/` has frames of 0.1.0, one per file. Its folders have those that later releases added.
+`frames/` has an archive for each release, with one frame per file.
 `wire_*.py` decode frames as nodes of these commits do. These files never change. A later version may add fields to a
 frame, but not remove any.
 """
@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 import secrets
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -42,13 +43,13 @@ from tests.storage.formats import views
 
 pytestmark = pytest.mark.sweep
 
-#: The folder of each released version below `frames/`, and how its nodes decode frames.
+#: The prefix of each release's frames, in the order of `WIRES`. Those of 0.1.0 have none.
 FOLDERS = ["", *list(versions.RELEASES)[1:]]
 OPENINGS = ["hello", "hello-answer", "hello-bulk", "refusal", *(f"{folder}/hello-work" for folder in FOLDERS[1:])]
 OPENINGS += [file.relative_to(FRAMES).as_posix() for file in sorted(FRAMES.glob("*/*-reseed*"))]
 #: Frames without a suffix, except for the proofs and seals.
-_FILES = [file for name in FOLDERS for file in (FRAMES / name).iterdir() if file.is_file()]
-_NAMES = {file.relative_to(FRAMES).as_posix() for file in _FILES if not file.suffix}
+_FILES = [file for release in versions.RELEASES for file in (FRAMES / release).iterdir()]
+_NAMES = {file.relative_to(FRAMES).as_posix().removeprefix("0.1.0/") for file in _FILES if not file.suffix}
 MESSAGES = sorted(name for name in _NAMES - {*OPENINGS} if not name.startswith("secret-"))
 
 
@@ -221,7 +222,7 @@ def test_proofs_and_seals_have_the_released_format(monkeypatch: pytest.MonkeyPat
         assert reads.frames(sealed) == [payload(frame)]
 
 
-@pytest.mark.parametrize("path", sorted(FRAMES.glob("*.py")), ids=lambda path: path.name)
+@pytest.mark.parametrize("path", sorted(Path(__file__).with_name("frames").glob("*.py")), ids=lambda path: path.name)
 def test_the_decoders_of_a_release_import_no_current_code(path):
     """A copy of `wire.py` that imports today's `peer_messages` would accept whatever today's nodes send."""
     assert not re.search(r"^\s*(from|import) raftq\b", path.read_text(), re.MULTILINE)

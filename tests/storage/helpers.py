@@ -5,6 +5,7 @@ from pathlib import Path
 from raftq.storage.database import u64
 from raftq.storage.environment import Environment
 from tests.storage.data_folders import append, save
+from tests.support import recordings
 
 ENTRIES = [(i, 1 + i // 20, b"command %d " % i * (60 if i % 2 else 900)) for i in range(1, 60)]
 #: Opens a folder and reads everything. Prints `damaged`, or a hash of everything read.
@@ -25,7 +26,7 @@ for folder in sys.argv[1:]:
         print("damaged", flush=True)
 """
 
-FORMATS = Path(__file__).parent / "formats"
+FORMATS = recordings.unpacked(Path(__file__).parent / "formats")
 MADE = sorted(FORMATS.glob("v[0-9]*"), key=lambda made: int(made.name[1:]))
 
 Items = list[tuple[bytes, bytes]]

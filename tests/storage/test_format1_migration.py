@@ -17,8 +17,10 @@ from raftq.storage.environment import Environment
 from raftq.storage.errors import EnvironmentDamaged, StorageFull
 from tests.storage.data_folders import append
 from tests.storage.formats import views
+from tests.storage.helpers import FORMATS
 
-OLD, SECOND = (Path(__file__).parent / "formats" / name for name in ("v4", "v6"))
+OLD = FORMATS / "v4"
+SECOND = FORMATS / "v6"
 
 #: Steps of the conversion, in order.
 STEPS = [

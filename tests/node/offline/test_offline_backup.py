@@ -218,7 +218,7 @@ def test_the_backup_can_go_to_standard_output(tmp_path: Path, capfdbinary: pytes
 
 
 @pytest.mark.parametrize(
-    "made", [*MADE, *sorted(FORMATS.glob("*/closed"))], ids=lambda made: made.parent.name + made.name
+    "made", [*MADE, *sorted(FORMATS.glob("*/closed"))], ids=lambda made: str(made.relative_to(FORMATS))
 )
 def test_a_folder_of_every_release_gives_the_tables_that_its_node_had(made: Path, tmp_path: Path) -> None:
     views.copy(made, tmp_path / "n1")

@@ -1,6 +1,6 @@
 """Create a data folder in the current format that contains every command: `python -m tests.storage.formats`.
 
-It writes `v<machine version>/` next to this file: the environment of node n1 of cluster c1, a backup of it, and
+It writes `v<machine version>.tar.xz` next to this file: the environment of node n1 of cluster c1, a backup of it, and
 everything that can be read from it. From then on, `tests/storage/test_formats.py` opens it. A released folder is never
 created again. A new command or field needs a few lines in `Story`, and a new machine version, which gets a folder of
 its own. `real_node.py` records the data of a released version instead.
@@ -141,6 +141,7 @@ from raftq.storage.environment import Environment
 from raftq.storage.write_overlay import Overlay
 from tests.queues.publish_helpers import matched
 from tests.storage.formats import views
+from tests.support import recordings
 
 CLUSTER, NODE, ADDRESS = "c1", "n1", "127.0.0.1:27701"
 JOBS, DEAD, KEPT, GONE = "default/jobs", "default/dead", "default/kept", "default/gone"
@@ -1013,12 +1014,15 @@ def described(folder: Path) -> dict[str, Any]:
 def main() -> None:
     if VERSION_MAX in RELEASES.values():
         sys.exit(f"machine version {VERSION_MAX} is released, so its folder never changes: see queues/versions.py")
-    target = Path(__file__).parent / f"v{VERSION_MAX}"
-    if target.exists():
-        sys.exit(f"{target} exists. To record the rules of this unreleased version again, delete the folder first.")
+    name = f"v{VERSION_MAX}"
+    formats = Path(__file__).parent
+    if archive := recordings.archives(formats).get(name):
+        sys.exit(f"{archive} exists. To record the rules of this unreleased version again, delete that file first.")
+
     with tempfile.TemporaryDirectory(prefix="raftq-formats-") as folder:
         data = Path(folder) / NODE
         asyncio.run(make(data))
+        target = Path(folder) / name
         target.mkdir()
         environment = Environment(data)
         snapshot.write(environment, target / views.BACKUP, CLUSTER)
@@ -1027,9 +1031,9 @@ def main() -> None:
         raw.copy(str(target), compact=True)
         raw.close()
         shutil.copytree(data / "log.1", target / "log.1")
-        found = described(data)
-    views.write_expected(target, found)
-    print(f"{target}:", {file.name: file.stat().st_size for file in sorted(target.rglob("*.*"))})
+        views.write_expected(target, described(data))
+        archive = recordings.pack(target, formats, name)
+    print(f"{archive}: {archive.stat().st_size} bytes")
 
 
 if __name__ == "__main__":
