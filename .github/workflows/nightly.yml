@@ -14,7 +14,7 @@ jobs:
     strategy:
       fail-fast: false # one run shows all failures
       matrix:
-        stage: [docker, fuzz, lowest, django, more-seeds, image, browser, site, patches, more-slow, oracle, bench, celery-5.6, newest]
+        stage: [docker, fuzz, lowest, django, more-seeds, halts, image, browser, site, patches, more-slow, oracle, bench, celery-5.6, newest]
     runs-on: ubuntu-24.04
     timeout-minutes: 150
     container:
