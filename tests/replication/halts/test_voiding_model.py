@@ -113,7 +113,7 @@ def plant(monkeypatch, method, old, new):
 
     changed = {}
     buggy_source = f"from __future__ import annotations\n{source.replace(old, new)}"
-    exec(buggy_source, method.__globals__, changed)  # noqa: S102
+    exec(buggy_source, method.__globals__, changed)  # noqa: S102 - the source is our own
     owner = method.__globals__[method.__qualname__.partition(".")[0]]
     monkeypatch.setattr(owner, method.__name__, changed[method.__name__])
 
