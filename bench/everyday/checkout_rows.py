@@ -1,4 +1,4 @@
-"""The rows of `make bench NAME=versus` that measure no rate: a process's start, and the cost of a light load."""
+"""The rows of `make bench NAME=versus` that measure no rate: a process's start, light loads, and results."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from raftq.bench import brokers, system_stats
 from raftq.bench.brokers import Result, RunningSystem
 from raftq.bench.connection import Connection
-from raftq.bench.everyday import application
+from raftq.bench.everyday import application, awaited_jobs
 
 _RATE: Final = 30
 _ONE_ENQUEUE: Final = """
@@ -94,4 +94,5 @@ SCENARIOS: Final = {
         },
         f"At {_RATE} jobs a second, {application.WEB_DESCRIPTION} All checkouts get the same arrivals.",
     ),
+    "results": Scenario(awaited_jobs.running, awaited_jobs.ROWS, awaited_jobs.METHOD),
 }
