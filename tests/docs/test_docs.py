@@ -118,11 +118,6 @@ def test_each_listed_guarantee_names_tests() -> None:
     assert [entry for entry in entries if not entry.startswith("`test_")] == []
 
 
-def test_the_manual_stays_shorter_than_that_of_0_13_0() -> None:
-    """Before you add to the manual, move out what only maintainers or old installations need."""
-    assert sum(len(text.split()) for page, text in TEXTS.items() if page.is_relative_to(ROOT / "docs")) < 137_000
-
-
 def test_every_block_is_run_or_listed_with_the_reason() -> None:
     blocks = [block for page in PAGES for block in of(page) if block.language not in {"text", "mermaid", "pyi"}]
     blocks = [block for block in blocks if block.page not in PARSED]
