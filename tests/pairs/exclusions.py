@@ -73,7 +73,10 @@ INEXPRESSIBLE = [
     "handler=SQS consumer, kinds=task|named task",
     "send=SQS|SNS, option=attributes, kinds=task|named task",
     # A checkpoint belongs to a worker's job with one message.
-    "handler=bulk|SQS consumer, checkpoint=one",
+    "handler=bulk|SQS consumer, checkpoint=*",
+    # Only a codec makes a large checkpoint fit.
+    "checkpoint=large, codec=none|sender only",
+    f"checkpoint=large, {_TASKS}",
     # An SQS consumer has no codec and no worker, and can neither pause its queue nor give a reason.
     "handler=SQS consumer, codec=both|handler only",
     "handler=SQS consumer, failure=lone attempt|pause|pause of a group|release with a reason",

@@ -35,6 +35,8 @@ from tests.pairs.task_adapter import TaskAdapter
 
 #: Part of bodies, results and failure reasons. With a codec, the cluster must never store it.
 SECRET = "s3cret"
+#: Too large for a checkpoint without a codec.
+NOTES = "note " * 8000
 #: Longer than any scenario, on any machine.
 NEVER_SECONDS = 900
 #: The environment variable that tells the process of a handler how to build its `Program`.
@@ -66,10 +68,13 @@ class ServiceDown(Exception):
 
 
 class Cipher:
-    def encode(self, data: bytes) -> bytes:
-        return data.translate(bytes(range(255, -1, -1)))
+    """It also shortens `NOTES`, and nothing else, so that other sizes stay as their rows say."""
 
-    decode = encode
+    def encode(self, data: bytes) -> bytes:
+        return data.replace(NOTES.encode(), b"<notes>").translate(bytes(range(255, -1, -1)))
+
+    def decode(self, data: bytes) -> bytes:
+        return data.translate(bytes(range(255, -1, -1))).replace(b"<notes>", NOTES.encode())
 
 
 class Body(NamedTuple):
@@ -86,6 +91,7 @@ BODY = {
     "bytes": Body(lambda: bytes, lambda n, _: SECRET.encode() + bytes([0, 255, n])),
     "JSON as text": Body(lambda: str, lambda n, _: ["1", "null", '"a"', '{"a": 1}', "[]", "true", "1.0"][n]),
     "empty": Body(lambda: Any, lambda n, _: [0, None, False, "", [], {}, 0.5][n]),
+    "numbers": Body(lambda: list[float], lambda n, _: [n + 0.5, 0.25]),  # a step returns them as an array of NumPy
     "compressible": Body(lambda: str, lambda n, _: f"{SECRET} {n} é " * 100),
     "largest": Body(lambda: str, lambda n, size: f"{SECRET} {n}".ljust(size if n == 3 else 0, "x")),
 }
@@ -143,6 +149,10 @@ def _new_key() -> uuid.UUID:
     return uuid.uuid4()
 
 
+def _new_long_key() -> str:
+    return f"{uuid.uuid4()} {NOTES}"
+
+
 def _plain_lifespan() -> Iterator[int]:
     yield os.getpid()
 
@@ -153,8 +163,8 @@ async def _async_lifespan() -> AsyncIterator[int]:
 
 #: The worker's lifespan, whose value `job` reads.
 LIFESPAN: dict[str, Any] = {"none": None, "plain": _plain_lifespan, "async": _async_lifespan}
-#: Whether `job` begins with a checkpoint.
-CHECKPOINT = {"none": False, "one": True}
+#: The function of the checkpoint with which `job` begins.
+CHECKPOINT: dict[str, Any] = {"none": None, "one": _new_key, "large": _new_long_key}
 #: The worker's `keep_log`.
 LOG = {"none": False, "kept": True}
 
@@ -204,13 +214,15 @@ class Program:
         """Make `job` succeed, hang, reject all, or `fail`, `pause`, `pause group` or `release` each first attempt."""
         (self.folder / "mode").write_text(mode)
 
-    def key(self) -> uuid.UUID | None:
-        return checkpoint("key", _new_key) if CHECKPOINT[self.rows["checkpoint"]] else None
+    def key(self) -> Any:
+        function = CHECKPOINT[self.rows["checkpoint"]]
+        return function and checkpoint("key", function)
 
-    async def async_key(self) -> uuid.UUID | None:
-        return await acheckpoint("key", _new_key) if CHECKPOINT[self.rows["checkpoint"]] else None
+    async def async_key(self) -> Any:
+        function = CHECKPOINT[self.rows["checkpoint"]]
+        return function and await acheckpoint("key", function)
 
-    def attempt(self, body: Any, key: uuid.UUID | None = None, **metadata: Any) -> None:
+    def attempt(self, body: Any, key: Any = None, **metadata: Any) -> None:
         """Do the work of `job`: raise what the mode says, or record the call. key: the result of its checkpoint."""
         mode = (self.folder / "mode").read_text()
         tried = self.folder / f"tried-{hashlib.sha256(fingerprint(body).encode()).hexdigest()}"
@@ -258,7 +270,7 @@ class Program:
         opens = LIFESPAN[self.rows["lifespan"]]
         lifespan = opens and self.worker.lifespan(opens)
 
-        def attempt(body: Any, delivery: Delivery | SyncDelivery, key: uuid.UUID | None) -> None:
+        def attempt(body: Any, delivery: Delivery | SyncDelivery, key: Any) -> None:
             assert lifespan is None or lifespan.value == os.getpid()
             if sink := own_sink():  # the scenarios run with logging disabled
                 sink.add(SECRET)
@@ -320,6 +332,10 @@ class Program:
             self._record("job", {"body": "a call of the wrong handler"})
 
         def first(number: int):
+            if self.rows["body"] == "numbers":
+                import numpy as np
+
+                return np.array(self.body(number), dtype="float32")
             return self.body(number)
 
         def after(result: str) -> None:

@@ -67,6 +67,7 @@ SHAPES = {
     "retry-later": "flaky jobs raise RetryLater",
     "returns-retry": "with `retry-later`, jobs of single messages return their RetryLater",
     "bad-results": "some results that no batch needs cannot be stored",
+    "numpy": "results are numbers of NumPy",
     "bulk": "the handlers take lists",
     "returns": "bulk handlers return their exceptions",
     "named": "with `returns`, bulk handlers return a BulkResult",

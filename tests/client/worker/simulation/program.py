@@ -9,6 +9,8 @@ from contextlib import AsyncExitStack, suppress
 from functools import partial
 from typing import Any
 
+import numpy as np
+
 from raftq import (
     BulkResult,
     Delivery,
@@ -196,6 +198,8 @@ class Handler:
             if error is None and settle is not None:
                 await self._request(delivery, settle())
         results = [math.nan if message.has_bad_result(world.features) else message.result for message, _ in jobs]
+        if "numpy" in world.features:
+            results = [each if each is None else np.array(each)[()] for each in results]
         return [error or result for result, error in zip(results, errors, strict=True)]
 
     async def _clean_up(self, deliveries):
