@@ -24,6 +24,7 @@ class SimulatedChild:
     """The handler is a coroutine, which runs in a task of the worker's event loop."""
 
     memory_bytes = 0
+    has_broken_connection = False
 
     def __init__(self, _threads, worker, _keys, _measures_memory, cleanup):
         self._parent, self._worker = asyncio.get_running_loop(), worker
@@ -55,6 +56,7 @@ class SimulatedChild:
 
     async def run(self, key, delivery, work):
         self._parent.world.check(self.is_usable, "child-has-two-jobs", self._number)
+        self._parent.world.check(not self.has_broken_connection, "child-has-broken-connection", self._number)
         self.is_usable = False
         if not self.is_alive:
             raise JobNotStarted
@@ -63,6 +65,9 @@ class SimulatedChild:
         self._receipts = [each.own_receipt for each in deliveries]
         try:
             return await self._until_death(self._call(handler, delivery, work), deliveries)
+        except TimeoutError:
+            self.has_broken_connection = "broken-connection" in self._parent.world.features
+            raise
         finally:
             self.is_usable, self._receipts = self.is_alive, []
 

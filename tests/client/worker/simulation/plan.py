@@ -80,6 +80,7 @@ SHAPES = {
     "slow-start": "child processes take seconds or minutes to start",
     "cleanup": "a stopping worker interrupts the jobs in its child processes before it kills them",
     "recycle": "child processes are replaced after a few jobs",
+    "broken-connection": "a timeout in a child process leaves a database connection unusable",
     "two-workers": "two workers run",
     "total": "the workers have a total_concurrency",
     "late-queue": "the workers start before their queues exist",
