@@ -263,6 +263,8 @@ QUERIES = {
     "/v1/messages": "limit=500&text=" + TEXT,
     "/v1/jobs": "limit=500",
     "/v1/queues/{queue}/jobs/lookup": "dedup_id=d",
+    "/v1/queues/{queue}/jobs/external": "external_id=d",
+    "/v1/jobs/external": "external_id=d",
     "/v1/queues/{queue}/groups": "limit=500",
     "/v1/queues/{queue}/history": "range=86400",
     "/v1/history": "range=86400",
@@ -387,8 +389,11 @@ async def _delay_first(node: LocalNode, held: Held) -> None:
 
 
 async def _prepare(node: LocalNode, route: Route, folder: Path) -> Archive | None:
-    """Quarantine the queue `jobs`, or purge it into an archive, if the route needs that. Return the archive."""
+    """Name a job of the queue `jobs`, quarantine it, or purge it, if the route needs that. Return the archive."""
     replica = node.replica
+    if route.pattern.endswith("/jobs/external"):
+        named = pack_message(b"1", attributes=b'{"raftq_id":"d"}')
+        replica.apply(Enqueue("default/jobs", [EnqueuePart(0, None, pack([named]))]))
     if route.pattern.endswith("/move") or "/quarantines" in route.pattern:
         replica.apply(Void(1, "queue default/jobs", "KeyError", "leases.py:1"))
     if "/archive/" not in route.pattern and not route.pattern.endswith("/logs"):

@@ -18,9 +18,12 @@ from raftq.requests import EXTERNAL_ID
 
 def name_of(model: ModelState, data: bytes) -> tuple[str, str] | None:
     """Return the external id and the kind of a message that can have a name."""
+    if model.version < versions.EXTERNAL_IDS or EXTERNAL_ID.encode() not in data:
+        return None
+
     message = message_format.unpack_message(data)
     attributes = json.loads(message.attributes or b"{}")
-    if model.version < versions.EXTERNAL_IDS or EXTERNAL_ID not in attributes or message.extension.dead is not None:
+    if EXTERNAL_ID not in attributes or message.extension.dead is not None:
         return None
     return attributes[EXTERNAL_ID], attributes.get("kind", "")
 
