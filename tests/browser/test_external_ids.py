@@ -25,11 +25,11 @@ def finish(client: Client, queue: str, attributes: dict[str, Any], **fields: Any
 
 def test_the_search_lists_the_job_of_each_task_and_leads_to_its_call(page: Any, url: str, client: Client) -> None:
     own = str(uuid4())
-    then = [NextMessage(queue="charges", body=1, attributes={"kind": "shop.ship"})]
-    done = finish(client, "charges", {"kind": "shop.charge", "raftq_id": own}, then=then)
+    then = [NextMessage(queue="own-ids", body=1, attributes={"kind": "shop.ship"})]
+    done = finish(client, "own-ids", {"kind": "shop.charge", "raftq_id": own}, then=then)
     # No stored message has the id of a dropped duplicate, so a search of the texts cannot find it.
-    [holder] = client.enqueue("receipts", [NewMessage(body=1, attributes={"kind": MARKUP}, dedup_id="key")]).messages
-    client.enqueue("receipts", [NewMessage(body=1, attributes={"kind": MARKUP, "raftq_id": own}, dedup_id="key")])
+    [holder] = client.enqueue("own-ids-2", [NewMessage(body=1, attributes={"kind": MARKUP}, dedup_id="key")]).messages
+    client.enqueue("own-ids-2", [NewMessage(body=1, attributes={"kind": MARKUP, "raftq_id": own}, dedup_id="key")])
 
     page.goto(url)
     page.locator("body:not(.old)").wait_for()
@@ -39,8 +39,8 @@ def test_the_search_lists_the_job_of_each_task_and_leads_to_its_call(page: Any, 
     lines = page.locator(".external-id")
     lines.nth(1).wait_for()
     assert [" ".join(text.split()) for text in lines.all_inner_texts()] == [
-        f"External id of {MARKUP} {holder.id} ready in receipts",
-        f"External id of shop.charge {done} acked in charges",
+        f"External id of {MARKUP} {holder.id} ready in own-ids-2",
+        f"External id of shop.charge {done} acked in own-ids",
     ]
     assert page.locator("main img").count() == 0
 
