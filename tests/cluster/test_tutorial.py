@@ -51,7 +51,9 @@ class Terminals:
 
     def follow(self, block: Block, expected: str, client: Client) -> None:
         text = block.text
-        if block.language == "python":
+        if block.language == "output":
+            wait_until(lambda: self.has_printed(text), 90, text)
+        elif block.language == "python":
             with Path(re.split(r"[ ,\n]", text)[1]).open("a") as file:
                 file.write(text)
             if "@worker.schedule" in text:
@@ -75,6 +77,12 @@ class Terminals:
                 wait_until(lambda: client.stats()["totals"]["dead_lettered"], 90, "the dead letter")
             # `raftq why` exits with 36 if it finds something, as it may on a slow machine with a full disk.
             assert expected.strip() in self.run(text.replace("raftq why", "raftq why || test $? = 36"))
+
+    def has_printed(self, lines: str) -> bool:
+        """Return whether the worker's terminal has these lines, in this order. Ids and addresses may differ."""
+        pattern = ".*".join(re.escape(line) for line in lines.splitlines() if line != "...")
+        pattern = pattern.replace(re.escape("http://127.0.0.1:7701"), "").replace(re.escape("1-0-2"), self.job_id)
+        return re.search(pattern, self.running["raftq"].text, re.DOTALL) is not None
 
     def is_listening(self) -> bool:
         with socket.socket() as connection:

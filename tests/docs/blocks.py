@@ -60,6 +60,9 @@ PROGRAM_PAGES = (
     "docs/writing-jobs/topics.md",
     "docs/writing-jobs/worker-monitoring.md",
     "docs/writing-jobs/workers.md",
+    "docs/writing-jobs/timeouts.md",
+    "docs/writing-jobs/processes.md",
+    "docs/writing-jobs/middleware.md",
     "docs/writing-jobs/workflows.md",
     "examples/recipes.md",
 )

@@ -42,7 +42,7 @@ worker = Worker()
 @worker.task
 def work() -> None: ...
 """
-_WAITS_FOR_JOBS = re.compile(r"\.(result|wait|watch)\(")
+_WAITS_FOR_JOBS = re.compile(r"\.(a?result|wait|watch)\(")
 
 
 class Reader:
@@ -99,7 +99,7 @@ class Reader:
 
 
 def _run_commands(text: str) -> None:
-    script = text.replace("raftq worker ", "raftq worker --until-empty ")
+    script = re.sub("raftq (worker|dev) ", "raftq worker --until-empty ", text)  # the test has its own node
     ended = subprocess.run(["/bin/sh", "-ec", script], capture_output=True, text=True, check=False)
     assert ended.returncode == 0, f"{script}{ended.stdout}{ended.stderr}"
 

@@ -7,8 +7,11 @@ import re
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
+from itertools import pairwise
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -16,8 +19,10 @@ import pytest
 from raftq import Client, NotFound, Rejected, Worker, current_delivery
 from raftq.node.local.polling import wait_until
 from raftq.testing import Server
+from tests.client.worker.helpers import at_work
 from tests.docs.blocks import ROOT
 from tests.docs.programs import programs_of
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.extended
 
@@ -161,3 +166,110 @@ def test_a_worker_is_seen_alive_and_pauses_and_resumes_at_signals(client: Client
             process.wait(120)
         finally:
             process.kill()
+
+
+def blocks(page: str, heading: str) -> list[str]:
+    return [each.text for each in programs_of(f"docs/writing-jobs/{page}") if each.heading == heading]
+
+
+@pytest.mark.usefixtures("client")
+async def test_results_are_handled_as_they_finish_and_a_failure_ends_no_other(capsys, monkeypatch) -> None:
+    worker, printed = Worker(), []
+
+    @worker.task(result_seconds=60)
+    async def export(customer: str) -> str:
+        if customer == "bad":
+            raise Rejected("no such customer")
+        if customer == "slow":
+            await until(lambda: len(printed) == 2)
+        return customer
+
+    monkeypatch.setitem(sys.modules, "tasks", SimpleNamespace(export=export))
+    names = load(example("results.md", "Handle results as they finish").rpartition("asyncio.run")[0])
+    names["print"] = printed.append
+    await worker.run(signals=False, until_empty=True)
+    async with at_work(worker):
+        await names["export_all"](["slow", "bad", "quick"])
+    assert "bad has failed" in printed[:2]
+    assert printed[2] == "3 of 3 are done"
+
+
+def test_a_sealed_argument_is_hidden_and_the_others_are_not(client: Client, monkeypatch) -> None:
+    monkeypatch.setenv("JOBS_KEY", "A" * 43 + "=")
+    names = load(blocks("encryption.md", "Hide one argument")[0])
+    names["connect"].enqueue("ada", names["fernet"].encrypt(b"hunter2").decode())
+    [job] = client.find("mailboxes")
+    assert job.body["user"] == "ada"
+    assert "hunter2" not in repr(job)
+
+
+@pytest.mark.usefixtures("client")
+def test_a_throttled_worker_pauses_after_each_job_even_if_it_fails() -> None:
+    names = load(example("queues.md", "Throttle each worker"))
+    starts = []
+
+    def fetch(*_: object) -> None:
+        starts.append(time.monotonic())
+        if len(starts) == 2:
+            raise Rejected("not found")
+
+    names["print"] = fetch
+    names["scrape"].enqueue_many(names["scrape"].message(url) for url in "abcd")
+    work(names["worker"])
+    assert [later - earlier >= 0.25 for earlier, later in pairwise(starts)] == [True] * 3
+
+
+def test_a_held_task_uses_no_retry_and_runs_once_after_its_release(client: Client, tmp_path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    switch = Path("held", "tasks.risky")
+    switch.parent.mkdir()
+    switch.touch()
+    imports = "from collections.abc import Awaitable, Callable\nfrom raftq import Delivery\n"
+    worker = load(imports + example("middleware.md", "Hold back one task").replace("=60", "=0.01"))["worker"]
+    runs = []
+
+    @worker.task(name="tasks.risky", retries=0)
+    def risky() -> None:
+        runs.append("risky")
+
+    @worker.task
+    def other() -> None:
+        wait_until(lambda: any(job.deliveries > 3 for job in client.find(QUEUE)), 120, "several releases")
+        runs.append("other")
+        switch.unlink()
+
+    risky.enqueue()
+    other.enqueue()
+    work(worker)
+    assert runs == ["other", "risky"]
+
+
+def test_a_snoozed_job_uses_no_retry(client: Client, capsys) -> None:
+    names = load(example("retries.md", "Snooze a job").replace("=600", "=0.01").replace("task\n", "task(retries=0)\n"))
+    hours = iter([5, 6, 7, 8])
+    names["datetime"] = SimpleNamespace(now=lambda: SimpleNamespace(hour=next(hours)))
+    names["call"].enqueue("ada")
+    work(names["worker"])
+    assert (capsys.readouterr().out, client.stats(QUEUE)["totals"]["acked"]) == ("calling ada\n", 1)
+
+
+def test_no_two_processes_have_one_number_and_a_replacement_gets_the_free_one(client: Client, tmp_path) -> None:
+    jobs = """
+import os, time
+from pathlib import Path
+
+@worker.task(queue="numbered", process=True, retries=0, prefetch=0)
+def meet(round: int) -> None:
+    Path(f"met-{round}-{process_number.value}").touch(exist_ok=False)
+    while len(list(Path().glob(f"met-{round}-*"))) < 2:
+        time.sleep(0.01)
+    os._exit(1)
+"""
+    module = blocks("processes.md", "Run jobs in processes")[0] + example("processes.md", "Give each process a number")
+    (tmp_path / "photos.py").write_text(module + jobs)
+    for number in (1, 1, 2, 2):
+        client.queue("numbered").enqueue({"round": number}, attributes={"kind": "photos.meet"})
+
+    command = [sys.executable, "-m", "raftq", "worker", "photos", "--queue", "numbered", "--until-empty"]
+    subprocess.run(command, cwd=tmp_path, check=True)
+    assert sorted(file.name for file in tmp_path.glob("met-*")) == ["met-1-0", "met-1-1", "met-2-0", "met-2-1"]
