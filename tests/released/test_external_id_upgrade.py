@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import itertools
 import random
+import re
 import sqlite3
 import subprocess
 import threading
@@ -122,7 +123,8 @@ def upgrade_and_fail_over(export, nodes: Nodes, new: Installation) -> list[int]:
 
 def send_snapshot(client: Client, export, nodes: Nodes, new: Installation) -> None:
     """A follower misses a named job, and more of the log than the leader keeps."""
-    follower = next(node for node in NODES if node != nodes.leader())
+    leader = nodes.leader()
+    follower = next(node for node in NODES if node != leader)
     nodes.stop(follower)
     job = export.using(external_id="missed", delay_seconds=3600).enqueue(0)
     body = random.Random(1).randbytes(1_000_000)
@@ -133,9 +135,10 @@ def send_snapshot(client: Client, export, nodes: Nodes, new: Installation) -> No
     nodes.wait_until_ready()
 
     url = nodes.urls[follower]
+    installed = re.compile(r"^raftq_snapshots_installed_total [1-9]", re.MULTILINE)
+    wait_until(lambda: installed.search(ask("GET", f"{url}/metrics").text), 120, "the snapshot")
     lookup = f"{url}/v1/queues/exports/jobs/external?external_id=missed&consistency=stale"
     wait_until(lambda: ask("GET", lookup).json().get("id") == job.id, 120, "the name on the follower")
-    assert "\nraftq_snapshots_installed_total 1" in ask("GET", f"{url}/metrics").text
 
 
 def repair(client: Client, urls: list[str], new: Installation) -> None:
