@@ -42,6 +42,7 @@ from raftq.bench import (
     workers,
 )
 from raftq.bench.connection import BenchmarkError
+from raftq.bench.durable import comparison as durable_comparison
 from raftq.bench.everyday import latency, peer_costs
 from raftq.bench.fleet import sizing
 from raftq.bench.report import BenchmarkResult, Report, print_progress, save
@@ -68,6 +69,7 @@ BENCHMARKS: Final[dict[str, Callable[..., BenchmarkResult]]] = {
     "workers": workers.run,
     "workers-waiting": waiting_jobs.run,
     "workers-latency": latency.run,
+    "durable": durable_comparison.run,
     "logs": kept_logs.run,
     "peers": broker_comparison.run,
     "peers-jobs": broker_comparison_jobs.run,
@@ -83,6 +85,7 @@ FOR_USERS: Final = (
     "workers",
     "workers-waiting",
     "workers-latency",
+    "durable",
     "failover",
     "network",
     "sizing",
