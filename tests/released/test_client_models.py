@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from raftq.api.http import response_schemas as shown
+from raftq.api.inspection.chains.step_list import ChainStep
 from raftq.api.monitoring import producers, restart_safety, workers
 from tests.client.models_match_api_helpers import PAIRS
 from tests.released.client_models import kinds
@@ -17,6 +18,7 @@ LINES = [line.split() for line in (Path(__file__).parent / "client_models.txt").
 RESPONSES: dict[str, Any] = {model.__name__: response for model, response, _ in PAIRS} | {
     "AllManaged": shown.BulkActionResponse,
     "Cancelled": shown.CancelResponse,
+    "ChainStep": ChainStep,
     "Changed": shown.RemoveNodeResponse,
     "Job": shown.MessageStatus,
     "Jobs": shown.JobList,
