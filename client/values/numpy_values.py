@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
 from typing import Any
 
@@ -14,10 +13,6 @@ _KINDS = ("b", "i", "u", "f")
 _ITEM_BYTES_MAX = 8
 #: In a JSON list, each number needs at least a digit and a comma.
 NUMBER_BYTES_MIN = 2
-
-
-def is_in_use() -> bool:
-    return "numpy" in sys.modules
 
 
 def is_numeric(value: Any) -> bool:
