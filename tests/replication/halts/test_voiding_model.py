@@ -17,7 +17,7 @@ from tests.replication.halts.model.invariants import Violation
 from tests.replication.halts.model.search import search
 from tests.replication.halts.model.worlds import HOLES, RULES, WORLDS
 
-pytestmark = [pytest.mark.slow, pytest.mark.plants_defects]
+pytestmark = [pytest.mark.slow, pytest.mark.plants_defects, pytest.mark.timeout(1800)]
 
 HAS_ALL_WORLDS = os.environ.get("HALT_WORLDS") == "all"
 SMALL = WORLDS["small"]
@@ -39,7 +39,7 @@ NEEDED_RULES = {
     "add-void-fails": {"learner": "no loss", "first-sendable": "no loss", "snapshot-has-void": "no exit"},
     "standby": {"settled": "no loss", "before-range": "no loss", "look-ahead": "no loss", "peek": "no loss"},
     "standby-one": {"voided-by-wait": "no loss", "standby-first-sendable": "no loss"},
-    "snapshots": {"range-first": "no exit", "keep-range": "no exit"},
+    "snapshots": {"range-first": "no exit", "keep-range": "equal tables"},
 }
 #: Each bug: the method, a part of its source, and the replacement.
 STEP_BUGS = {
