@@ -10,7 +10,7 @@ from raftq.client.worker.processes import child
 
 
 @contextmanager
-def job(cancel_seconds=60):
+def job(cancel_seconds=60, timeout_seconds=1000):
     """Run the block as a job with a timeout. Yields the state that the process shares with its worker."""
     state = SimpleNamespace(has_broken_connection=False)
     worker = SimpleNamespace(lock=child._PipeLock(int), interruption=SimpleNamespace(is_requested=False), state=state)
@@ -18,7 +18,7 @@ def job(cancel_seconds=60):
     try:
         with (
             mock.patch.object(child.running_queries, "CANCEL_SECONDS", cancel_seconds),
-            child._job_timeout(WorkSpec("work", 1000), SimpleNamespace(), worker),
+            child._job_timeout(WorkSpec("work", timeout_seconds), SimpleNamespace(), worker),
         ):
             yield state
     finally:

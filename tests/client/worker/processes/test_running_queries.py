@@ -226,9 +226,24 @@ def test_a_timeout_arrives_although_its_cancellation_never_returns(url, connecti
     assert state.has_broken_connection
 
 
-def test_the_signal_is_repeated_more_slowly_than_psycopg_looks_for_signals():
+def test_a_signal_that_has_met_a_report_is_repeated_without_the_long_delay(monkeypatch):
+    class Reporting:
+        checks = 0
+
+        @property
+        def is_used(self):
+            self.checks += 1
+            return self.checks < 3
+
+    monkeypatch.setattr(child, "UNNOTICED_SIGNAL_SECONDS", 3600)
+    monkeypatch.setattr(child, "_PipeLock", lambda _: Reporting())
+    with pytest.raises(TimeoutError, match="timeout_seconds"), job(timeout_seconds=0.01):
+        wait_until(lambda: False, 100, "the timeout")
+
+
+def test_an_unnoticed_signal_is_repeated_more_slowly_than_psycopg_looks_for_signals():
     interval = inspect.signature(psycopg.Connection.wait).parameters["interval"].default
-    assert 2 * interval <= child.SIGNAL_RETRY_SECONDS
+    assert 2 * interval <= child.UNNOTICED_SIGNAL_SECONDS
 
 
 @pytest.mark.parametrize("implementation", ["python", pytest.param("binary", marks=pytest.mark.extended)])
