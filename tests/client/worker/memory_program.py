@@ -55,7 +55,13 @@ def build(mode, is_bulk, has_middleware, timeout_seconds, client=None):
     def bulk(hows: list[str]):
         result = BulkResult()
         for how in hows:
-            result.succeed(how, job(how))
+            if how == "is named":
+                try:
+                    infer("raises")
+                except MemoryError as error:
+                    result.fail(how, error)
+            else:
+                result.succeed(how, job(how))
         return result
 
     async def async_bulk(hows: list[str]):

@@ -133,8 +133,8 @@ def test_a_failure_from_another_thread_reaches_the_calls_that_it_may_belong_to(o
         result = BulkResult() if owner == "by its result" else Context().run(BulkResult)
         body = {"by its body": calls[0].arguments[0][0], "neither": [4]}.get(owner, [1])
         Context().run(result.fail, body, error)
-    assert [brief(call.outcomes(BulkResult())) for call in calls] == expected
     assert [call.has_named_failures for call in calls] == list(map(any, expected))
+    assert [brief(call.outcomes(BulkResult())) for call in calls] == expected
 
 
 def test_a_result_from_another_process_keeps_its_entries():
