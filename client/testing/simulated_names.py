@@ -87,8 +87,8 @@ class SimulatedNames:
         if self._is_rolled_back(holder):
             return False
         if holder.message.dedup_until is None:
-            settings = self._cluster.settings_of(holder.message)
-            window_seconds: float = settings.get("dedup_window_seconds", QueueSettings().dedup_window_seconds)
+            defined = self._cluster.settings_of(holder.message).get("dedup_window_seconds")
+            window_seconds: float = QueueSettings().dedup_window_seconds if defined is None else defined
             return self._cluster.now_seconds < holder.at_seconds + window_seconds
 
         is_leased = self._cluster.job(holder.message.id) in self._cluster.leases

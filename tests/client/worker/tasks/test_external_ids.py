@@ -5,7 +5,7 @@ from uuid import uuid4
 
 import pytest
 
-from raftq import NotFound, Refused, Worker, current_async_delivery
+from raftq import Client, NotFound, Refused, Worker, current_async_delivery
 from raftq.queues import versions
 from raftq.testing import Recorder
 from tests.client.worker.memory_worker import drain, with_memory_node
@@ -151,3 +151,14 @@ async def test_the_recorder_treats_the_name_of_a_duplicate_like_a_node(until):
     worker = Worker()
     with Recorder() as recorder:
         assert await named_after_each_step(task(worker), until, lambda: recorder.work(worker)) == EXPECTED[until]
+
+
+def test_a_recorder_takes_a_dedup_window_of_none_as_the_default():
+    @Worker().task(queue="mails", result_seconds=60)
+    def send(address: str) -> None: ...
+
+    with Recorder(), Client() as client:
+        client.define_queue("mails", {"dedup_window_seconds": None})
+        first = send.using(dedup_id=1).enqueue("ada")
+        send.using(dedup_id=1, external_id="second").enqueue("ada")
+        assert send.job_by_external_id("second").id == first.id
