@@ -7,7 +7,7 @@ import os
 import time
 import weakref
 
-from raftq import BulkResult, Rejected, Worker, checkpoint
+from raftq import BulkResult, Rejected, Worker, checkpoint, current_async_delivery, current_delivery
 from raftq.client.worker.processes.worker_import import WorkerLocation
 
 VARIABLE = "MEMORY_PROGRAM"
@@ -36,6 +36,11 @@ def infer(how):
             checkpoint("answer", infer, "raises")
         case "times out":
             time.sleep(3600)
+        case "reports NaN":
+            current_delivery().report(float("nan"))
+        case "is cancelled":
+            while True:
+                current_delivery().report("working")
 
 
 def build(mode, is_bulk, has_middleware, timeout_seconds, client=None):
@@ -46,11 +51,14 @@ def build(mode, is_bulk, has_middleware, timeout_seconds, client=None):
         return len(in_use) if how == "measure" else infer(how)
 
     async def async_job(how: str):
-        if how == "times out":
-            gc.disable()
-            in_use.add(activations := Memory())  # noqa: F841 - the frame holds the memory
-            await asyncio.sleep(3600)
-        return job(how)
+        if how not in ("times out", "reports NaN", "is cancelled"):
+            return job(how)
+
+        gc.disable()
+        in_use.add(activations := Memory())  # noqa: F841 - the frame holds the memory
+        while how != "times out":
+            await current_async_delivery().report(float("nan") if how == "reports NaN" else "working")
+        return await asyncio.sleep(3600)
 
     def bulk(hows: list[str]):
         result = BulkResult()

@@ -61,10 +61,19 @@ async def assert_freed(client, mode):
 async def test_a_failed_job_frees_its_memory(client, start, mode, has_middleware):
     await client.define_queue("jobs", {"result_seconds": 600})
     async with start(mode, has_middleware=has_middleware):
-        for how in [*FAILURES, "fails in a checkpoint"]:
+        for how in [*FAILURES, "fails in a checkpoint", "reports NaN"]:
             [job] = await run(client, how)
             assert job.state == "dead"
             await assert_freed(client, mode)
+
+
+@pytest.mark.parametrize("mode", ["coroutine", "thread"])
+async def test_a_job_that_learns_of_its_cancellation_from_a_report_frees_its_memory(client, start, mode):
+    async with start(mode):
+        [job] = (await client.enqueue("jobs", [NewMessage(body="is cancelled")])).messages
+        await until(lambda: memory_program.in_use)
+        await client.cancel_message("jobs", job.id)
+        await assert_freed(client, mode)
 
 
 @pytest.mark.parametrize("mode", MODES)
