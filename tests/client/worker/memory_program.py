@@ -67,7 +67,7 @@ def build(mode, is_bulk, has_middleware, timeout_seconds, client=None):
                 try:
                     infer("raises")
                 except MemoryError as error:
-                    result.fail(how, error)
+                    result.fail(how, RuntimeError(str(error)))  # as the guide to models advises
             else:
                 result.succeed(how, job(how))
         return result

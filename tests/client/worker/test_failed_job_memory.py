@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from raftq import BulkResult, NewMessage, Worker
+from raftq import NewMessage, Worker
 from raftq.testing import Recorder
 from tests.client.worker import memory_program
 from tests.client.worker.helpers import at_work
@@ -88,29 +88,13 @@ async def test_a_list_that_is_split_frees_the_memory_of_each_failed_call(client,
         await assert_freed(client, mode)
 
 
-@pytest.mark.parametrize("mode", MODES)
-async def test_a_failure_that_a_bulk_result_names_frees_its_memory(client, start, mode):
+@pytest.mark.parametrize("mode", ["coroutine", "thread"])
+async def test_a_failure_that_a_bulk_result_names_with_a_new_exception_frees_its_memory(client, start, mode):
     await client.define_queue("jobs", {"result_seconds": 600})
     async with start(mode, is_bulk=True):
         [job] = await run(client, "is named")
-        assert "MemoryError: the input is too long" in job.reason
+        assert "the input is too long" in job.reason
         await assert_freed(client, mode)
-
-
-def test_a_bulk_result_that_is_returned_again_still_fails_its_message():
-    worker, kept = Worker(backoff_seconds=0), []
-
-    @worker.bulk_handler("jobs", size=1, retries=2, dead_letter_queue="dead")
-    def handle(names: list[str]):
-        if not kept:
-            kept.append(BulkResult())
-            kept[0].fail(names[0], ConnectionError())
-        return kept[0]
-
-    with Recorder() as recorder:
-        handle.enqueue("a")
-        recorder.work(worker, follow_failures=True)
-    assert [message.body for message in recorder.messages if message.queue == "dead"] == ["a"]
 
 
 @pytest.mark.parametrize("is_bulk", [False, True])

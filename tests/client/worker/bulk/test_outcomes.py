@@ -133,8 +133,8 @@ def test_a_failure_from_another_thread_reaches_the_calls_that_it_may_belong_to(o
         result = BulkResult() if owner == "by its result" else Context().run(BulkResult)
         body = {"by its body": calls[0].arguments[0][0], "neither": [4]}.get(owner, [1])
         Context().run(result.fail, body, error)
-    assert [call.has_named_failures for call in calls] == list(map(any, expected))
     assert [brief(call.outcomes(BulkResult())) for call in calls] == expected
+    assert [call.has_named_failures for call in calls] == list(map(any, expected))
 
 
 def test_a_result_from_another_process_keeps_its_entries():
@@ -216,3 +216,17 @@ def test_the_pause_of_a_group_covers_only_that_group():
     group, queue = PauseQueue(1, group=True), PauseQueue(1)
     assert [pause_for(name, [(None, group), ("a", group)]) for name in ("a", "b", None)] == [group, None, None]
     assert pause_for("b", [("a", group), ("a", queue)]) is queue
+
+
+@pytest.mark.parametrize("error", [PauseQueue(60), Rejected("no"), ConnectionError()])
+def test_a_result_that_two_calls_share_means_the_same_to_both(error):
+    shared = []
+
+    def store(rows):
+        if not shared:
+            shared.append(named((rows[0], error)))
+        return shared[0]
+
+    first, second = (brief(outcomes(store)) for _ in range(2))
+    assert first == second
+    assert outcomes(store)[0].error is error
