@@ -64,7 +64,9 @@ class AccountWithIds(BaseModel):
     password_hash: str = Field("", exclude=True)
 
 
-add("model_excluded_intset", AccountWithIds, lambda: AccountWithIds(name="a", ids={7, 15, 3}, password_hash="x"))
+# A set of constants would have another order when its module comes from a .pyc file, so this one is built from a tuple.
+IDS = (7, 15, 3)
+add("model_excluded_intset", AccountWithIds, lambda: AccountWithIds(name="a", ids=set(IDS), password_hash="x"))
 
 
 class ExpiringToken(BaseModel):
