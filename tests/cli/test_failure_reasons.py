@@ -287,9 +287,10 @@ async def test_a_job_whose_retries_are_used_up_shows_all_its_failures_and_its_fi
         [letter] = (await client.peek("raftq.tasks.dead")).messages
 
     monkeypatch.setattr(commands, "format_utc", lambda at_ms: str(at_ms or "-"))
-    headline, *lines = (await raftq("messages", "show", letter.id)).out.splitlines()
+    call, headline, *lines = (await raftq("messages", "show", letter.id)).out.splitlines()
     rows = [line.split() for line in lines]
 
+    assert call.endswith(".charge()")
     assert headline.endswith("its worker gave up at attempt 3: KeyError: 'card'.")
     assert ["deliveries", "3"] in rows
     assert ["failures", "3"] in rows

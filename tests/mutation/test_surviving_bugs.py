@@ -97,6 +97,7 @@ async def test_a_successor_starts_only_after_the_old_process_has_exited(client, 
 
     class Process:
         is_usable = is_alive = True
+        has_broken_connection = False
 
         def __init__(self, *_): ...
 

@@ -686,4 +686,4 @@ def test_a_result_that_its_own_eq_finds_unchanged_is_saved() -> None:
 
     charge.__annotations__["return"] = Charge
     results = ResultType(charge)
-    assert results.decode(results.encode(Charge(id=7, response="raw"))).id == 7
+    assert results.decode(results.encode(Charge(id=7, response="raw"), 1000)).id == 7

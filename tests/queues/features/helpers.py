@@ -2,7 +2,7 @@ from __future__ import annotations
 
 from raftq.node.offline import restore
 from raftq.queues import commands
-from raftq.queues.commands import Enqueue, EnqueuePart
+from raftq.queues.commands import Enqueue, EnqueuePart, Expire
 from raftq.replication import entries
 from raftq.replication.entries import Clocks
 from tests.queues.conftest import QUEUE, Driver, blob
@@ -31,3 +31,11 @@ def restored(backup: Driver, after_ms: int) -> Driver:
 
 def send(cluster: Driver, queue: str = QUEUE) -> list[Id]:
     return [one[:3] for one in cluster.do(Enqueue(queue, [EnqueuePart(0, 0, blob(b"1", b"2"))])).messages()]
+
+
+def pass_ms(driver: Driver, ms: int) -> None:
+    driver.lease_ms += ms
+    driver.wall_ms += ms
+    while driver.do(Expire()).more:
+        pass
+    driver.restart()

@@ -19,7 +19,6 @@ from raftq.queues.commands import (
     Enqueue,
     EnqueuePart,
     EnqueueWithOptions,
-    Expire,
     Nack,
     PurgeQueue,
     PurgeQueueAndIds,
@@ -35,6 +34,7 @@ from raftq.queues.features.unique_jobs import EARLIER_HOLDERS_MAX, HELD_ID, PREF
 from raftq.queues.message_format import pack_message
 from raftq.replication.commands import SetVersion
 from tests.queues.conftest import QUEUE, Driver, blob
+from tests.queues.features.helpers import pass_ms
 
 DEAD = "default/dead"
 #: (priority, number, duplicate) of the first message, and of its repetition.
@@ -59,14 +59,6 @@ def command(until: Any, *ids: str | None, queue: str = QUEUE, **fields: Any) -> 
 def enqueue(driver: Driver, until: str, *ids: str | None, **fields: Any) -> list[tuple[int, int, bool]]:
     reply = driver.do(command(until, *ids, **fields))
     return [message[1:] for message in reply.messages()]
-
-
-def pass_ms(driver: Driver, ms: int) -> None:
-    driver.lease_ms += ms
-    driver.wall_ms += ms
-    while driver.do(Expire()).more:
-        pass
-    driver.restart()
 
 
 @each_end
