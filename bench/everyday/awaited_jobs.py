@@ -47,7 +47,7 @@ def running(parent: Path, checkout: Path, nodes: RunningSystem) -> Iterator[Call
         return sum(map(system_stats.exact_cpu_seconds, nodes.node_pids)), system_stats.written_bytes(nodes.pids)
 
     def measure(seconds: float, number: int) -> Result:
-        result = {"round_trip_ms": run("round_trip", seconds), "chain_ms": run("chain", seconds)}
+        result = {"round_trip_ms": run("round_trip"), "chain_ms": run("chain")}
         for rate in _RATES:
             cpu_before, written_before = totals()
             jobs = run("paced", rate, seconds, number)
@@ -63,6 +63,5 @@ def running(parent: Path, checkout: Path, nodes: RunningSystem) -> Iterator[Call
             cluster.running_process([*command, "worker", *urls], Path(folder)),
             subprocess.Popen([*command, "producer", *urls], stdin=pipe, stdout=pipe, text=True, cwd=folder) as producer,
         ):
-            run("round_trip", 1.0)  # waits for the worker, and opens the connections
-            run("round_trip", 0.2)
+            run("round_trip")  # waits for the worker, and opens the connections
             yield measure

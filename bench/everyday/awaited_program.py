@@ -20,6 +20,8 @@ from raftq import AsyncClient, Worker
 QUEUE: Final = "awaited"
 _WAIT_SECONDS: Final = 60
 _BACKLOG_JOBS: Final = 4000
+#: A number, and not a time: the nodes write some of this work later, while the next load is measured.
+_TIMED_CALLS: Final = 30
 
 client = AsyncClient(sys.argv[2:])
 worker = Worker(client, task_queue=QUEUE)
@@ -30,9 +32,9 @@ async def step(number: int) -> int:
     return number + 1
 
 
-async def _median_ms(call: Callable[[], Awaitable[None]], seconds: float) -> float:
-    durations: list[float] = []
-    while sum(durations) < seconds:
+async def _median_ms(call: Callable[[], Awaitable[None]]) -> float:
+    durations = []
+    for _ in range(_TIMED_CALLS):
         began_at = time.monotonic()
         await call()
         durations.append(time.monotonic() - began_at)
@@ -44,20 +46,20 @@ async def _until_empty() -> None:
         await asyncio.sleep(0.005)
 
 
-async def round_trip(seconds: float) -> float:
+async def round_trip() -> float:
     async def call() -> None:
         job = await step.aenqueue(1)
         assert await job.aresult(wait_seconds=_WAIT_SECONDS) == 2
 
-    return await _median_ms(call, seconds)
+    return await _median_ms(call)
 
 
-async def chain(seconds: float) -> float:
+async def chain() -> float:
     async def call() -> None:
         job = await step.using(then=step.using(then=step.with_result()).with_result()).aenqueue(1)
         assert await job.aresult(chain=True, wait_seconds=_WAIT_SECONDS) == 4
 
-    return await _median_ms(call, seconds)
+    return await _median_ms(call)
 
 
 async def drain() -> float:
