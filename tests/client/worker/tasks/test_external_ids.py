@@ -154,11 +154,11 @@ async def test_the_recorder_treats_the_name_of_a_duplicate_like_a_node(until):
 
 
 def test_a_recorder_takes_a_dedup_window_of_none_as_the_default():
-    @Worker().task(queue="mails", result_seconds=60)
+    @Worker().task(queue="greetings", result_seconds=60)
     def send(address: str) -> None: ...
 
     with Recorder(), Client() as client:
-        client.define_queue("mails", {"dedup_window_seconds": None})
+        client.define_queue("greetings", {"dedup_window_seconds": None})
         first = send.using(dedup_id=1).enqueue("ada")
         send.using(dedup_id=1, external_id="second").enqueue("ada")
         assert send.job_by_external_id("second").id == first.id
