@@ -299,7 +299,8 @@ def check(scenario: Scenario, queue: str) -> None:
         worker = django_project.task_worker(scenario)
     [report] = scenario.await_(check_workers({"worker": worker}, queues=[scenario.queue]))
     faults = [finding for finding in report.findings if finding.level in ("error", "warning")]
-    if scenario.rows["send"] == "declared schedule":  # other releases of the worker have declared it
+    sees_schedules = not scenario.access.is_narrow  # listing them needs a grant on `*`
+    if scenario.rows["send"] == "declared schedule" and sees_schedules:  # other releases of the worker have declared it
         [undeclared] = [finding for finding in faults if "does not declare it" in finding.text]
         faults.remove(undeclared)
     assert not faults, faults
