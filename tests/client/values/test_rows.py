@@ -2,6 +2,7 @@
 
 import sys
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -205,6 +206,40 @@ def test_a_checkpoint_names_the_columns_that_a_commit_has_unloaded(engine, caplo
     [warning] = caplog.messages
     assert "the result of create_bill lacks" in warning
     assert "Bill.cents" in warning
+
+
+def create_for(engine, customer) -> Bill:
+    return committed(engine)
+
+
+class BillCreator:
+    def __call__(self, engine, customer) -> Bill:
+        return committed(engine)
+
+
+def run_checkpoints(functions):
+    """Run one job for each function, with a checkpoint that calls it."""
+    worker = Worker()
+
+    @worker.task(retries=0)
+    def charge(index: int):
+        checkpoint("bill", functions[index])
+
+    with Recorder(run=worker):
+        for index in range(len(functions)):
+            charge.enqueue(index)
+
+
+@pytest.mark.parametrize("function", [create_for, BillCreator()])
+def test_a_checkpoint_names_the_unloaded_columns_of_a_partial_call(engine, caplog, function):
+    run_checkpoints([partial(function, engine, "ada")])
+    assert "Bill.cents" in caplog.text
+
+
+def test_a_copy_of_a_partly_loaded_row_is_named_for_what_it_lacks(engine, caplog):
+    copy = loaded_without(engine, "cents").model_copy(update={"secret": ""})
+    assert passed_on(copy, ..., Any) == [WITHOUT_CENTS]
+    assert "Bill.cents" in caplog.text
 
 
 def test_the_check_of_rows_runs_no_query(engine):
