@@ -27,7 +27,12 @@ def is_expired(value: Any) -> bool:
 def unloaded_attributes(value: Any) -> Set[str]:
     """Return the columns and relationships of a row that hold no value. Any other object has none."""
     state = _state_of(value)
-    return frozenset() if state is None else state.unloaded
+    if state is None:
+        return frozenset()
+
+    # A copy of a row shares the state of its original, which knows no values once the original is freed.
+    unloaded: Set[str] = state.unloaded - vars(value).keys()
+    return unloaded
 
 
 def _state_of(value: Any) -> Any:

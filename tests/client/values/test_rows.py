@@ -236,10 +236,32 @@ def test_a_checkpoint_names_the_unloaded_columns_of_a_partial_call(engine, caplo
     assert "Bill.cents" in caplog.text
 
 
+class Unprintable:
+    def __repr__(self):
+        raise RuntimeError("its session is closed")
+
+
+@pytest.mark.parametrize("function", [create_for, BillCreator()])
+def test_the_warning_of_a_checkpoint_neither_shows_nor_keeps_its_arguments(engine, caplog, function):
+    run_checkpoints([partial(function, engine, customer) for customer in ("ada", "bob", Unprintable())])
+
+    [warning] = caplog.messages
+    name = "create_for" if function is create_for else "BillCreator"
+    assert warning.startswith(f"the result of {name} lacks")
+    assert "ada" not in str(guards._counts)
+
+
+@pytest.mark.parametrize("returns", [..., Bill])
+def test_a_copy_of_a_loaded_row_gives_no_warning(engine, caplog, returns):
+    copy = loaded_without(engine).model_copy(update={"secret": ""})
+    assert passed_on(copy, returns) == [STORED]
+    assert caplog.messages == []
+
+
 def test_a_copy_of_a_partly_loaded_row_is_named_for_what_it_lacks(engine, caplog):
     copy = loaded_without(engine, "cents").model_copy(update={"secret": ""})
     assert passed_on(copy, ..., Any) == [WITHOUT_CENTS]
-    assert "Bill.cents" in caplog.text
+    assert "instead: Bill.cents." in caplog.text
 
 
 def test_the_check_of_rows_runs_no_query(engine):
