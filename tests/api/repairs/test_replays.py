@@ -59,6 +59,24 @@ async def test_a_replay_makes_new_messages_of_the_acked_ones(cluster: Cluster, l
     assert bodies_of(await library.lease("jobs")) == ["unwanted"]
 
 
+@pytest.mark.parametrize("newer_job", ["acked", "waiting"])
+async def test_a_replay_takes_an_external_id_from_a_finished_job_but_not_from_a_waiting_one(
+    cluster: Cluster, library: AsyncClient, newer_job: str
+) -> None:
+    await library.define_queue("jobs", {"result_seconds": 600})
+    named = {"kind": "export", "raftq_id": "7"}
+    older = await library.enqueue("jobs", [NewMessage(body="older", attributes=named)])
+    await library.cancel_message("jobs", older.messages[0].id)
+    newer = await library.enqueue("jobs", [NewMessage(body="newer", attributes=named)])
+    if newer_job == "acked":
+        await cluster.settle("ack", await cluster.client.lease())
+
+    await library.replay_archived("jobs", outcomes=["cancelled"])
+    [copy] = [each for each in await library.lease("jobs", max=5) if each.body == "older"]
+    expected = copy if newer_job == "acked" else newer.messages[0]
+    assert await library._job_by_external_id("jobs", "7", "export") == expected.id
+
+
 @pytest.mark.parametrize("since", [None, timedelta(hours=1)])
 async def test_the_count_fixes_the_range_also_for_again(cluster: Cluster, library: AsyncClient, since: Any) -> None:
     await cluster.run_jobs(*"abcde")
