@@ -30,14 +30,12 @@ class HeldMessage:
         body = delivery.body
         self._pickled_body = None if isinstance(body, str | bytes) else pickle.dumps(body)
         self.body_bytes = len(self._pickled_body or body)
-        self._decided: asyncio.Future[None] = loop.create_future()
-        #: Set only until it has run. It holds the call's exception, and this object may be kept until the next list.
-        self._settlement: Settlement | None = None
+        self._settlement: asyncio.Future[Settlement] = loop.create_future()
         self.task = loop.create_task(self._hold(counts))
 
     def is_open(self) -> bool:
         """Return whether the message still needs a call."""
-        return not (self._decided.done() or self.delivery.settling or self.delivery.lost)
+        return not (self._settlement.done() or self.delivery.settling or self.delivery.lost)
 
     def restore_body(self) -> None:
         """Undo what an earlier call or a validator has changed in the body, which could make a good message fail."""
@@ -46,19 +44,16 @@ class HeldMessage:
 
     def settle(self, settlement: Settlement) -> None:
         """Start the settlement, unless the message has one or its lease is lost."""
-        if not self._decided.done():
-            self._settlement = settlement
-            self._decided.set_result(None)
+        if not self._settlement.done():
+            self._settlement.set_result(settlement)
 
     async def _hold(self, counts: DeliveryCounts) -> None:
         delivery = self.delivery
         with log_fields.delivery_context(delivery), counts.delivery(delivery.queue) as count:
             try:
                 async with delivery:
-                    await self._decided
-                    settlement = self._settlement
-                    self._settlement = None
-                    if settlement is not None and not delivery.lost:
+                    settlement = await self._settlement
+                    if not delivery.lost:
                         count.outcome = await settlement()
             except RaftqError as error:
                 count.outcome = log_failed_settlement(delivery, error)

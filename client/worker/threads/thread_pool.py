@@ -48,10 +48,6 @@ class Outcome(NamedTuple):
     """The return value or the exception of a call.
 
     Exceptions are passed in this tuple because `Future.set_exception` refuses StopIteration.
-
-    An exception refers to the frames that it has passed, and to their callers. None of these may still refer to it when
-    it returns: that cycle would keep a failed job's variables, such as a GPU's memory, until a garbage collection.
-    The exception itself belongs to the program, and keeps its traceback.
     """
 
     value: Any = None
@@ -114,10 +110,7 @@ class ThreadPool:
             else:
                 result, error = await self._run(partial(copy_context().run, scope, partial(function, *args)))
                 if error is not None:
-                    try:
-                        raise error
-                    finally:
-                        del error  # see `Outcome`
+                    raise error
             while result is not None and (has_type(result, Awaitable, Future) or _is_old_coroutine(result)):
                 result = await (asyncio.wrap_future(result) if has_type(result, Future) else result)
         except asyncio.CancelledError:

@@ -5,14 +5,16 @@ import gc
 import json
 import os
 import time
+import traceback
 import weakref
 
-from raftq import BulkResult, Rejected, Worker, checkpoint, current_async_delivery, current_delivery
+from raftq import BulkResult, Rejected, Worker, checkpoint, current_delivery
 from raftq.client.worker.processes.worker_import import WorkerLocation
 
 VARIABLE = "MEMORY_PROGRAM"
 
 in_use = weakref.WeakSet()
+last_errors = []
 
 
 class Memory:
@@ -41,40 +43,56 @@ def infer(how):
         case "is cancelled":
             while True:
                 current_delivery().report("working")
+        case "breaks a circuit" | "closes the circuit":
+            asyncio.run(behind_circuit_breaker(how == "breaks a circuit"))
+
+
+async def behind_circuit_breaker(fails):
+    """Keep the last error until a call succeeds. Its frame has a coroutine that was never awaited."""
+    try:
+        for call in (calls := [asyncio.sleep(0), asyncio.sleep(0)]):  # noqa: F841
+            await call
+            if fails:
+                raise ConnectionError
+    except ConnectionError as error:
+        last_errors.append(error)
+        raise
+    last_errors.clear()
+
+
+def infer_and_clear(how):
+    """The remedy of the guide to models, for jobs outside of a process."""
+    try:
+        return infer(how)
+    except Exception as error:
+        traceback.clear_frames(error.__traceback__)
+        raise
 
 
 def build(mode, is_bulk, has_middleware, timeout_seconds, client=None):
     worker = Worker(client, processes=1, retries=0, circuit_breaker_seconds=0)
     worker.place = WorkerLocation(__name__, "worker")
+    run_model = infer if mode == "process" else infer_and_clear
 
     def job(how: str):
-        return len(in_use) if how == "measure" else infer(how)
+        return len(in_use) if how == "measure" else run_model(how)
 
     async def async_job(how: str):
-        if how not in ("times out", "reports NaN", "is cancelled"):
-            return job(how)
-
-        gc.disable()
-        in_use.add(activations := Memory())  # noqa: F841 - the frame holds the memory
-        while how != "times out":
-            await current_async_delivery().report(float("nan") if how == "reports NaN" else "working")
-        return await asyncio.sleep(3600)
+        return job(how)
 
     def bulk(hows: list[str]):
         result = BulkResult()
         for how in hows:
             if how == "is named":
                 try:
-                    infer("raises")
+                    infer_and_clear("raises")
                 except MemoryError as error:
-                    result.fail(how, RuntimeError(str(error)))  # as the guide to models advises
+                    result.fail(how, error)
             else:
                 result.succeed(how, job(how))
         return result
 
     async def async_bulk(hows: list[str]):
-        if "times out" in hows:
-            await async_job("times out")
         return bulk(hows)
 
     async def middleware(_delivery, proceed):

@@ -1,6 +1,7 @@
 """The check for a missing `await`, beside libraries that change warnings or tasks."""
 
 import asyncio
+import gc
 import logging
 import subprocess
 import sys
@@ -8,8 +9,8 @@ import warnings
 
 import pytest
 
-from raftq import Worker
-from tests.client.worker.helpers import QUEUE, enqueued
+from raftq import NewMessage, Worker
+from tests.client.worker.helpers import QUEUE, at_work, enqueued
 
 
 async def charge(): ...
@@ -56,6 +57,44 @@ async def test_a_job_may_cancel_an_unstarted_task_that_a_library_has_wrapped(cli
         await asyncio.wait([watchdog])
 
     assert await outcome(client, job, wrap_each_task) == "acked"
+
+
+@pytest.mark.filterwarnings("ignore:coroutine 'charge' was never awaited")
+@pytest.mark.parametrize("is_async", [False, True])
+async def test_a_job_is_not_blamed_for_the_coroutines_of_an_earlier_failure(client, monkeypatch, is_async):
+    """A circuit breaker keeps its last error, and with it the failed call's variables, until a later call succeeds."""
+    monkeypatch.setattr(logging.Logger, "callHandlers", lambda *_: None)  # pytest would keep the error too
+    worker = Worker(client, retries=0, dead_letter_queue="dead")
+    last_errors = []
+
+    async def charge_all(fails):
+        calls = [charge(), charge()]
+        for call in calls:
+            await call
+            if fails:
+                raise ConnectionError
+
+    async def async_job(fails: bool):
+        try:
+            await charge_all(fails)
+        except ConnectionError as error:
+            last_errors.append(error)
+            raise
+        last_errors.clear()
+
+    def job(fails: bool):
+        asyncio.run(async_job(fails))
+
+    worker.handler(QUEUE)(async_job if is_async else job)
+    await client.define_queue(QUEUE, {"result_seconds": 600})
+    states = []
+    async with at_work(worker):
+        for fails in (True, False, True, False):
+            [message] = (await client.enqueue(QUEUE, [NewMessage(body=fails)])).messages
+            states.append((await client.job(QUEUE, message.id, wait_seconds=60)).state)
+
+    gc.collect()
+    assert states == ["dead", "acked", "dead", "acked"]
 
 
 async def test_a_missing_await_in_a_wrapped_subtask_fails_the_job(client):
