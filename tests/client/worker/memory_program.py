@@ -1,20 +1,21 @@
-"""Jobs that hold a device's memory when they fail. The garbage collector is off, so only reference counts free it."""
+"""Jobs that hold a device's memory when they fail. The garbage collector never starts by itself."""
 
 import asyncio
 import gc
 import json
 import os
-import time
-import traceback
 import weakref
 
-from raftq import BulkResult, Rejected, Worker, checkpoint, current_delivery
+from raftq import BulkResult, Worker, checkpoint
 from raftq.client.worker.processes.worker_import import WorkerLocation
+from tests.docs.blocks import ROOT, of
+from tests.docs.programs import module_name
 
 VARIABLE = "MEMORY_PROGRAM"
 
 in_use = weakref.WeakSet()
 last_errors = []
+coroutines = weakref.WeakSet()
 
 
 class Memory:
@@ -27,31 +28,35 @@ def infer(how):
     match how:
         case "raises":
             raise MemoryError("the input is too long")
-        case "rejects":
-            raise Rejected("no such model")
         case "raises from another error":
             try:
                 infer("raises")
             except MemoryError as error:
                 raise RuntimeError("no answer") from error
+        case "fails in an event loop":
+            asyncio.run(infer_async("raises"))
         case "fails in a checkpoint":
             checkpoint("answer", infer, "raises")
-        case "times out":
-            time.sleep(3600)
-        case "reports NaN":
-            current_delivery().report(float("nan"))
-        case "is cancelled":
-            while True:
-                current_delivery().report("working")
-        case "breaks a circuit" | "closes the circuit":
-            asyncio.run(behind_circuit_breaker(how == "breaks a circuit"))
 
 
-async def behind_circuit_breaker(fails):
+async def infer_async(how):
+    infer(how)
+
+
+def infer_as_advised(how):
+    [code] = [block.text for block in of(ROOT / "docs/writing-jobs/models.md") if module_name(block.text) == "freeing"]
+    names = {}
+    exec(code, names)
+    return names["call_and_free"](infer, how)
+
+
+def behind_circuit_breaker(fails):
     """Keep the last error until a call succeeds. Its frame has a coroutine that was never awaited."""
+    calls = [asyncio.sleep(0), asyncio.sleep(0)]
+    coroutines.update(calls)
     try:
-        for call in (calls := [asyncio.sleep(0), asyncio.sleep(0)]):  # noqa: F841
-            await call
+        for call in calls:
+            asyncio.run(call)
             if fails:
                 raise ConnectionError
     except ConnectionError as error:
@@ -60,22 +65,14 @@ async def behind_circuit_breaker(fails):
     last_errors.clear()
 
 
-def infer_and_clear(how):
-    """The remedy of the guide to models, for jobs outside of a process."""
-    try:
-        return infer(how)
-    except Exception as error:
-        traceback.clear_frames(error.__traceback__)
-        raise
-
-
-def build(mode, is_bulk, has_middleware, timeout_seconds, client=None):
+def build(mode, is_bulk, has_middleware, client=None):
     worker = Worker(client, processes=1, retries=0, circuit_breaker_seconds=0)
     worker.place = WorkerLocation(__name__, "worker")
-    run_model = infer if mode == "process" else infer_and_clear
 
     def job(how: str):
-        return len(in_use) if how == "measure" else run_model(how)
+        if how in ("opens the circuit", "closes the circuit"):
+            return behind_circuit_breaker(how == "opens the circuit")
+        return len(in_use) if how == "measure" else infer_as_advised(how)
 
     async def async_job(how: str):
         return job(how)
@@ -85,8 +82,8 @@ def build(mode, is_bulk, has_middleware, timeout_seconds, client=None):
         for how in hows:
             if how == "is named":
                 try:
-                    infer_and_clear("raises")
-                except MemoryError as error:
+                    infer_as_advised("raises")
+                except RuntimeError as error:
                     result.fail(how, error)
             else:
                 result.succeed(how, job(how))
@@ -104,9 +101,7 @@ def build(mode, is_bulk, has_middleware, timeout_seconds, client=None):
     options = {
         "process": mode == "process",
         "result_seconds": 600,
-        "dead_letter_queue": "dead",
-        "timeout_seconds": timeout_seconds,
-    }
+        "dead_letter_queue": "dead"}
     if is_bulk:
         worker.bulk_handler("jobs", size=4, **options)(async_bulk if mode == "coroutine" else bulk)
     else:

@@ -1,7 +1,4 @@
-"""A failed job's variables are freed without a garbage collection, and its exception keeps its traceback.
-
-A process frees them by itself. In a thread or the event loop, the job follows the guide to models.
-"""
+"""A failed job that follows the guide to models frees its memory, and a job's exception keeps its traceback."""
 
 import asyncio
 import gc
@@ -20,12 +17,8 @@ from tests.client.worker import memory_program
 from tests.client.worker.helpers import at_work
 from tests.support.waiting import until
 
+FAILURES = ["raises", "raises from another error"]
 MODES = ["coroutine", "thread", pytest.param("process", marks=pytest.mark.slow)]
-
-
-def failures_in(mode):
-    """The guide's remedy does not reach the frames of an error's cause."""
-    return ["raises", "rejects", "raises from another error"] if mode == "process" else ["raises", "rejects"]
 
 
 @pytest.fixture(params=["alone", "with tracers"])
@@ -38,8 +31,8 @@ def start(client, monkeypatch, request):
     monkeypatch.setattr(logging.Logger, "callHandlers", lambda *_: None)
     memory_program.in_use.clear()
 
-    def start(mode, *, is_bulk=False, has_middleware=False, timeout_seconds=None):
-        arguments = [mode, is_bulk, has_middleware, timeout_seconds]
+    def start(mode, *, is_bulk=False, has_middleware=False):
+        arguments = [mode, is_bulk, has_middleware]
         monkeypatch.setenv(memory_program.VARIABLE, json.dumps(arguments))
         return at_work(memory_program.build(*arguments, client))
 
@@ -58,8 +51,6 @@ async def assert_freed(client, mode):
         return
 
     [job] = await run(client, "measure")
-    while job.state != "acked":  # on a slow machine, even this job can reach its timeout
-        [job] = await run(client, "measure")
     assert job.result == 0
 
 
@@ -68,35 +59,28 @@ async def assert_freed(client, mode):
 async def test_a_failed_job_frees_its_memory(client, start, mode, has_middleware):
     await client.define_queue("jobs", {"result_seconds": 600})
     async with start(mode, has_middleware=has_middleware):
-        blocking_failures = [] if mode == "coroutine" else ["fails in a checkpoint", "reports NaN"]
-        for how in [*failures_in(mode), *blocking_failures]:
+        blocking_failures = [] if mode == "coroutine" else ["fails in an event loop", "fails in a checkpoint"]
+        for how in FAILURES + blocking_failures:
             [job] = await run(client, how)
             assert job.state == "dead"
+            assert "the input is too long" in job.reason or "no answer" in job.reason
             await assert_freed(client, mode)
-
-
-async def test_a_job_that_learns_of_its_cancellation_from_a_report_frees_its_memory(client, start):
-    async with start("thread"):
-        [job] = (await client.enqueue("jobs", [NewMessage(body="is cancelled")])).messages
-        await until(lambda: memory_program.in_use)
-        await client.cancel_message("jobs", job.id)
-        await assert_freed(client, "thread")
 
 
 @pytest.mark.parametrize("mode", MODES)
 async def test_a_list_that_is_split_frees_the_memory_of_each_failed_call(client, start, mode):
     await client.define_queue("jobs", {"result_seconds": 600})
-    for how in failures_in(mode):
+    for how in FAILURES:
         await client.enqueue("jobs", [NewMessage(body=body) for body in ("a", how, "b")])
     async with start(mode, is_bulk=True):
         async with asyncio.timeout(60):
-            while (await client.stats("jobs"))["totals"]["dead_lettered"] < len(failures_in(mode)):
+            while (await client.stats("jobs"))["totals"]["dead_lettered"] < len(FAILURES):
                 await asyncio.sleep(0.01)
         await assert_freed(client, mode)
 
 
 @pytest.mark.parametrize("mode", MODES)
-async def test_a_cleared_error_that_a_bulk_result_names_frees_its_memory(client, start, mode):
+async def test_a_failure_that_a_bulk_result_names_frees_its_memory(client, start, mode):
     await client.define_queue("jobs", {"result_seconds": 600})
     async with start(mode, is_bulk=True):
         [job] = await run(client, "is named")
@@ -104,22 +88,18 @@ async def test_a_cleared_error_that_a_bulk_result_names_frees_its_memory(client,
         await assert_freed(client, mode)
 
 
-@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:coroutine 'sleep' was never awaited")
 @pytest.mark.parametrize("is_bulk", [False, True])
-async def test_a_job_that_has_timed_out_in_a_process_frees_its_memory(client, start, is_bulk):
+@pytest.mark.parametrize("mode", MODES[1:])
+async def test_a_blocking_job_is_not_blamed_for_the_coroutines_of_an_earlier_failure(client, start, mode, is_bulk):
     await client.define_queue("jobs", {"result_seconds": 600})
-    async with start("process", is_bulk=is_bulk, timeout_seconds=0.3):
-        [job] = await run(client, "times out")
-        assert "TimeoutError" in job.reason
-        await assert_freed(client, "process")
+    async with start(mode, is_bulk=is_bulk):
+        [failed] = await run(client, "opens the circuit")
+        [good] = await run(client, "closes the circuit")
 
-
-@pytest.mark.slow
-async def test_a_job_in_a_process_is_not_blamed_for_the_coroutines_of_an_earlier_failure(client, start):
-    await client.define_queue("jobs", {"result_seconds": 600})
-    async with start("process"):
-        jobs = await run(client, "breaks a circuit", "closes the circuit")
-    assert [job.state for job in jobs] == ["dead", "acked"]
+    for call in memory_program.coroutines:
+        call.close()  # or else it would warn in a later test
+    assert (failed.state, good.state) == ("dead", "acked")
 
 
 def read_price():

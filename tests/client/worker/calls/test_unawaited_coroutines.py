@@ -1,11 +1,11 @@
 """The check for a missing `await`, beside libraries that change warnings or tasks."""
 
 import asyncio
-import gc
 import logging
 import subprocess
 import sys
 import warnings
+import weakref
 
 import pytest
 
@@ -60,21 +60,23 @@ async def test_a_job_may_cancel_an_unstarted_task_that_a_library_has_wrapped(cli
 
 
 @pytest.mark.filterwarnings("ignore:coroutine 'charge' was never awaited")
-@pytest.mark.parametrize("is_async", [False, True])
-async def test_a_job_is_not_blamed_for_the_coroutines_of_an_earlier_failure(client, monkeypatch, is_async):
+async def test_a_job_is_not_blamed_for_the_coroutines_of_an_earlier_failure(client, monkeypatch):
     """A circuit breaker keeps its last error, and with it the failed call's variables, until a later call succeeds."""
     monkeypatch.setattr(logging.Logger, "callHandlers", lambda *_: None)  # pytest would keep the error too
     worker = Worker(client, retries=0, dead_letter_queue="dead")
     last_errors = []
+    created = weakref.WeakSet()
 
     async def charge_all(fails):
         calls = [charge(), charge()]
+        created.update(calls)
         for call in calls:
             await call
             if fails:
                 raise ConnectionError
 
-    async def async_job(fails: bool):
+    @worker.handler(QUEUE)
+    async def job(fails: bool):
         try:
             await charge_all(fails)
         except ConnectionError as error:
@@ -82,10 +84,6 @@ async def test_a_job_is_not_blamed_for_the_coroutines_of_an_earlier_failure(clie
             raise
         last_errors.clear()
 
-    def job(fails: bool):
-        asyncio.run(async_job(fails))
-
-    worker.handler(QUEUE)(async_job if is_async else job)
     await client.define_queue(QUEUE, {"result_seconds": 600})
     states = []
     async with at_work(worker):
@@ -93,7 +91,8 @@ async def test_a_job_is_not_blamed_for_the_coroutines_of_an_earlier_failure(clie
             [message] = (await client.enqueue(QUEUE, [NewMessage(body=fails)])).messages
             states.append((await client.job(QUEUE, message.id, wait_seconds=60)).state)
 
-    gc.collect()
+    for call in created:
+        call.close()  # or else it would warn in a later test
     assert states == ["dead", "acked", "dead", "acked"]
 
 
