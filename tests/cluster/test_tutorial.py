@@ -63,6 +63,7 @@ class Terminals:
             wait_until(self.is_listening, 90, "the web application")
         elif text.startswith("raftq dev"):
             command = text.replace("raftq dev", "raftq worker --reload") if self.tokens else text
+            command += " --log-level debug"  # the default for jobs in a terminal, which this pipe is not
             self.start(command, self.tokens.get("shop-worker", ""))
             self.running["raftq"].wait_for("working on")
         elif "curl " in text:
@@ -79,8 +80,10 @@ class Terminals:
             assert expected.strip() in self.run(text.replace("raftq why", "raftq why || test $? = 36"))
 
     def has_printed(self, lines: str) -> bool:
-        """Return whether the worker's terminal has these lines, in this order. Ids and addresses may differ."""
+        """Return whether the worker's terminal has these lines, in this order. Ids, addresses and times may differ."""
         pattern = ".*".join(re.escape(line) for line in lines.splitlines() if line != "...")
+        for varying in ("1-0-1", "1-0-3", "1-0-4", "0.001"):
+            pattern = pattern.replace(re.escape(varying), "[-.0-9]+")
         pattern = pattern.replace(re.escape("http://127.0.0.1:7701"), "").replace(re.escape("1-0-2"), self.job_id)
         return re.search(pattern, self.running["raftq"].text, re.DOTALL) is not None
 

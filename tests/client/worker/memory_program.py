@@ -98,10 +98,7 @@ def build(mode, is_bulk, has_middleware, client=None):
     if has_middleware:
         worker.middleware(middleware)
 
-    options = {
-        "process": mode == "process",
-        "result_seconds": 600,
-        "dead_letter_queue": "dead"}
+    options = {"process": mode == "process", "result_seconds": 600, "dead_letter_queue": "dead"}
     if is_bulk:
         worker.bulk_handler("jobs", size=4, **options)(async_bulk if mode == "coroutine" else bulk)
     else:
