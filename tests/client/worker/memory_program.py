@@ -46,7 +46,7 @@ async def infer_async(how):
 def infer_as_advised(how):
     [code] = [block.text for block in of(ROOT / "docs/writing-jobs/models.md") if module_name(block.text) == "freeing"]
     names = {}
-    exec(code, names)
+    exec(code, names)  # noqa: S102 - the manual's own code
     return names["call_and_free"](infer, how)
 
 
