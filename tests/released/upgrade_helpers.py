@@ -35,6 +35,7 @@ RELEASES = {
     "0.13.0": "acbdaa10",
     "0.14.0": "a0e6bd93",
     "0.15.0": "c766963f",
+    "0.16.0": "df1b2c84",
 }
 NEWEST = max(RELEASES, key=Version)
 TESTED = list(RELEASES) if os.environ.get("UPGRADE_TESTS") == "all" else ["0.3.0", NEWEST]
