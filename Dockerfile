@@ -44,6 +44,6 @@ ENV PATH=/opt/raftq/bin:$PATH RAFTQ_DATA=/data RAFTQ_API_LISTEN=[::]:7701 RAFTQ_
 USER 7700
 VOLUME /data
 EXPOSE 7701 8701
-HEALTHCHECK --interval=5s --timeout=5s --start-period=10s CMD ["/opt/raftq/bin/python", "-IS", "/opt/raftq/healthcheck.py"]
+HEALTHCHECK --interval=5s --timeout=5s --start-period=10s CMD ["/opt/raftq/bin/python", "-I", "/opt/raftq/healthcheck.py"]
 ENTRYPOINT ["raftq-entrypoint"]
 CMD ["node"]

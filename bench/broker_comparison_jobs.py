@@ -8,8 +8,7 @@ from typing import Annotated, Final, NamedTuple
 
 from raftq.bench import bodies
 from raftq.bench.broker_comparison import OTHER, SYSTEMS, Results, alternating_systems, busy_cores_table, ratios
-from raftq.bench.brokers import RunningSystem, run_load
-from raftq.bench.connection import Connection
+from raftq.bench.brokers import run_load
 from raftq.bench.report import BenchmarkResult, Row, Table, describe_rounds, print_progress, with_range
 from raftq.bench.system_stats import median
 from raftq.bench.thresholds import at_least
@@ -57,33 +56,19 @@ def run(
 ) -> BenchmarkResult:
     """Compare raftq with RabbitMQ and NATS, with workers that take one job at a time, and with large JSON bodies."""
     results: Results = {scenario.name: {} for scenario in SCENARIOS}
-    needs_two_requests: set[str] = set()
-
-    def check_version(system: str, running: RunningSystem) -> None:
-        if system == OTHER and not _acks_in_leases(running.hosts[0]):
-            needs_two_requests.add(system)
 
     def measure(system: str, command: list[str]) -> None:
         for at, scenario in enumerate(SCENARIOS):
             if system in _PEERS and system not in scenario.peers:
                 continue
-            if scenario is _ONE_REQUEST and system in needs_two_requests:
-                result = results[_TWO_REQUESTS.name][system][-1]
-            else:
-                result = run_load(
-                    [*command, *scenario.load, "-ids"], f"jobs-{at}", json_kib=scenario.json_kib, body=scenario.body
-                )
+            result = run_load(
+                [*command, *scenario.load, "-ids"], f"jobs-{at}", json_kib=scenario.json_kib, body=scenario.body
+            )
             print_progress(f"  {scenario.name}: {result['rate']:,.0f} per second")
             results[scenario.name].setdefault(system, []).append(result)
 
-    alternating_systems(folder, rounds, seconds, measure, source, on_start=check_version)
+    alternating_systems(folder, rounds, seconds, measure, source)
     return build_result(rounds, seconds, results)
-
-
-def _acks_in_leases(host: str) -> bool:
-    """Return whether a raftq node accepts the field `ack` in a lease request. Versions up to 0.7.0 do not."""
-    with Connection(f"http://{host}") as connection:
-        return "ack" in connection.json("GET", "/openapi.json")["components"]["schemas"]["LeaseGiven"]["properties"]
 
 
 def build_result(rounds: int, seconds: float, results: Results) -> BenchmarkResult:
@@ -129,10 +114,7 @@ def build_result(rounds: int, seconds: float, results: Results) -> BenchmarkResu
     )
     if OTHER in results[_ONE_REQUEST.name]:
         head = "this and the other checkout", "this / faster peer", "other / faster peer", "rate, this / other"
-        parts += (
-            Table(head, [against_other(scenario) for scenario in SCENARIOS]),
-            "Up to raftq 0.7.0, a worker always needs two requests, so one measurement serves both rows of workers.",
-        )
+        parts += (Table(head, [against_other(scenario) for scenario in SCENARIOS]),)
     thresholds = [
         at_least(f"{each.name}: to the faster peer", median(to_the_faster(each)), each.ratio_min, "of its rate")
         for each in SCENARIOS

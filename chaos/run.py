@@ -176,7 +176,7 @@ class Runner:
             self._enter_phase("end")
             await self._finish(drain)
             with suppress(NotApplied, OutcomeUnknown):  # if a queue remains, the next run on this cluster reports it
-                for queue in (*self._workload.queues, *self._workload.program_queues):
+                for queue in (*await self._drained_queues(setup), *self._workload.program_queues):
                     await setup.client.delete_queue(queue)
         finally:
             for task in tasks:
@@ -209,7 +209,7 @@ class Runner:
         Raises Unsupported if one already exists, since someone may need its messages.
         """
         queues = {**self._workload.queues, **{queue: {} for queue in self._workload.program_queues}}
-        if existing := queues.keys() & {queue["name"] for queue in await setup.client.queues()}:
+        if existing := {*queues, *self._workload.implicit_queues} & await _queue_names(setup):
             raise Unsupported(f"the cluster has a queue {min(existing)}: delete it, or use another cluster")
         for queue, settings in queues.items():
             await setup.client.define_queue(queue, settings)
@@ -367,6 +367,12 @@ class Runner:
 
     # Draining the queues and comparing the nodes
 
+    async def _drained_queues(self, client: Client) -> list[str]:
+        """Return the workload's queues, and those of its implicit ones that the cluster has created."""
+        implicit = self._workload.implicit_queues
+        existing = await _queue_names(client) if implicit else set()
+        return [*self._workload.queues, *(queue for queue in implicit if queue in existing)]
+
     async def _drain(self, client: Client) -> None:
         """Lease and ack all messages until the queues are empty, for at most DRAIN_SECONDS."""
         with suppress(TimeoutError):
@@ -374,13 +380,13 @@ class Runner:
                 # all queues must be empty twice in a row, since a message may move to another queue between two checks
                 seen_empty = 0
                 while seen_empty < 2:
-                    found = [queue for queue in self._workload.queues if await drain_queue(client, queue)]
+                    found = [queue for queue in await self._drained_queues(client) if await drain_queue(client, queue)]
                     seen_empty = 0 if found else seen_empty + 1
 
     async def _finish(self, client: Client) -> None:
         digests = await self._probes.digests()
         replicas = {node: await self._probes.counts(node) or {} for node in self._cluster.nodes}
-        stats = {queue: await client.client.stats(queue) for queue in self._workload.queues}
+        stats = {queue: await client.client.stats(queue) for queue in await self._drained_queues(client)}
         errors = [*self._errors, *self._defects()]
         self._history.write(LastLine(digests=digests, replicas=replicas, stats=stats, errors=errors))
 
@@ -402,6 +408,10 @@ def find_defects(log: bytes, *, older: bool = False) -> list[bytes]:
     if older:
         log = _STOP.sub(b"", log)
     return list(itertools.islice(filter(_DEFECT.search, log.splitlines()), _LINES_MAX))
+
+
+async def _queue_names(client: Client) -> set[str]:
+    return {queue["name"] for queue in await client.client.queues()}
 
 
 def _message_count(op: Op) -> int:

@@ -48,11 +48,12 @@ class QueueSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     #: If true, no messages can be leased. False does not undo a pause made with `pause`: call `resume`.
     paused: bool = False
     #: How long a ready message is retained, counted from its enqueue or the end of its initial delay. It is then
-    #: dead-lettered, or discarded if there is no dead-letter queue.
+    #: dead-lettered, or discarded if there is no `dead_letter_queue`.
     retention_seconds: float | None = None
-    #: The queue that receives the messages that are rejected, fail too often or expire.
+    #: The queue that receives the messages that are rejected, fail too often or expire. None: failed messages go to
+    #: `QUEUE.dead`, and expired ones are discarded.
     dead_letter_queue: str | None = None
-    #: Number of failures after which a message is dead-lettered. None: 20, if there is a dead-letter queue.
+    #: Number of failures after which a message is dead-lettered. None: 20, if there is a `dead_letter_queue`.
     max_failures: int | None = None
     #: Retry delay after a nack. None: a failed message is ready again at once.
     backoff: Backoff | None = None

@@ -68,8 +68,6 @@ class _Scope(TypedDict, total=False):
 
 
 class _Timings(TypedDict, total=False):
-    """Nodes before 0.5.0 send neither field."""
-
     #: Time from the enqueue of a message, or the end of its initial delay, to its first lease. None without recent
     #: leases.
     wait_seconds: Percentiles | None

@@ -60,7 +60,11 @@ def _setting(name: str, flags: Mapping[str, str], environ: Mapping[str, str]) ->
     if not value and name != "config" and (file := _setting("config", flags, environ)):
         import tomllib
 
-        return str(tomllib.loads(Path(file).read_text(encoding="utf-8-sig")).get(name, ""))
+        import webencodings
+
+        text, _ = webencodings.decode(Path(file).read_bytes(), "utf-8", errors="strict")
+        text = text.replace("\r", "\n").replace("\xa0", " ")  # the node accepts any line ends, and no-break spaces
+        return str(tomllib.loads(text).get(name, ""))
     return value
 
 

@@ -25,8 +25,6 @@ const queue, leaseSeconds = "invites", 30
 var (
 	nodes  = strings.Split(os.Getenv("RAFTQ_URL"), ",")
 	client = http.Client{Timeout: 10 * time.Second}
-	// When a node of raftq 0.7 or older last refused an ack in a lease request.
-	refusedAt time.Time
 )
 
 // work is yours. If it returns an error, the message comes again.
@@ -55,9 +53,9 @@ type message struct {
 }
 
 type response struct {
-	Messages      []message
-	Acked         []fields
-	Detail, Field string
+	Messages []message
+	Acked    []fields
+	Detail   string
 }
 
 // handle returns the receipts to ack: none if the work has failed.
@@ -78,19 +76,16 @@ func handle(one message) []string {
 	}
 }
 
-// ackAndLease needs one request for both. It sends the ack alone if the worker is stopping, or if the node is too old.
+// ackAndLease needs one request for both. It sends the ack alone if the worker is stopping.
 func ackAndLease(stop context.Context, receipts []string) []message {
 	random := make([]byte, 16)
 	rand.Read(random)
 	id := fmt.Sprintf("%x", random)
-	if receipts != nil && time.Since(refusedAt) > time.Minute {
+	if receipts != nil {
 		found := post(stop, "lease", fields{"ack": receipts, "lease_seconds": leaseSeconds, "wait_seconds": 5, "request_id": id})
 		if found.Acked != nil {
 			return found.Messages
 		}
-		refusedAt = time.Now()
-	}
-	if receipts != nil {
 		post(context.Background(), "ack", fields{"receipts": receipts})
 	}
 	return post(stop, "lease", fields{"lease_seconds": leaseSeconds, "wait_seconds": 5, "request_id": id}).Messages
@@ -119,7 +114,7 @@ func post(ctx context.Context, operation string, given fields) response {
 		var found response
 		err = json.NewDecoder(answer.Body).Decode(&found)
 		answer.Body.Close()
-		if err == nil && (answer.StatusCode == 200 || found.Field == "ack") {
+		if err == nil && answer.StatusCode == 200 {
 			return found
 		}
 		log.Print(answer.Status, ": ", found.Detail)

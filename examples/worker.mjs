@@ -34,16 +34,14 @@ async function handle({ receipt, body, failures }) {
   }
 }
 
-// One request does both. The ack is sent alone if the worker is stopping, or if the node runs raftq 0.7 or older.
-let refusedAt = -Infinity;
+// One request does both. The ack is sent alone if the worker is stopping.
 async function ackAndLease(receipts) {
   const lease = { lease_seconds, wait_seconds: 5, request_id: randomUUID() };
-  if (receipts.length && performance.now() - refusedAt > 60_000) {
+  if (receipts.length) {
     const { acked, messages } = await post("lease", { ack: receipts, ...lease });
     if (acked) return messages;
-    refusedAt = performance.now();
+    await post("ack", { receipts });
   }
-  if (receipts.length) await post("ack", { receipts });
   return (await post("lease", lease)).messages;
 }
 
@@ -57,7 +55,7 @@ async function post(operation, fields) {
       const request = { method: "POST", headers, body: JSON.stringify(fields), signal: AbortSignal.timeout(10_000) };
       const answer = await fetch(`${nodes[0]}/v1/queues/${queue}/${operation}`, request); // follows redirects
       const found = await answer.json();
-      if (answer.ok || found.field === "ack") return found;
+      if (answer.ok) return found;
       console.error(found.detail);
       if (answer.status === 404 && operation !== "lease") return found; // the queue was deleted
       if ([400, 401, 403, 422].includes(answer.status)) process.exit(1); // would never succeed

@@ -125,7 +125,8 @@ class ExpiryStep:
 
     def dead_letter(self, queue: QueueRecord, dead: list[MessageRange], reason: str) -> None:
         """Dead-letter messages that the caller has already taken out of the leased, ready or delayed state."""
-        target = retries.dead_letter_queue(self.state, self.meta, queue)
+        is_discarded = reason == RETENTION and queue.settings.dead_letter_queue is None
+        target = None if is_discarded else retries.dead_letter_queue(self.state, self.meta, queue)
         if target is not None:
             self.before_change(target)
         if target is not None or reason == RETENTION:
@@ -404,7 +405,7 @@ def discard_old(step: ExpiryStep, queue: QueueRecord, _key: bytes) -> int | None
     uses 1 unit of the work budget.
     """
     state = step.state
-    retention_ms = queue.settings.retention_ms
+    retention_ms = state.retentions.of(queue)
     assert retention_ms is not None, queue
     step.before_change(queue)
     state.blocks.close(queue.number)

@@ -133,8 +133,8 @@ def delete(state: State, _meta: Meta, command: DeleteQueue) -> tuple[QueueDelete
     queue = state.queues.get_flushed(command.queue)
     if queue is None:
         return unknown_queue(command.queue), []
-    for observer in state.hooks.observers:
-        observer.before_purge(queue, deletes_queue=True)
+    for feature in state.hooks.features:
+        feature.before_purge(queue, deletes_queue=True)
     state.waiting.schedule_retention(queue, None)
     for feature in state.hooks.features:
         feature.before_clear(queue)

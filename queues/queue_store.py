@@ -6,6 +6,8 @@ records later. Invariant: at the end of every entry, a cached record equals the 
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from raftq.queues import keys, records, versions
 from raftq.queues.blocks import BlockStore
 from raftq.queues.counters import ChangeTracker, Counters
@@ -25,10 +27,13 @@ _CACHE_MAX = 10_000
 
 
 class QueueStore:
-    def __init__(self, txn: Tables, cluster: Cluster, blocks: BlockStore) -> None:
+    def __init__(
+        self, txn: Tables, cluster: Cluster, blocks: BlockStore, after_create: Callable[[QueueRecord], None]
+    ) -> None:
         self._txn = txn
         self._cluster = cluster
         self._blocks = blocks
+        self._after_create = after_create
         self._by_key: dict[str, QueueRecord] = {}
         self._by_number: dict[int, QueueRecord] = {}
         self._changed: dict[int, QueueRecord] = {}
@@ -114,6 +119,7 @@ class QueueStore:
         queue = self._cache(QueueRecord(key, number, settings, index, self.first_number, heads=[], ids_number=number))
         self._txn.put(keys.name(key), records.encode(queue.number))
         self.mark_changed(queue)
+        self._after_create(queue)
         return queue
 
     def delete(self, queue: QueueRecord) -> None:

@@ -45,7 +45,7 @@ class QueueSettings(msgspec.Struct, array_like=True, forbid_unknown_fields=True,
     paused: bool = False
     #: Maximum age of a ready message (see `message_age`). An older message is dead-lettered.
     retention_ms: int | None = None
-    #: Queue of the same namespace that receives dead letters. None: dead letters are discarded.
+    #: Queue of the same namespace that receives dead letters. For None, see `retries`.
     dead_letter_queue: QueueKey | None = None
     #: Number of failures at which a message is dead-lettered, at least 1. See `failures_max` for the default.
     max_failures: int | None = None

@@ -12,8 +12,9 @@ from raftq.queues.acked_leases import AckedLeases
 from raftq.queues.active_leases import ActiveLeases
 from raftq.queues.blocks import Block, BlockStore
 from raftq.queues.hooks import Feature, Hooks
+from raftq.queues.inherited_retention import Retentions
 from raftq.queues.queue_store import QueueStore
-from raftq.queues.records import Cluster, LeaseRecord, MessageRange
+from raftq.queues.records import Cluster, LeaseRecord, MessageRange, QueueRecord
 from raftq.queues.reply_cache import ReplyCache
 from raftq.queues.timer_index import TimerIndex
 from raftq.queues.timer_turns import TimerTurns
@@ -71,6 +72,7 @@ class State:
         "partitioned",
         "queues",
         "reply_cache",
+        "retentions",
         "timer_turns",
         "txn",
         "version_max",
@@ -86,7 +88,7 @@ class State:
         self.compaction_timers = TimerIndex(txn, keys.COMPACTION_TIMER)
         self.cleanup_timers = TimerIndex(txn, keys.CLEANUP_TIMER)
         self.blocks = BlockStore(txn, self.cluster, self.compaction_timers, self.cleanup_timers)
-        self.queues = QueueStore(txn, self.cluster, self.blocks)
+        self.queues = QueueStore(txn, self.cluster, self.blocks, self._after_create)
         self.deadlines = TimerIndex(txn, keys.DEADLINE)
         self.acked_leases = AckedLeases(txn, self.cluster, self.deadlines)
         self.active_leases = ActiveLeases(txn, self.cluster, self.blocks)
@@ -94,7 +96,8 @@ class State:
         self.timer_turns = TimerTurns(txn, self.cluster, self.deadlines, self.wall_timers)
         self.reply_cache = ReplyCache(txn, self.cluster, self.wall_timers, self.cleanup_timers)
         self.hooks = Hooks(self.queues.peek_number)
-        self.waiting = WaitingMessages(txn, self.cluster, self.blocks, self.wall_timers, self.hooks)
+        self.retentions = Retentions(txn)
+        self.waiting = WaitingMessages(txn, self.cluster, self.blocks, self.wall_timers, self.hooks, self.retentions)
         #: Key of each partitioned queue -> its partitions.
         self.partitioned: dict[str, PartitionedName] = {}
         #: Key of each queue that takes no messages now -> key of the queue that receives them in its place.
@@ -109,6 +112,10 @@ class State:
         self.hooks.move_listeners = tuple(
             [self.component(kind) for kind in features if kind.on_move is not Feature.on_move]
         )
+
+    def _after_create(self, queue: QueueRecord) -> None:
+        for feature in self.hooks.features:
+            feature.after_create(queue)
 
     def component(self, kind: type[F]) -> F:
         """Return the single instance of a feature or helper class, and create it on first use."""

@@ -13,6 +13,7 @@ from itertools import chain
 from raftq.queues import keys, records
 from raftq.queues.blocks import BlockStore
 from raftq.queues.hooks import Hooks
+from raftq.queues.inherited_retention import Retentions
 from raftq.queues.message_age import AgeIndex
 from raftq.queues.ready_messages import ReadyMessages, floor_key
 from raftq.queues.records import Cluster, DelayedRange, MessageRange, QueueRecord
@@ -27,13 +28,20 @@ INDEXED_MAX = 1_000
 
 class WaitingMessages:
     def __init__(
-        self, txn: Tables, cluster: Cluster, blocks: BlockStore, wall_timers: TimerIndex, hooks: Hooks
+        self,
+        txn: Tables,
+        cluster: Cluster,
+        blocks: BlockStore,
+        wall_timers: TimerIndex,
+        hooks: Hooks,
+        retentions: Retentions,
     ) -> None:
         self._txn = txn
         self._cluster = cluster
         self._blocks = blocks
         self._wall_timers = wall_timers
         self._hooks = hooks
+        self._retentions = retentions
         self.reasons = FailureReasons(txn)
         self.ages = AgeIndex(txn, cluster, blocks)
         self.ready = ReadyMessages(txn, blocks, hooks, self.ages)
@@ -47,7 +55,7 @@ class WaitingMessages:
         requeued and discarded messages, the order of the discards would depend on how the messages are split into
         `MessageRange`s.
         """
-        due_ms = keys.after(start_ms, queue.settings.retention_ms or 0)
+        due_ms = keys.after(start_ms, self._retentions.of(queue) or 0)
         due_ms = max(due_ms, keys.after(self._cluster.wall_ms, 1))
         if queue.retention_due_ms is None or due_ms < queue.retention_due_ms:
             self.schedule_retention(queue, due_ms)
@@ -63,13 +71,13 @@ class WaitingMessages:
 
     def reschedule_retention(self, queue: QueueRecord) -> None:
         """Recompute the queue's retention timer, after a search or after its retention setting changed."""
-        retention_ms = queue.settings.retention_ms
+        retention_ms = self._retentions.of(queue)
         oldest_ms = None if retention_ms is None else self.ready.oldest_start_ms(queue)
         self.schedule_retention(queue, None if oldest_ms is None else keys.after(oldest_ms, retention_ms or 0))
 
     def make_ready(self, queue: QueueRecord, message_range: MessageRange) -> None:
         """Make messages ready that are currently neither leased, ready nor delayed."""
-        if queue.settings.retention_ms is not None:
+        if self._retentions.of(queue) is not None:
             self.bring_retention_forward(queue, self.ages.start_ms(queue.number, message_range))
         self.ready.add(queue, message_range)
 

@@ -45,7 +45,7 @@ class DiskLatency:
         self._sampled = 0, 0.0
         #: Microseconds of a log write on this node in a good second and in a bad one. None without enough samples.
         self.own: tuple[int, int] | None = None
-        #: On the leader: follower -> its `own`. Older versions report none.
+        #: On the leader: follower -> its `own`.
         self._reports: dict[str, tuple[int, int] | None] = {}
         self._tried_at = self._paused_until = float("-inf")
         self._pause_seconds = _PAUSE_SECONDS_MIN

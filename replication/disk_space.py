@@ -84,11 +84,9 @@ class DiskSpace:
         self._reserve_bytes = int(reserve_bytes)
         self._monotonic = monotonic
         self._polled_at = float("-inf")
-        #: Node id -> its disk, if that is almost full. None if the node runs an older version, which reports no
-        #: numbers.
-        self.almost_full: dict[str, Disk | None] = {}
-        #: Node id -> free bytes, for disks that are approaching their reserve. Nodes of older versions do not report
-        #: this.
+        #: Node id -> its disk, if that is almost full.
+        self.almost_full: dict[str, Disk] = {}
+        #: Node id -> free bytes, for disks that are approaching their reserve.
         self.near_reserve: dict[str, int] = {}
         #: The nodes on which a long read keeps freed pages, so that rewrites would use up the room for new messages.
         self._without_rewrites: set[str] = set()
@@ -150,13 +148,11 @@ class DiskSpace:
         """Record the disk space of `node`. `message` contains the fields from that node's `report`."""
         if self._without_rewrites or "no_rewrites" in message:
             self._update_rewrites(node, is_paused="no_rewrites" in message)
-        if not (self.almost_full or self.near_reserve or message["low"] or "near" in message or "disk" in message):
+        if not (self.almost_full or self.near_reserve or "near" in message or "disk" in message):
             return  # the usual case: every disk has room
         self._update_near_reserve(node, message.get("near"))
         if (disk := message.get("disk")) is not None:
             self._update(node, Disk(*disk))
-        elif message["low"]:
-            self.almost_full[node] = None
         else:
             self.almost_full.pop(node, None)
 
@@ -170,12 +166,12 @@ class DiskSpace:
         """A full disk alone pauses nothing: without a long read, slow rewrites reuse their own pages, and free more."""
         if self._without_rewrites:
             return "paused"
-        is_tight = any(disk is None or disk.spare < _REWRITE_BYTES for disk in self.almost_full.values())
+        is_tight = any(disk.spare < _REWRITE_BYTES for disk in self.almost_full.values())
         return "slow" if is_tight else "full"
 
     def low_nodes(self) -> list[str]:
         """Return the nodes that have no disk space for new messages."""
-        return sorted(node for node, disk in self.almost_full.items() if disk is None or disk.is_low)
+        return sorted(node for node, disk in self.almost_full.items() if disk.is_low)
 
     def refusal(self, size: int, waiting_bytes: int) -> ReplicaError | None:
         """Return the error with which to refuse a command of `size` bytes that adds data, or None if it fits on all
@@ -190,7 +186,7 @@ class DiskSpace:
         return None
 
     def _without_room(self, size: int) -> list[str]:
-        return sorted(node for node, disk in self.almost_full.items() if disk is None or not disk.has_room(size))
+        return sorted(node for node, disk in self.almost_full.items() if not disk.has_room(size))
 
     def describe(self, node: str) -> str:
         """Return a text for users with the name of a node that is low on disk space, and its numbers."""
@@ -199,8 +195,7 @@ class DiskSpace:
 
     def shortage(self, node: str) -> str:
         """Return a text that says how much disk space `node` has left, and how much it needs."""
-        disk = self.almost_full.get(node)
-        return disk.shortage() if disk else "less free disk than its reserve"
+        return self.almost_full[node].shortage()
 
     def log_bytes_max(self) -> float:
         """Return how large the log may grow for the sake of a lagging member.

@@ -148,9 +148,8 @@ class PeerStatus(msgspec.Struct):
     #: For how long the member has been silent. A lower bound, because this node may have started later. null if the
     #: member responds.
     silent_seconds: float | None = None
-    #: True if the member announced a shutdown and has not restarted. None if it runs an older version, which may not
-    #: announce one.
-    stopping: bool | None = False
+    #: True if the member announced a shutdown and has not restarted.
+    stopping: bool = False
     #: How many times the member has started with its data folder. null if it has not connected yet.
     starts: int | None = None
     #: True for a standby: it stores the whole log, and neither votes nor leads.
@@ -325,7 +324,9 @@ class Status(msgspec.Struct):
     halts: list[Halt] = []
     #: Describes the leader's halt, which stops the cluster, or else the earliest one. None if there is no halt.
     halt: HaltSummary | None = None
-    #: The standbys that a new machine version waits for, because they run an older release or have not connected.
+    #: The machine version that this node has applied.
+    machine_version: int = 0
+    #: The members that a new machine version waits for, because they run an older release or have not connected.
     upgrade_waits_for: list[str] = []
     #: The members to which this node has an open connection, whether they respond or not.
     connected: list[str] = []

@@ -16,8 +16,7 @@ from raftq.replication.commands import Control
 from raftq.replication.entries import Clocks
 from raftq.replication.replica import ReplicaError, View
 
-#: Version of a state machine whose rules have never changed. Nodes with a lower version do not support command
-#: forwarding.
+#: Version of a state machine whose rules have never changed.
 FIRST_VERSION: Final = 5
 
 
@@ -130,11 +129,6 @@ class StateMachine(Generic[View]):
     def version(self) -> int:
         """The state machine version whose rules apply now, see `commands.SetVersion`."""
         return FIRST_VERSION
-
-    @property
-    def supports_standby(self) -> bool:
-        """Whether every release that can run the current version knows standbys. Older ones would promote them."""
-        return True
 
     # Called on every node
 

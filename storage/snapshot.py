@@ -270,6 +270,7 @@ def _atomic_file(path: Path) -> Iterator[FileIO]:
     """Create a file atomically: write it under a temporary name, and rename it when it is complete and durable."""
     part = path.with_name(path.name + PART)
     try:
+        part.touch(0o600)
         with part.open("wb", buffering=0) as file:
             yield file
             sync_file(file.fileno())

@@ -30,7 +30,7 @@ from raftq.api.request.reads import (
 )
 from raftq.api.request.search_text import search_forms
 from raftq.api.routes.messages import large_json, message_content
-from raftq.queues import commands, replies, versions
+from raftq.queues import commands, replies
 from raftq.queues.archive import queries
 from raftq.queues.archive.queries import AFTER_ENTRY, Item, Position, Query, Span
 from raftq.queues.archive.records import FINISHED, PURGE_OUTCOMES, PURGED, TAKEN
@@ -239,7 +239,7 @@ async def overview(ctx: RequestContext) -> Response:
     """GET /v1/archive: Show how large the archive is, how far back it is complete, and which queues take most of it."""
     view = await requested_view(ctx)
     archive = ctx.shared.archive
-    is_erasing = _is_erasing(view)
+    is_erasing = view.is_erasing()
     usage = ArchiveUsage(0, 0, 0, 0, {})
     gaps = [Span(0, 0, view.index, view.wall_ms)]
     if archive is not None and archive.enabled:
@@ -335,12 +335,8 @@ async def forget(ctx: RequestContext) -> Response:
 async def _wait_for_sweep(ctx: RequestContext, seconds: float) -> bool:
     """Return whether the sweep has ended in time. The leader paces it by the disks. Raises ReplicaError."""
     deadline = time.monotonic() + seconds
-    while _is_erasing(await linearizable_view(ctx)):
+    while (await linearizable_view(ctx)).is_erasing():
         if time.monotonic() >= deadline or ctx.disconnected:
             return False
         await asyncio.sleep(_SWEEP_POLL_SECONDS)
     return True
-
-
-def _is_erasing(view: View) -> bool:
-    return view.version >= versions.SWEEPS and view.is_erasing()

@@ -172,13 +172,13 @@ class Coalescer:
         return self._latest is not None and not self._latest.done()
 
     def can_share(self, queue: str) -> bool:
-        """Return whether all nodes know the shared command, and the local tables suggest that it will succeed."""
+        """Return whether the local tables suggest that the shared command will succeed."""
         try:
             view = self._node.replica.stale()
         except ReplicaError:
             return False
         is_plain = view.partitions(queue) is None and view.settings(queue) is not None
-        return view.version >= self._kind.since and is_plain and self._kind.suits(view, queue)
+        return is_plain and self._kind.suits(view, queue)
 
     def _open_round(self, key: Hashable) -> Round:
         requests = self._rounds[key] = Round(key, self._loop)

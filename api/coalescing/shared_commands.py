@@ -20,8 +20,6 @@ _LEASED_BYTES_MAX: Final = 1 << 20
 class Kind(NamedTuple):
     """How the commands of one type are coalesced."""
 
-    #: The machine version of the shared command.
-    since: int
     #: Returns what the commands of a group must have in common, and the size of the command's message. None if the
     #: command cannot be coalesced.
     describe: Callable[[Any], tuple[Hashable, int] | None]
@@ -120,7 +118,7 @@ def _split_acks(shared: Committed, _count: int) -> list[Committed]:
 
 
 KINDS: Final[dict[type[Any], Kind]] = {
-    Enqueue: Kind(EnqueueSingles.since, _describe_enqueue, _join_enqueues, _split_enqueues, awaits_outcome=True),
-    LeaseBy: Kind(LeaseSingles.since, _describe_lease, _join_leases, _split_leases, _has_small_messages),
-    Ack: Kind(AckSingles.since, _describe_ack, _join_acks, _split_acks),
+    Enqueue: Kind(_describe_enqueue, _join_enqueues, _split_enqueues, awaits_outcome=True),
+    LeaseBy: Kind(_describe_lease, _join_leases, _split_leases, _has_small_messages),
+    Ack: Kind(_describe_ack, _join_acks, _split_acks),
 }

@@ -39,7 +39,7 @@ def find(view: View, now_ms: int, records: Sequence[tuple[str, QueueDiscards]], 
             queue=identifiers.queue_name(key),
             messages=format_count(record.count, "message", "messages"),
             since=format_time(record.since_ms, now_ms),
-            because="" if record.dead_letters == record.count else ", because it had no dead-letter queue",
+            because="" if record.dead_letters == record.count else ", because it had no `dead_letter_queue`",
             kinds=format_list([text for text, count in kinds.items() if count]),
             of_handler=f", for `{shorten(record.handler)}`," if record.handler else "",
             latest=format_time(record.last_ms, now_ms),
@@ -69,7 +69,21 @@ def _advice(view: View, key: str, record: QueueDiscards) -> str:
     advice += f" While the archive has them, `raftq archive list {selection}` shows them."
     if mode == "no-bodies":
         return f"{advice} It has no bodies, so the producer must send them again."
-    return f"{advice} After you have fixed the reason, `raftq archive replay {selection}` enqueues them again."
+    advice += f" After you have fixed the reason, `raftq archive replay {selection}` enqueues them again."
+    return advice + _way_back(view, key) if record.dead_letters else advice
+
+
+def _way_back(view: View, key: str) -> str:
+    """Say how replayed dead letters reach their queue. They have no origin, so a plain redrive skips them."""
+    name = identifiers.queue_name(key)
+    if (inheritance := view.inheritance(key)) is not None:
+        source = identifiers.queue_name(inheritance.source)
+        return f" Then `raftq queues redrive {name} --to {source}` moves all messages of `{name}` to `{source}`."
+
+    return (
+        f" The copies wait in `{name}` without their origin, which the archive's list shows. "
+        f"Find their ids with `raftq messages peek {name}`, and run `raftq messages redrive {name} ID... --to QUEUE`."
+    )
 
 
 def _timestamp(ms: int) -> str:
@@ -89,6 +103,8 @@ def find_late(view: View, now_ms: int, keys: Container[str] | None = None) -> It
             did = f"discarded {messages}"
             advice = f"While the archive has them, `raftq archive replay {name} --outcome expired --since {since}` "
             advice += "enqueues them again."
+            if record is not None and record.dead_letters:
+                advice += _way_back(view, key)
         else:
             target = identifiers.queue_name(discard.dead_letter_queue)
             did = f"dead-lettered {messages}"

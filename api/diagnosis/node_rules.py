@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from raftq.api.diagnosis import connection_advice, reseed_rules, standby_rules, verification_rules
 from raftq.api.diagnosis.cause_types import (
     HANDSHAKE_ADVICE,
+    CauseType,
     Finding,
     Level,
     describe_handshake_failure,
@@ -95,10 +96,13 @@ def find(
     asking = {reseed.node for reseed in status.reseeds if reseed.state == "waiting"}
     explained = {*asking, *without_files, *status.verification.damaged}
     for peer in (peer for peer in status.peers if peer.id not in explained):
-        grace_seconds = SILENT_SECONDS if peer.stopping is False else STOPPING_SECONDS
+        grace_seconds = STOPPING_SECONDS if peer.stopping else SILENT_SECONDS
         if not peer.standby and peer.silent_seconds is not None and peer.silent_seconds > grace_seconds:
             yield _silent_node_cause(status, peer, peer.silent_seconds, now_ms, failures.get(peer.id))
     yield from standby_rules.find(status, now_ms, failures)
+    for node in status.upgrade_waits_for:
+        kind: CauseType = "outdated-standby" if node in standbys else "outdated-node"
+        yield make_finding(kind, None, None, node=node, version=status.machine_version)
     for node, problem in sorted(status.copy_problems.items()):
         if node not in asking:
             yield _failed_copy_cause(node, problem, is_standby=node in standbys)

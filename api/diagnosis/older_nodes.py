@@ -1,4 +1,4 @@
-"""Translates causes of stuck work for nodes of older releases, which refuse a response with an unknown cause type.
+"""Translates causes of stuck work for nodes of the previous release, which refuse an unknown cause type.
 
 A node appends a suffix to the names of its peer requests for causes, which says what types it knows. An older leader
 refuses a newer suffix. The newer follower then runs the diagnosis itself, and so also finds the cause types that the
@@ -18,9 +18,11 @@ from raftq.api.diagnosis.metrics_summary import CauseLabels
 #: A type that a release does not know -> the closest type that it knows. The texts of a cause stay the same.
 Translation = Mapping[CauseType, CauseType]
 
+#: The suffix that nodes of the previous release send. They know each type without `added`.
+_BASE_RELEASE: Final = "0.13"
 #: The releases that have added types, oldest first. Each is also the suffix of the requests of its nodes.
 RELEASES: Final = sorted(
-    {template.added.release for template in TEMPLATES.values() if template.added},
+    {_BASE_RELEASE, *(template.added.release for template in TEMPLATES.values() if template.added)},
     key=lambda release: [*map(int, release.split("."))],
 )
 ALL_TYPES: Final = f"-{RELEASES[-1]}"
@@ -31,8 +33,6 @@ def _types_of(releases: Sequence[str]) -> Translation:
     return {name: older_type for name, (release, older_type) in added.items() if release in releases}
 
 
-#: The translation for nodes of 0.4.0, which send no suffix, and for each suffix.
-OLDER_TYPES: Final = _types_of(RELEASES)
 _BY_SUFFIX: Final = {f"-{release}": _types_of(RELEASES[count:]) for count, release in enumerate(RELEASES, 1)}
 
 
@@ -41,7 +41,7 @@ def parse_request(name: str) -> tuple[str, Translation]:
     for suffix, types in _BY_SUFFIX.items():
         if name.endswith(suffix):
             return name.removesuffix(suffix), types
-    return name, OLDER_TYPES
+    return name, {}
 
 
 def older_cause(cause: Cause, types: Translation) -> Cause:

@@ -1,4 +1,4 @@
-"""Diagnostic rules for standbys: report one that lags, is down, is short of disk space, or delays an upgrade.
+"""Diagnostic rules for standbys: report one that lags, is down, or is short of disk space.
 
 A standby never holds up work, so these causes have the level `look`. The exception is a standby that reaches no leader:
 the main site may be lost.
@@ -35,8 +35,6 @@ def find(status: Status, now_ms: int, handshake_failures: Mapping[str, str]) -> 
         is_examined = peer.standby and peer.id not in status.verification.damaged
         if is_examined and (finding := _lag_cause(status, peer, now_ms, handshake_failures.get(peer.id))):
             yield finding
-    for node in status.upgrade_waits_for:
-        yield make_finding("outdated-standby", None, None, node=node)
 
 
 def find_without_leader(status: Status, now_ms: int, handshake_failures: Mapping[str, str]) -> Iterator[Finding]:

@@ -30,7 +30,7 @@ AGGREGATED_ACTIONS: Final = frozenset(
     }
 )
 #: The action of a signal, which only the audit log records: applications send so many that they would displace the
-#: actions of operators. Nodes of 0.8.0 have it in their files and responses.
+#: actions of operators. Files that 0.8.0 has written contain it.
 SIGNALLED: Final = "signalled"
 _MINUTE_MS: Final = 60_000
 

@@ -143,7 +143,7 @@ def _is_about(action: Action, queue: str) -> bool:
 class ActivityFile:
     """Persists a node's activity log in a file in its data folder, one JSON object per line.
 
-    The file is only informational: a node runs without it, and so do older versions. Writes run in threads, never on
+    The file is only informational: a node runs without it. Writes run in threads, never on
     the event loop. Invariant: a disk error never fails a request or the start of the node. After an error, the next
     write rewrites the whole file.
     """

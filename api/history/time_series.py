@@ -62,7 +62,7 @@ class Series(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, g
     #: intervals of `Resolution.small_ms`.
     old_rows: bytes = b""
     #: A series whose first event counter counts rejected messages, or None if there were none. It is separate, because
-    #: older versions read the saved rows, which therefore cannot get another field.
+    #: the rows in stored files have a fixed number of fields.
     rejections: Series | None = None
 
     def with_row(self, resolution: Resolution, step: int, states: Sequence[int], totals: Sequence[int]) -> Series:

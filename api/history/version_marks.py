@@ -56,7 +56,7 @@ async def of_namespace(ctx: RequestContext) -> list[HistoryMark]:
 
 
 async def _query_starts(ctx: RequestContext, prefix: str) -> list[Mapping[str, Sequence[WorkerStart]]]:
-    """Return each node's starts for the queues whose keys have the prefix. Older nodes have none."""
+    """Return each node's starts for the queues whose keys have the prefix."""
     responses = await query_peers(ctx.node, PEER_CALL, msgspec.msgpack.encode(prefix))
     others = [msgspec.msgpack.decode(data, type=dict[str, list[WorkerStart]]) for data in responses.payloads]
     return [ctx.shared.consumers.starts(prefix), *others]

@@ -6,7 +6,6 @@ decoding has failed, and inspects a bounded part of the request.
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Iterator
 from difflib import get_close_matches
@@ -18,6 +17,7 @@ from msgspec import inspect
 
 from raftq.api.http import problems
 from raftq.api.http.problems import Problem
+from raftq.common import text_files
 
 _ERROR_PATH = re.compile(r" - at (?:`key` in )?`\$\.?(.*)`$")
 _ERROR_OFFSET = re.compile(r"^JSON is malformed: (.*) \(byte (\d+)\)$")
@@ -78,6 +78,8 @@ def decode_problem(error: Exception, data: bytes | None = None, kind: Any = None
         return _validation_problem(str(error), data, kind, within)
     if isinstance(error, RecursionError):
         return Problem("malformed", "The request is nested too deeply: flatten it.")
+    if data is not None and b"\0" in data[:4]:  # JSON begins with an ASCII character
+        return Problem("malformed", "The request is not UTF-8, but may be UTF-16 or UTF-32. Encode the text as UTF-8.")
     if isinstance(error, UnicodeDecodeError):
         byte = error.object[error.start]
         detail = f"The request is not UTF-8: byte {error.start} is 0x{byte:02x}. Encode the text as UTF-8."
@@ -90,16 +92,14 @@ def decode_problem(error: Exception, data: bytes | None = None, kind: Any = None
 def as_utf8(text: bytes) -> bytes | None:
     """Convert JSON text to UTF-8 without a byte-order mark.
 
-    Return None if the text already has that encoding, or cannot be decoded. The conversion is needed because Windows
-    programs save text as UTF-8 with a byte-order mark, or as UTF-16.
+    Return None if the text already has that encoding, or cannot be decoded. Call this only after parsing has failed, so
+    that a valid request pays nothing.
     """
-    encoding = json.detect_encoding(text)
-    if encoding == "utf-8":
-        return None
     try:
-        return text.decode(encoding).encode()
-    except UnicodeError:
+        converted = text_files.decode(text).encode()
+    except ValueError:
         return None
+    return None if converted == text else converted
 
 
 # Syntax errors in JSON

@@ -17,7 +17,7 @@ from aiohttp.web_request import BaseRequest
 from msgspec import Struct
 from multidict import CIMultiDict, CIMultiDictProxy
 
-from raftq.api.http.headers import FOR, FORWARD, FORWARDED, NAMESPACE, WAITED, WORKER
+from raftq.api.http.headers import FOR, FORWARD, NAMESPACE, WORKER
 from raftq.api.interfaces import ClientConnection
 
 _REQUEST_LINE: Final = re.compile(r"(GET|HEAD|POST|PUT|DELETE) (/[!-~]*) HTTP/1\.1")
@@ -46,7 +46,7 @@ COMMON_HEADERS: Final = frozenset(
 )
 #: Any other `Raftq-` header may be a typo. Such a request falls back to aiohttp, because only then does
 #: `identifiers.check_headers` check the header names.
-_KNOWN: Final = frozenset(name.lower() for name in (NAMESPACE, FORWARD, FORWARDED, FOR, WAITED, WORKER))
+_KNOWN: Final = frozenset(name.lower() for name in (NAMESPACE, FORWARD, FOR, WORKER))
 
 
 class CommonHead(Struct):

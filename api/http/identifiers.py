@@ -18,7 +18,7 @@ from functools import lru_cache
 from string import ascii_letters, digits
 
 from raftq.api.http import headers, problems
-from raftq.queues import receipt_checks, versions
+from raftq.queues import receipt_checks
 from raftq.queues.commands import CheckedSlots, LeaseSlots, QueueKey, Slots
 from raftq.queues.replies import Leased
 from raftq.requests import ID_BYTES_MAX, NAME_CHARACTERS_MAX
@@ -37,7 +37,6 @@ MESSAGE_ID_PATTERN = r"^(0|[1-9][0-9]{0,17})-[0-9]-(0|[1-9][0-9]{0,17})$"
 _U63 = 1 << 63
 #: The first part of a receipt is its check times this factor, plus the queue number, which has 32 bits.
 _CHECK_FACTOR = 10**10
-_CHECKED = re.compile(r"[0-9]{11}").match
 _NUMBER = "(0|[1-9][0-9]{0,18})"
 _MESSAGE_ID = re.compile(f"{_NUMBER}-([0-9])-{_NUMBER}").fullmatch
 _LEASE = re.compile(rf"{_NUMBER}\.{_NUMBER}").fullmatch
@@ -145,13 +144,15 @@ def checked_message_id(field: str, text: str) -> tuple[int, int, int]:
     return position
 
 
-def receipt_prefix(leased: Leased, version: int) -> str:
-    """Return the start of the receipts of a new lease. Append a dot and a message's slot to get its receipt.
-
-    `version` is a machine version that the cluster has reached. Below `versions.RECEIPT_CHECKS`, there is no check.
-    """
-    check = receipt_checks.check_of(leased.ranges) if version >= versions.RECEIPT_CHECKS else 0
+def receipt_prefix(leased: Leased) -> str:
+    """Return the start of the receipts of a new lease. Append a dot and a message's slot to get its receipt."""
+    check = receipt_checks.check_of(leased.ranges)
     return f"{check * _CHECK_FACTOR + leased.queue_number}.{leased.lease_id}"
+
+
+def unchecked_prefix(leased: Leased) -> str:
+    """Like `receipt_prefix`, for receipts that carry no check."""
+    return f"{leased.queue_number}.{leased.lease_id}"
 
 
 def original_prefix(queue_number: int, lease: LeaseSlots) -> str:
@@ -164,11 +165,6 @@ def original_receipts(queue_number: int, lease: LeaseSlots) -> list[str]:
     """Return the receipts from which `parse_receipts` made `lease`."""
     prefix = original_prefix(queue_number, lease)
     return [f"{prefix}.{slot}" for slot in lease.slots]
-
-
-def has_check(receipts: Iterable[str]) -> bool:
-    """Return whether one of the receipts has a check."""
-    return any(map(_CHECKED, receipts))
 
 
 def parse_message_id(text: str) -> tuple[int, int, int] | None:
@@ -185,14 +181,11 @@ def parse_message_id(text: str) -> tuple[int, int, int] | None:
 _SLOTS = {str(slot): slot for slot in range(1000)}
 
 
-def parse_receipts(receipts: Sequence[str], version: int, field: str = "receipts") -> dict[int, list[LeaseSlots]]:
+def parse_receipts(receipts: Sequence[str], field: str = "receipts") -> dict[int, list[LeaseSlots]]:
     """Parse receipts, and group them by queue and lease, in the order of `receipts`.
 
     Return queue number -> one `Slots` for each lease: the lease id, and the indexes of the receipts' messages within
     that lease. A command needs distinct receipts. Raises Problem 422 for the first malformed item of `field`.
-
-    `version` is the cluster's machine version. Below `versions.RECEIPT_CHECKS`, a receipt with a check must come from
-    another cluster. Its whole first part is then taken as the queue number, which no queue has.
     """
     queues: dict[int, list[LeaseSlots]] = {}
     leases: dict[str, list[int]] = {}
@@ -201,7 +194,7 @@ def parse_receipts(receipts: Sequence[str], version: int, field: str = "receipts
         try:
             slots = leases.get(lease)
             if slots is None:
-                slots = leases[lease] = _add_lease(queues, lease, version)
+                slots = leases[lease] = _add_lease(queues, lease)
             slots.append(_SLOTS[slot])
         except (KeyError, ValueError) as error:
             raise problems.invalid(f"{field}[{receipts.index(receipt)}]", _explain_invalid_receipt(receipt)) from error
@@ -216,7 +209,7 @@ def _explain_invalid_receipt(text: str) -> str:
     return f"{text[:60]!r} is not a receipt: send the whole receipt as the lease gave it, as 1.7.0"
 
 
-def _add_lease(queues: dict[int, list[LeaseSlots]], lease: str, version: int) -> list[int]:
+def _add_lease(queues: dict[int, list[LeaseSlots]], lease: str) -> list[int]:
     """Parse `{queue number}.{lease id}`, and add that lease to `queues`. Raises ValueError if the text is malformed.
 
     Return the lease's empty list of message indexes (slots), for the caller to fill.
@@ -229,7 +222,7 @@ def _add_lease(queues: dict[int, list[LeaseSlots]], lease: str, version: int) ->
     if queue_number >= _U63 or lease_id >= _U63:
         raise ValueError(lease)
     slots: LeaseSlots
-    if queue_number < _CHECK_FACTOR or version < versions.RECEIPT_CHECKS:
+    if queue_number < _CHECK_FACTOR:
         slots = Slots(lease_id, [])
     else:
         check, queue_number = divmod(queue_number, _CHECK_FACTOR)

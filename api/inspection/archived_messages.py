@@ -52,8 +52,8 @@ async def _usual_targets(ctx: RequestContext, key: str, *, has_died: bool) -> li
     view = ctx.node.replica.stale()
     names = view.names(key)
     keys = [key, *[source for source, target in dead_letter_queue_of.items() if target in names]]
-    if has_died and (settings := view.settings(key)) and settings.dead_letter_queue:
-        keys.append(settings.dead_letter_queue)
+    if has_died and (target := view.dead_letters_to(key)) is not None:
+        keys.append(target)
     return keys
 
 

@@ -8,13 +8,12 @@ from typing import Final, Literal
 from raftq.api.http import identifiers, problems
 from raftq.api.http.response_schemas import Milliseconds, ResponseStruct
 from raftq.api.http.responses import Response
-from raftq.api.inspection.chains.steps import may_read, queue_name
+from raftq.api.inspection.chains.steps import queue_name
 from raftq.api.request.context import RequestContext
-from raftq.api.request.proposals import check_version
+from raftq.api.request.moved_jobs import may_read
 from raftq.api.request.reads import bool_parameter, requested_view
 from raftq.api.routes.messages import job_status
 from raftq.api.routes.messages.message_search import run_scan
-from raftq.queues import versions
 from raftq.queues.features.external_ids import NamedJob
 from raftq.queues.records import MessagePosition
 from raftq.queues.views.view import View
@@ -29,6 +28,7 @@ _JOBS_MAX: Final = 1000
 class ExternalIdMatch(ResponseStruct):
     """A job that has the external id."""
 
+    #: The queue that has given out `id`.
     queue: str
     id: str
     #: The first 200 characters of the job's attribute `kind`. null if it has none.
@@ -36,6 +36,8 @@ class ExternalIdMatch(ResponseStruct):
     state: Literal["ready", "delayed", "leased", "acked", "dead"]
     #: When the job, or the original of a copy, was enqueued.
     enqueued_at_ms: Milliseconds
+    #: The queue in which the job is now, or has finished. null if the token may not read that queue.
+    now_queue: str | None
 
 
 class ExternalIdMatches(ResponseStruct):
@@ -75,10 +77,9 @@ async def find_in_namespace(ctx: RequestContext) -> Response:
 
 
 async def _external_id(ctx: RequestContext) -> str:
-    """Return the id in the query, once the node is up to date. Raises Problem 409 or 422."""
+    """Return the id in the query, once the node is up to date. Raises Problem 422."""
     external_id = identifiers.checked_id("query.external_id", ctx.query.get("external_id", ""))
     await requested_view(ctx)
-    check_version(ctx, versions.EXTERNAL_IDS, "Lookups by external id")
     return external_id
 
 
@@ -91,7 +92,7 @@ def _scan(ctx: RequestContext, external_id: str, found: dict[MessagePosition, Ex
             view = ctx.node.replica.stale()
             jobs = view.named_jobs(key, external_id)
             for job in jobs[: _JOBS_MAX - len(found)]:
-                found.setdefault(*_describe(view, key, job))
+                found.setdefault(*_describe(ctx, view, key, job))
             yield len(jobs)
 
         if cursor is None or len(found) >= _JOBS_MAX:
@@ -99,18 +100,21 @@ def _scan(ctx: RequestContext, external_id: str, found: dict[MessagePosition, Ex
         yield len(queues)
 
 
-def _describe(view: View, key: str, job: NamedJob) -> tuple[MessagePosition, ExternalIdMatch]:
+def _describe(ctx: RequestContext, view: View, key: str, job: NamedJob) -> tuple[MessagePosition, ExternalIdMatch]:
     """Return the present position of the job, and its entry in the response."""
     outcome = view.outcome(job.position)
     position = job.position
+    now_key = view.key_of(position[0]) or key
     if outcome is not None and outcome.position is not None:
-        queue = view.queue(outcome.position[0])
+        now_key = outcome.position[0]
+        queue = view.queue(now_key)
         assert queue is not None, outcome
         position = queue.number, *outcome.position[1:]
     elif (finished := view.finished_history(job.position)) is not None and finished.final_position is not None:
-        position = finished.final_position[1]
+        now_key, position = finished.final_position
 
     state = view.state_of(position) if outcome is None or outcome.state == "moved" else outcome.state
     assert state is not None, job
     message_id = identifiers.message_id(*job.position)
-    return position, ExternalIdMatch(queue_name(view, key), message_id, job.kind or None, state, job.rank[0])
+    now_queue = queue_name(view, now_key) if may_read(ctx, now_key) else None
+    return position, ExternalIdMatch(queue_name(view, key), message_id, job.kind or None, state, job.rank[0], now_queue)

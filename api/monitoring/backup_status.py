@@ -27,7 +27,7 @@ class NightlyBackupStatus(ResponseStruct):
 class BackupStatus(ResponseStruct):
     """The age of the cluster's backups."""
 
-    #: False until all nodes run a release that records backups.
+    #: Always true.
     supported: bool
     #: Time since the last complete backup, whether nightly or not. null if none is recorded.
     age_seconds: float | None
@@ -51,8 +51,7 @@ async def read_backups(ctx: RequestContext) -> Response:
         for peer in replica.status().peers
         if peer.voter and record.nightly
     ]
-    is_supported = view.version >= commands.RecordBackup.since
-    return ctx.respond(BackupStatus(is_supported, age_seconds(record.completed_ms), nightly))
+    return ctx.respond(BackupStatus(True, age_seconds(record.completed_ms), nightly))
 
 
 async def record_backup(ctx: RequestContext) -> Response:

@@ -32,7 +32,7 @@ from raftq.api.reference_cycles import drop_tracebacks
 from raftq.api.request import grants
 from raftq.api.request.audit import RequestActivity
 from raftq.api.request.context import RequestContext
-from raftq.api.request.proposals import check_version, propose, read_before_change
+from raftq.api.request.proposals import propose, read_before_change
 from raftq.api.request.reads import local_view, require_queue
 from raftq.api.state.incremental_scans import RECORDS_PER_STEP
 from raftq.queues import commands, replies
@@ -247,7 +247,6 @@ async def current_causes_locally(shared: MonitoringState) -> list[PastCause]:
 async def mute(ctx: RequestContext) -> Response:
     """PUT /v1/queues/{queue}/muted: Mute these types of causes for this queue, so that they are no longer listed."""
     types = sorted(set((await ctx.decode(MUTED)).types))
-    check_version(ctx, commands.DefineQueueWithMetadata.since, "Muted causes")
     metadata = {MUTED_KEY: " ".join(types) or None}
     command = commands.DefineQueueWithMetadata(
         ctx.queue, commands.QueueSettings(), create=False, only=[], metadata=metadata

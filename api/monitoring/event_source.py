@@ -22,7 +22,7 @@ from raftq.api.interfaces import Node
 from raftq.api.request import advertised_urls
 from raftq.api.state.incremental_scans import RECORDS_PER_STEP, Scanner
 from raftq.queues.commands import QueueSettings
-from raftq.queues.views.view import QueueInfo
+from raftq.queues.views.view import QueueInfo, View
 from raftq.replication.replica import NotLeader, PeerStatus
 
 #: Minimum pause between two polls for changed queues: in seconds, and as a multiple of the last poll's duration.
@@ -54,6 +54,7 @@ class _QueueState(NamedTuple):
     #: Log index at which the queue was created. Distinguishes it from an earlier queue with the same name.
     created_index: int
     settings: QueueSettings
+    dead_letters_to: str | None
     ready: int
     leased: int
     delayed: int
@@ -72,10 +73,16 @@ class _QueueState(NamedTuple):
             "totals": dict(zip(TOTALS, self.totals, strict=True)),
         }
 
+    def definition(self) -> tuple[QueueSettings, str | None]:
+        return self.settings, self.dead_letters_to
+
     def event_settings(self) -> dict[str, Any]:
         settings = {name: getattr(self.settings, name) for name in SETTINGS}
         target = self.settings.dead_letter_queue
-        return settings | {"dead_letter_queue": target and identifiers.queue_name(target)}
+        settings["dead_letter_queue"] = target and identifiers.queue_name(target)
+        if self.dead_letters_to is not None:
+            settings["dead_letters_to"] = identifiers.queue_name(self.dead_letters_to)
+        return settings
 
 
 class EventSource:
@@ -168,7 +175,7 @@ class EventSource:
             info = view.queue(key)
             previous = queues.pop(key, None)
             if info is not None:
-                queues[key] = _queue_state(info)
+                queues[key] = _queue_state(view, info)
                 self._compare_queue(key, previous, queues[key])
             elif previous is not None:
                 self._publish({"event": "queue-deleted", "queue": key})
@@ -195,9 +202,10 @@ class EventSource:
         self, previous: dict[str, _QueueState] | None, states: dict[str, _QueueState], cursor: str | None
     ) -> str | None:
         """Compare one page of queues, moving each from `previous` to `states`. Return the cursor of the next page."""
-        page, cursor = self._node.replica.stale().queues(None, "", RECORDS_PER_STEP, cursor)
+        view = self._node.replica.stale()
+        page, cursor = view.queues(None, "", RECORDS_PER_STEP, cursor)
         for info in page:
-            states[info.key] = current = _queue_state(info)
+            states[info.key] = current = _queue_state(view, info)
             if previous is not None:
                 self._compare_queue(info.key, previous.pop(info.key, None), current)
         return cursor
@@ -210,10 +218,10 @@ class EventSource:
         if previous is not None and previous.created_index != current.created_index:
             self._publish({"event": "queue-deleted", "queue": key})
             previous = None
-        if previous is None or previous.settings != current.settings:
+        if previous is None or previous.definition() != current.definition():
             defined = {"event": "queue-defined", "queue": key, "created": previous is None}
             self._publish(defined | current.event_settings())
-        if any(current.totals) if previous is None else current[2:] != previous[2:]:
+        if any(current.totals) if previous is None else current[3:] != previous[3:]:
             self._publish({"event": "queue", "queue": key, **current.counts()})
 
     def _compare_nodes(self, previous: dict[str, dict[str, Any]], current: dict[str, dict[str, Any]]) -> None:
@@ -244,10 +252,12 @@ class EventSource:
             watcher.offer(event)
 
 
-def _queue_state(info: QueueInfo) -> _QueueState:
+def _queue_state(view: View, info: QueueInfo) -> _QueueState:
     totals = tuple([getattr(info, name) for name in TOTALS])
     counts = info.ready, info.leased, info.delayed, info.bytes, info.oldest_ready_ms
-    return _QueueState(info.created_index, info.settings, *counts, totals)
+    return _QueueState(
+        info.created_index, info.settings, view.dead_letters_to(info.key, info.settings), *counts, totals
+    )
 
 
 def _describe_peer(peer: PeerStatus) -> dict[str, Any]:

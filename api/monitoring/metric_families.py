@@ -209,7 +209,7 @@ QUEUE_TOTALS = {
     "duplicates": "Messages dropped as duplicates because an earlier message had the same dedup id.",
     "rejected": "Messages rejected. All failed attempts are the sum of rejected, nacked and expired.",
     "dead_lettered": "Messages moved to a dead-letter queue.",
-    "discarded": "Messages discarded instead of dead-lettered, because the queue has no dead-letter queue.",
+    "discarded": "Expired messages that were discarded, because the queue has no `dead_letter_queue`.",
     "removed": "Messages purged, replaced, or deleted by id.",
     "redriven": "Messages moved by a redrive or an edit, usually out of a dead-letter queue.",
 }

@@ -24,7 +24,7 @@ from raftq.api.request.routing import Handler
 from raftq.api.routes import queues, signals, topics
 from raftq.api.routes.messages.copies import CopyResult, enqueue_copies
 from raftq.api.sqs import queue_metadata
-from raftq.queues.commands import EnqueueRepair, Scope
+from raftq.queues.commands import Scope
 from raftq.queues.features.replay_states import KEEP_MS
 from raftq.requests import ArchiveMode
 
@@ -52,11 +52,14 @@ class InternalRequests:
 
     async def enqueue(self, queue: str, messages: list[dict[str, Any]], request_id: str) -> list[CopyResult]:
         """Enqueue messages from the archive of the request's queue. Implements `page_sender.Enqueue`."""
-        body = {"messages": messages, "request_id": request_id, "request_seconds": KEEP_MS / 1000}
-        view = self._ctx.node.replica.stale()
-        source = view.names(self._ctx.queue)[-1]
-        if view.version >= EnqueueRepair.since:
-            body |= {"repair": "archive", "source": identifiers.queue_name(source)}
+        source = self._ctx.node.replica.stale().names(self._ctx.queue)[-1]
+        body = {
+            "messages": messages,
+            "request_id": request_id,
+            "request_seconds": KEEP_MS / 1000,
+            "repair": "archive",
+            "source": identifiers.queue_name(source),
+        }
         response = await self._call(partial(enqueue_copies, archived_queue=source), "produce", [queue], body)
         self._ctx.changed = True
         await asyncio.sleep(0)  # the caller goes through all messages again

@@ -18,8 +18,8 @@ from raftq.queues.features.queue_export import MessageCopy
 
 #: HTTP statuses with which the cluster refuses the content of a message.
 _BAD_CONTENT: Final = (HTTPStatus.REQUEST_ENTITY_TOO_LARGE, HTTPStatus.UNPROCESSABLE_ENTITY)
-#: The fields that a cluster with older nodes refuses. A message is then sent without them, as the report says.
-_NEWER_FIELDS: Final = ("progress_json", "timeout_at_ms")
+#: The fields that the previous release refuses. A message is then sent without them, as the report says.
+_NEWER_FIELDS: Final = ("dead_letter_then",)
 
 #: Sends (queue, fields of the messages, request id) in one request. It clears the fields that it could not send.
 Enqueue = Callable[[str, list[dict[str, Any]], str], Awaitable[list[CopyResult]]]

@@ -167,7 +167,7 @@ class PurgeCache:
         """Return the rebuilt queue, or None if that takes longer. `after` counts only if the rebuild starts now."""
         number = purge.events[0].purge_id
         if number not in self._tasks:
-            self._tasks[number] = asyncio.create_task(_load(reader, purge, after))
+            self._tasks[number] = asyncio.create_task(load(reader, purge, after))
         task = self._tasks[number]
         if number in self._timers:
             self._timers[number].cancel()
@@ -195,7 +195,8 @@ def _without_content(block: Block) -> bytes:
     return encode_block(block.enqueued_at_ms, message_format.pack(messages))
 
 
-async def _load(reader: ArchiveReader, purge: Purge, after: tuple[int, int]) -> PurgedQueue:
+async def load(reader: ArchiveReader, purge: Purge, after: tuple[int, int]) -> PurgedQueue:
+    """Rebuild a purged queue, without the cache."""
     remains: list[Messages | Leftover] = []
     places: list[_BlockPlace] = []
     unyielded = 0

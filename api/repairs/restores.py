@@ -22,7 +22,6 @@ from raftq.api.request import auth
 from raftq.api.request.context import RequestContext
 from raftq.api.request.reads import linearizable_view
 from raftq.api.routes.messages import copies
-from raftq.queues import commands
 from raftq.queues.views.view import View
 
 #: Number of restores that are remembered for each queue.
@@ -71,7 +70,6 @@ class _Beginning:
     def __init__(self, ctx: RequestContext, view: View, request: RestoreRequest) -> None:
         self._ctx = ctx
         self._request = request
-        self._version = view.version
         self._target = Target(ctx, ctx.queue)
         self._store = restore_runs.store_of(ctx, ctx.queue, request.id)
         self._sources = restore_runs.sources_of(ctx, ctx.queue)
@@ -95,7 +93,7 @@ class _Beginning:
 
         plan = self._decide(change)
 
-        if self._target.info is not None and self._version >= commands.SaveReplayState.since:
+        if self._target.info is not None:
             while not await self._register():  # another restore was first, which changes the facts
                 plan = self._decide(change)
             await self._save(plan)
@@ -120,12 +118,11 @@ class _Beginning:
 
     def _choose_salt(self, view: View) -> str | None:
         request = self._request
-        is_supported = request.stage is not None and self._version >= commands.EnqueueCopies.since
         facts = IdentityFacts(
             is_unfinished=self._earlier is not None and not self._earlier.is_done,
             earlier_has_identities=self._earlier_salt is not None,
             continues=self._response.continues,
-            can_send_identities=is_supported and _may_send_copies(self._ctx),
+            can_send_identities=request.stage is not None and _may_send_copies(self._ctx),
             repeats=request.stage == "repeat",
         )
 
@@ -211,18 +208,18 @@ class _Beginning:
     # The response
 
     def _respond(self, plan: RestorePlan) -> RestoreTarget:
-        """Complete the response. Older commands refuse an unknown field, so each gets only the fields that it knows."""
+        """Complete the response. It has an optional field only if the request shows that its sender uses the field."""
         request = self._request
         response = self._response
         response.warnings = [line for warning in plan.warnings for line in self._warning_lines(warning)]
 
-        if self._salt is not None:  # since 0.11.0
+        if self._salt is not None:
             response.salt = self._salt
             response.cluster_id = self._ctx.node.replica.status().cluster_id
             response.scope = self._source.scope
-        if self._salt is not None and request.sends_repair:  # since 0.12.0
-            response.takes_repair = self._version >= commands.EnqueueRepair.since
-        if request.created is not None:  # since 0.13.0
+        if self._salt is not None and request.sends_repair:
+            response.takes_repair = True
+        if request.created is not None:
             response.created = self._created_index() is not None
         return response
 

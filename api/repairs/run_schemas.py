@@ -98,11 +98,14 @@ class ReplayProgress(_Progress, kw_only=True):
 
 
 class UndoProgress(_Progress, kw_only=True):
-    """How far an undo is."""
+    """How far an undo is. A dry run with `returning` adds the messages to skip to `skipped` and `left_out`."""
 
     purge: ArchivedPurge
     #: Number of the purge's messages that are not enqueued or skipped yet.
     left: Count
+    #: Only in a dry run: at most this many of those messages return. null if they were not counted, because the purge
+    #: has over 20,000 messages or 32 MiB, or is not completely archived.
+    returning: Count | None = None
     #: true if the undo gives the queue its old settings.
     defines_queue: bool
     #: Number of stored signals that were copied.

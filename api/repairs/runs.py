@@ -29,7 +29,7 @@ from raftq.api.repairs.queue_copy import CopyReport
 from raftq.api.repairs.run_schemas import LeftOut, RunRequest
 from raftq.api.request import auth
 from raftq.api.request.context import RequestContext
-from raftq.api.request.proposals import check_version, propose
+from raftq.api.request.proposals import propose
 from raftq.api.request.reads import require_queue
 from raftq.api.routes.messages.copies import CopyResult
 from raftq.queues import commands, replies
@@ -148,7 +148,6 @@ def check_preconditions(ctx: RequestContext, view: View, target: str | None = No
     if archive is None or not archive.enabled:
         detail = "The archive is off, so no message was kept: restore a backup. To keep them, set archive_seconds."
         raise Problem("conflict", detail, reason="archive-off")
-    check_version(ctx, commands.EnqueueCopies.since, commands.EnqueueCopies.feature_name)
     # The usual refusal of a quarantined queue is temporary, and would make the client wait.
     if view.queue_quarantine(identifiers.queue_key(target or name, "to")) is not None:
         detail = (

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any, Final
+from typing import Any
 
 from raftq.api.repairs.queue_copy import CopyReport
 from raftq.queues.features import signal_copies
@@ -11,8 +11,6 @@ from raftq.queues.features.signals import SignalCopy
 
 #: Sends signals to `POST /v1/queues/{queue}/signals/copies`, and returns the response.
 Send = Callable[[list[dict[str, Any]]], Awaitable[Mapping[str, int]]]
-
-_NEEDS_UPGRADE: Final = "they need version 0.9.0 on every node"
 
 
 async def send_page(send: Send, signals: Sequence[SignalCopy], start: int, report: CopyReport) -> int:
@@ -29,10 +27,6 @@ async def send_page(send: Send, signals: Sequence[SignalCopy], start: int, repor
     report.leave_out("signal_value", response["different"])
     report.leave_out("signal", response["refused"])
     return start + response["taken"]
-
-
-def leave_out_before_upgrade(count: int, report: CopyReport) -> None:
-    report.leave_out("signal", count, detail=_NEEDS_UPGRADE)
 
 
 def _fields(copy: SignalCopy) -> dict[str, Any]:

@@ -20,6 +20,7 @@ from raftq.api.repairs import (
     run_schemas,
     runs,
     undo_definition,
+    undo_forecast,
     undo_pages,
     undo_passes,
     undo_reports,
@@ -123,6 +124,9 @@ async def _take(step: UndoStep) -> UndoProgress:
         run = undo_passes.new_run(step, step.request.run)
 
     _check_possible(step, run)
+    if step.request.dry_run:
+        return undo_reports.progress(step, run, _POLL_SECONDS, warnings, await undo_forecast.forecast(step, run))
+
     run, wait_seconds = await _work_on(step, run)
     return undo_reports.progress(step, run, wait_seconds, warnings)
 
@@ -146,7 +150,7 @@ def _check_complete(step: UndoStep, *, has_gap: bool) -> None:
 
 async def _work_on(step: UndoStep, run: UndoRun) -> tuple[UndoRun, float]:
     """Advance the run if the purged queue is rebuilt. Return the state to report, and the client's pause in seconds."""
-    if step.request.dry_run or step.purge.state == "recording":
+    if step.purge.state == "recording":
         return run, _POLL_SECONDS
 
     queue = await step.cache.get(step.reader, step.purge, run.cursor)

@@ -10,6 +10,7 @@ from raftq.api.repairs.undo_runs import UndoRun
 from raftq.api.repairs.undo_step import NOT_KEPT, UndoStep
 from raftq.api.request.audit import RequestActivity
 from raftq.api.request.reads import up_to_date_view
+from raftq.queues.views.view import QueueInfo, View
 
 
 async def prepare(step: UndoStep, run: UndoRun, definition: DefinitionCopier) -> None:
@@ -23,7 +24,10 @@ async def prepare(step: UndoStep, run: UndoRun, definition: DefinitionCopier) ->
         if not await _create_target(step, run, definition):
             return
     elif run.defines_queue:
-        await definition.restore_defaults(info, replica.stale().archive_mode(info.key).mode, replica.wall_ms())
+        view = replica.stale()
+        mode = view.archive_mode(info.key).mode
+        has_dead_letters = _has_implicit_dead_letters(view, info)
+        await definition.restore_defaults(info, mode, replica.wall_ms(), has_dead_letters=has_dead_letters)
 
     if run.defines_queue:
         step.ctx.changed = True
@@ -31,6 +35,12 @@ async def prepare(step: UndoStep, run: UndoRun, definition: DefinitionCopier) ->
 
     run.is_prepared = True
     await step.store.save(run)
+
+
+def _has_implicit_dead_letters(view: View, info: QueueInfo) -> bool:
+    key = None if info.settings.dead_letter_queue else view.dead_letters_to(info.key)
+    dead = view.queue(key) if key else None
+    return dead is not None and dead.ready + dead.delayed + dead.leased > 0
 
 
 async def _create_target(step: UndoStep, run: UndoRun, definition: DefinitionCopier) -> bool:

@@ -10,10 +10,12 @@ from raftq.api.archive.reader import Purge
 from raftq.api.repairs.runs import Run, RunStore
 from raftq.api.request.context import RequestContext
 
+Takes = Literal["plain", "all", "parts"]
+
 
 class UndoRun(Run, kw_only=True):
     #: Which messages this pass enqueues. A pass with only the parts follows a plain pass if they are requested later.
-    takes: Literal["plain", "all", "parts"]
+    takes: Takes
     #: Whether the undo gives the queue its old settings, and whether that step is behind it.
     defines_queue: bool
     is_prepared: bool = False

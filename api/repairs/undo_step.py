@@ -13,6 +13,7 @@ from raftq.api.repairs.run_schemas import UndoRequest
 from raftq.api.repairs.targets import Target
 from raftq.api.repairs.undo_runs import UndoRun, store_of_purge
 from raftq.api.request.context import RequestContext
+from raftq.queues import records, versions
 from raftq.queues.views.view import QueueInfo
 
 #: The states of a purge whose messages the archive does not have, each with its reason.
@@ -77,6 +78,12 @@ class UndoStep:
         if info is None or old is None or definition is None or not self.restores_definition:
             return []
         return queue_copy.unaddable_settings(old.settings, definition.partitions, info)
+
+    @cached_property
+    def has_failed_chains(self) -> bool:
+        """Whether the purge has sent the error callbacks of all its steps, as before `versions.PURGED_CHAINS`."""
+        definition = self.event.definition
+        return definition is None or records.decode_cluster(definition.cluster).version < versions.PURGED_CHAINS
 
     @cached_property
     def follows_older_release(self) -> bool:

@@ -18,7 +18,7 @@ from raftq.api.http import problems
 from raftq.api.http.headers import ATTEMPT
 from raftq.api.http.responses import Response
 from raftq.api.request.context import RequestContext
-from raftq.api.request.proposals import confirm_version, propose
+from raftq.api.request.proposals import propose
 from raftq.api.request.routing import Handler
 from raftq.queues.commands import Attempt, CheckAttempts
 from raftq.queues.replies import AttemptsValid
@@ -59,9 +59,7 @@ async def run_repetition(handler: Handler, ctx: RequestContext) -> Response:
 async def revoke_earlier(ctx: RequestContext) -> None:
     """Revoke the request's earlier attempts, unless that has happened. Raises ReplicaError."""
     if ctx.attempt is not None and ctx.attempt.number and not ctx.is_attempt_checked:
-        await confirm_version(ctx, CheckAttempts.since)
-        if ctx.shared.version >= CheckAttempts.since:
-            await propose(ctx, CheckAttempts([ctx.attempt]), AttemptsValid, "")
+        await propose(ctx, CheckAttempts([ctx.attempt]), AttemptsValid, "")
 
 
 async def check(ctx: RequestContext) -> None:
@@ -71,6 +69,6 @@ async def check(ctx: RequestContext) -> None:
     if ctx.node.replica.status().halt is None:  # a halted cluster applies nothing, but may need another leader
         with suppress(Halted):
             view = await ctx.node.replica.read()
-            if view.version >= CheckAttempts.since and not view.is_attempt_current(attempt):
+            if not view.is_attempt_current(attempt):
                 await propose(ctx, CheckAttempts([attempt]), AttemptsValid, "")
     ctx.is_attempt_checked = True

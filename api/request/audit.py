@@ -19,7 +19,7 @@ from typing import Any, Literal, NamedTuple, Protocol
 
 from aiohttp import hdrs
 
-from raftq.api.http import headers, identifiers, token_format
+from raftq.api.http import identifiers, token_format
 from raftq.api.http.fast_parser import Request
 from raftq.api.http.response_schemas import Action
 from raftq.api.interfaces import ClientConnection, Node
@@ -214,9 +214,6 @@ def _log_fields(ctx: AuditedRequest, status: int, operation: str | None, name: s
         claimed := token_format.parse(request.headers.get(hdrs.AUTHORIZATION, "").rpartition(" ")[2])
     ):
         line["claims"] = claimed.id  # the token id that the client sent, which was not verified
-    if headers.FORWARDED in request.headers:
-        # untrusted: any client can send this header
-        line["forwarded_by"] = _sanitize(request.headers[headers.FORWARDED])
     return line
 
 

@@ -12,7 +12,7 @@ from urllib.parse import quote
 from aiohttp import hdrs
 
 from raftq.api.http import problems
-from raftq.api.http.headers import FORWARD, FORWARDED, LEADER
+from raftq.api.http.headers import FORWARD, LEADER
 from raftq.api.http.problems import Problem
 from raftq.api.http.responses import Response
 from raftq.api.request import advertised_urls
@@ -23,12 +23,9 @@ _SAFE = "/?&=%:;,+!$'()*@~-._[]"
 
 
 def should_redirect(ctx: RequestContext) -> bool:
-    """Return whether this request is to be redirected if this node is not the leader.
-
-    Requests that older nodes forward over HTTP are never redirected, because these nodes cannot follow a redirect.
-    """
+    """Return whether this request is to be redirected if this node is not the leader."""
     headers = ctx.request.headers
-    if ctx.proxied or headers.get(FORWARD) == "proxy" or hdrs.AUTHORIZATION in headers or FORWARDED in headers:
+    if ctx.proxied or headers.get(FORWARD) == "proxy" or hdrs.AUTHORIZATION in headers:
         return False
     url = ctx.node.leader_url(headers.get(hdrs.HOST))
     return url is None or _is_useful(ctx, url)

@@ -10,7 +10,7 @@ from msgspec.structs import asdict
 
 from raftq.api.http.problems import Problem
 from raftq.api.request.context import RequestContext
-from raftq.api.request.proposals import confirm_version, propose, read_before_change
+from raftq.api.request.proposals import propose, read_before_change
 from raftq.api.request.reads import linearizable_view
 from raftq.queues import message_format
 from raftq.queues.enqueue import count_per_part
@@ -29,8 +29,6 @@ async def propose_publish(ctx: RequestContext, command: Publish) -> tuple[Publis
     """Raises like `propose`."""
     is_large = _size(command) > STEP_BYTES
     if is_large:
-        await confirm_version(ctx, PublishMatched.since)
-    if is_large and ctx.shared.version >= PublishMatched.since:
         texts = read_before_change(ctx, lambda view: view.target_filters(command.topic)) or []
         for _ in range(ROUNDS_MAX):
             matched = PublishMatched(**asdict(command), matches=await _match(ctx, command, texts))

@@ -22,6 +22,7 @@ from raftq.api.http.problems import Problem
 from raftq.api.http.request_schemas import Schema
 from raftq.api.http.response_schemas import MediaBody
 from raftq.api.http.responses import Response
+from raftq.api.request import host_names
 from raftq.api.request.audit import RouteActivity
 
 #: A route handler: an async function that takes the `RequestContext` and returns the response.
@@ -148,6 +149,8 @@ class RequestPlan(NamedTuple):
     forwarded_for: str | None
     #: True if a browser sent the request for a web page, so its origin must be checked.
     from_web_page: bool
+    #: The name in the `Host` header, if a stranger could own it.
+    public_host: str | None
 
 
 def plan_request(request: Request, route: Route, parameters: list[str]) -> RequestPlan:
@@ -166,6 +169,7 @@ def plan_request(request: Request, route: Route, parameters: list[str]) -> Reque
         identifiers.NAMESPACE if namespace is None else identifiers.checked_name(NAMESPACE, namespace),
         headers.get(FOR),
         hdrs.ORIGIN in headers or FETCH_SITE in headers,
+        host_names.public_name(headers.get(hdrs.HOST, "")),
     )
 
 

@@ -1,7 +1,7 @@
 """The route that cancels a batch: one command stops its growth, and then a scan cancels each of its parts.
 
 The leader runs the same scan, in larger steps and whatever happens to the client (`part_canceller.py`). The scan here
-tells the client when no part is left, and does all the work in a cluster that has not been upgraded yet.
+tells the client when no part is left.
 
 Parts can move behind the scan, by a redrive or as dead letters. So the scan is repeated until the batch
 is done, or until a whole pass finds nothing to cancel. The passes end because a cancelled batch gets no further parts.

@@ -16,13 +16,13 @@ from raftq.api.http.request_schemas import BatchRequest, FollowUpRequest
 from raftq.api.http.responses import JSON
 from raftq.api.request.context import RequestContext
 from raftq.api.request.reads import up_to_date_view
-from raftq.queues import commands, message_format, versions
+from raftq.queues import commands, message_format
 from raftq.queues.features.batches.part_reads import flatten_follow_ups
 from raftq.requests import TRACE_FIELDS
 
 
-def requested_trace(ctx: RequestContext, payload: BatchRequest) -> dict[str, Any]:
-    if payload.trace is None or ctx.node.replica.stale().version < versions.BATCH_TRACES:
+def requested_trace(payload: BatchRequest) -> dict[str, Any]:
+    if payload.trace is None:
         return {}
     return _trace_in(msgspec.to_builtins(payload.trace))
 

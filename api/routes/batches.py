@@ -9,7 +9,7 @@ from raftq.api.http.request_schemas import milliseconds
 from raftq.api.http.responses import Response
 from raftq.api.request import completion_wait
 from raftq.api.request.context import RequestContext
-from raftq.api.request.proposals import check_version, confirm_version, propose, read_before_change
+from raftq.api.request.proposals import propose, read_before_change
 from raftq.api.request.reads import (
     PAGE_MAX,
     bool_parameter,
@@ -22,8 +22,7 @@ from raftq.api.request.reads import (
 )
 from raftq.api.routes import batch_traces
 from raftq.api.routes.messages import batch_access, message_content, message_options
-from raftq.queues import commands, message_format, replies, versions
-from raftq.queues.features.batches.commands import RESULTS_MS_DEFAULT
+from raftq.queues import commands, message_format, replies
 from raftq.queues.features.batches.part_reads import flatten_follow_ups
 from raftq.queues.records import MessagePosition
 from raftq.queues.replies import BatchState
@@ -48,10 +47,6 @@ async def create(ctx: RequestContext) -> Response:
     key = _key(ctx)
     payload = await ctx.decode(request_schemas.BATCH)
     message_options.check_follow_up_count([payload.then])
-    await message_options.confirm_version_for(ctx, payload.then)
-    if milliseconds(payload.result_seconds) > RESULTS_MS_DEFAULT:
-        await confirm_version(ctx, versions.LONG_BATCH_RESULTS)
-        check_version(ctx, versions.LONG_BATCH_RESULTS, "Batches that keep their results for over a day")
     await catch_up_for_targets(
         ctx, [*(item.queue for item in payload.then), *message_options.target_queues(payload.then)]
     )
@@ -89,7 +84,7 @@ async def _create(
         command = commands.CreateBatch(key, then, *times, dead_letter_ends_part=payload.dead == "count")
         return (await propose(ctx, command, replies.BatchState, key))[0]
 
-    trace = batch_traces.requested_trace(ctx, payload)
+    trace = batch_traces.requested_trace(payload)
     try:
         return await attempt(trace)
     except problems.Problem as problem:

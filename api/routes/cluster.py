@@ -47,7 +47,8 @@ _log = structlog.get_logger("raftq.api")
 _WELCOME = b"""raftq: a message queue for work you cannot lose.
 
   put one   curl -d hello http://HOST/q/jobs
-  take one  curl -X POST http://HOST/q/jobs/take
+  lease it  curl -L --json '{"lease_seconds": 60}' http://HOST/v1/queues/jobs/lease
+  ack it    curl -L --json '{"receipts": ["THE-RECEIPT"]}' http://HOST/v1/queues/jobs/ack
   queues    curl -L 'http://HOST/v1/queues?stats=true'
   cluster   curl http://HOST/v1/cluster
 
@@ -87,8 +88,7 @@ def _description(ctx: RequestContext, host: str | None) -> response_schemas.Clus
     if ctx.shared.is_replaced:
         urls = [""] * len(urls)
     nodes = [
-        # Convert None to False for `stopping`, because clients of earlier releases cannot decode null there.
-        response_schemas.PeerStatus(**msgspec.structs.asdict(peer) | {"api_url": url, "stopping": bool(peer.stopping)})
+        response_schemas.PeerStatus(**msgspec.structs.asdict(peer) | {"api_url": url})
         for peer, url in zip(status.peers, urls, strict=True)
     ]
     members = ctx.shared.members
@@ -98,6 +98,8 @@ def _description(ctx: RequestContext, host: str | None) -> response_schemas.Clus
     halt = msgspec.convert(status.halt, response_schemas.Halt | None, from_attributes=True)
     cluster = response_schemas.Cluster(status.cluster_id, status.leader, status.term, nodes, halt=halt)
     cluster.ready = status.ready
+    cluster.machine_version = status.machine_version
+    cluster.upgrade_waits_for = status.upgrade_waits_for
     cluster.clock_jump_seconds = ctx.node.replica.jump_ms() / 1000
     cluster.recoveries = msgspec.convert(members.recoveries, list[response_schemas.Recovery], from_attributes=True)
     cluster.verifying = status.verification.running

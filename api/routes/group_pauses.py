@@ -10,7 +10,7 @@ from raftq.api.http import identifiers, problems
 from raftq.api.http.request_schemas import milliseconds
 from raftq.api.request.audit import RequestActivity, operator_name
 from raftq.api.request.context import RequestContext
-from raftq.api.request.proposals import confirm_version, propose
+from raftq.api.request.proposals import propose
 from raftq.api.request.reads import require_queue, up_to_date_view
 from raftq.queues import replies
 from raftq.queues.commands import PauseGroup
@@ -51,11 +51,8 @@ async def pause_for_worker(ctx: RequestContext, release: ReleaseRequest) -> str 
     group = identifiers.checked_id("pause_group", release.pause_group or "")
     if release.pause_seconds is None:
         raise problems.invalid("pause_group", "needs pause_seconds")
-    await confirm_version(ctx, PauseGroup.since)
-    if ctx.shared.version < PauseGroup.since:
-        return "a node has a version before 0.6.0"
     duration_ms = milliseconds(min(release.pause_seconds, WORKER_PAUSE_SECONDS_MAX))
-    for number, leases in identifiers.parse_receipts(release.receipts, ctx.shared.version).items():
+    for number, leases in identifiers.parse_receipts(release.receipts).items():
         command = PauseGroup(ctx.queue, group, "extend", duration_ms, "", number, leases)
         try:
             await propose(ctx, command, replies.GroupPaused, ctx.queue)

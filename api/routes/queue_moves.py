@@ -11,7 +11,7 @@ from raftq.api.request.context import RequestContext
 from raftq.api.request.proposals import propose, read_before_change, request_key
 from raftq.api.request.reads import up_to_date_view
 from raftq.api.routes.signals import explain_refusal
-from raftq.queues import commands, replies, versions
+from raftq.queues import commands, replies
 from raftq.queues.features.quarantine.quarantines import holding_queue
 
 
@@ -26,18 +26,14 @@ async def step(ctx: RequestContext) -> Response:
     request = request_key(payload.request_id, payload.request_seconds)
     command = commands.MoveMessages(queue, identifiers.queue_key(payload.to, "to"), request)
     view = await up_to_date_view(ctx)
-    if payload.partial and view.version >= commands.MoveSkippingSignals.since:
+    if payload.partial:
         command = commands.MoveSkippingSignals(queue, command.target, request)
     # The usual refusal of a quarantined queue is temporary, and would make the client wait.
     if view.queue_quarantine(command.target) is not None:
         raise problems.invalid("to", f"{payload.to} is quarantined: name another queue, or lift its quarantine first")
-    signals: int | None = 0
-    if view.has_signals(queue):
-        if view.version < versions.SIGNAL_COPIES:
-            signals = None
-        else:  # the signals of a partition belong to its whole queue
-            auth.require(ctx, "admin", identifiers.queue_name(view.names(queue)[-1]))
-            auth.require(ctx, "produce", identifiers.queue_name(view.names(command.target)[-1]))
+    if view.has_signals(queue):  # the signals of a partition belong to its whole queue
+        auth.require(ctx, "admin", identifiers.queue_name(view.names(queue)[-1]))
+        auth.require(ctx, "produce", identifiers.queue_name(view.names(command.target)[-1]))
     lost_keys = read_before_change(ctx, lambda view: view.next_lost_replace_keys(queue, command.target)) or []
     try:
         reply, _ = await propose(ctx, command, replies.MessagesMoved, queue)
@@ -45,6 +41,7 @@ async def step(ctx: RequestContext) -> Response:
         explain_refusal(problem, [])
         raise
     ctx.activity = activity_for_messages(reply.moved)
+    signals = 0
     lost_signals = 0
     if isinstance(reply, replies.MovedWithSignals):
         signals = reply.signals

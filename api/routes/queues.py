@@ -28,7 +28,7 @@ from raftq.api.request.reads import (
 )
 from raftq.api.routes import group_pauses, stats
 from raftq.api.routes.group_limit_advice import move_advice
-from raftq.queues import commands, replies
+from raftq.queues import commands, replies, versions
 from raftq.queues.commands import Backoff, QueueSettings
 from raftq.queues.features.pauses import Pause
 from raftq.queues.features.queue_options import OPTIONS, QueueOption
@@ -70,15 +70,14 @@ def _with_options(
 ) -> commands.DefineQueue:
     """Return a variant of the command that also sets `options`, the newer queue settings such as `rate_limit`.
 
-    Return the command unchanged if `options` is empty, or if it sets no value and the cluster's version has no such
-    settings to clear.
+    Return the command unchanged if `options` is empty. Raises Problem 409 if the cluster's version lacks an option.
     """
-    for name, option in OPTIONS.items():
-        if options.get(name) and option.since > commands.DefineQueueWithOptions.since:
-            check_version(ctx, option.since, option.feature_name)
-    supports_options = ctx.node.replica.stale().version >= commands.DefineQueueWithOptions.since
-    if not any(options.values()) and not (options and supports_options):
+    if not options:
         return command
+
+    for name, option in OPTIONS.items():
+        if options.get(name) and option.since > ctx.shared.version:
+            check_version(ctx, option.since, option.feature_name)
     fields = {name: getattr(command, name) for name in command.__struct_fields__}
     return commands.DefineQueueWithOptions(**fields, options=dict(options))
 
@@ -104,6 +103,8 @@ async def _define(ctx: RequestContext, command: commands.DefineQueue, *, resumes
     dlq_applied = reply.settings is not None and reply.settings.dead_letter_queue == dead
     info = None
     pause: response_schemas.Pause | UnsetType = UNSET
+    target: str | UnsetType = UNSET
+    inherited: float | UnsetType = UNSET
     # The definition is committed, so ignore errors from here on, such as a lost leader or a shutdown of this node.
     with suppress(ReplicaError):
         await ctx.node.replica.read()  # a follower may not have applied the change yet
@@ -111,6 +112,8 @@ async def _define(ctx: RequestContext, command: commands.DefineQueue, *, resumes
         view = ctx.node.replica.stale()
         info = view.queue(queue)
         pause = UNSET if info is None else _pause_response(ctx, view, info)
+        target = dead_letters_to(view, queue, reply.settings)
+        inherited = inherited_retention(view, queue, reply.settings or command.settings)
         if dead is not None and dlq_applied and view.queue(dead) is None:
             create_dlq = commands.DefineQueue(dead, QueueSettings(), only=[])
             await ctx.node.replica.propose(guarded(ctx, create_dlq), ctx.client, ctx.token)
@@ -120,7 +123,9 @@ async def _define(ctx: RequestContext, command: commands.DefineQueue, *, resumes
     if reply.settings is not None:
         ctx.activity = settings_activity(previous, reply.settings, options, created=reply.created)
     partitions = command.partitions if info is None else info.partitions
-    response = queue_response(queue, reply.settings or command.settings, options, partitions, pause=pause)
+    response = queue_response(
+        queue, reply.settings or command.settings, options, partitions, pause=pause, target=target, inherited=inherited
+    )
     return ctx.respond(response, 201 if reply.created else 200)
 
 
@@ -201,7 +206,6 @@ async def pause(ctx: RequestContext) -> Response:
     seconds = payload.seconds
     command = commands.PauseQueueBy(ctx.queue, QueueSettings(paused=True), False, ["paused"], by=operator_name(ctx))
     if seconds is not None:
-        check_version(ctx, command.since, "Pauses with an end")
         command.duration_ms = milliseconds(seconds)
     previous = read_before_change(ctx, lambda view: view.pause(command.queue))
     response = await _define(ctx, command)
@@ -246,7 +250,7 @@ def _settings(ctx: RequestContext, payload: QueueRequest) -> tuple[QueueSettings
     values: dict[str, Any] = {}
     for name in payload.__struct_fields__:
         value = getattr(payload, name)
-        if value is not UNSET and name not in ("partitions", "pause") and name not in _OPTION_SETTINGS:
+        if value is not UNSET and name not in _NOT_SETTINGS and name not in _OPTION_SETTINGS:
             field, read = _CONVERSIONS.get(name, (name, _identity))
             values[field] = None if value is None else read(value)
     if payload.paused is True and isinstance(payload.pause, dict) and payload.pause.get("until_ms") is not None:
@@ -307,6 +311,8 @@ _CONVERSIONS: dict[str, tuple[str, Callable[[Any], Any]]] = {
     "dead_letter_queue": ("dead_letter_queue", _dead_letter_queue),
     "backoff": ("backoff", _backoff),
 }
+#: The request fields that `QueueSettings` does not store.
+_NOT_SETTINGS = ("partitions", "pause", "dead_letters_to", "inherited_retention_seconds")
 #: The request fields that are stored separately as queue options (`OPTIONS`), and not in `QueueSettings`.
 _OPTION_SETTINGS = frozenset(option.setting for option in OPTIONS.values())
 
@@ -318,8 +324,11 @@ def queue_response(
     partitions: int | None = None,
     counts: response_schemas.Counts | UnsetType = UNSET,
     pause: response_schemas.Pause | UnsetType = UNSET,
+    target: str | UnsetType = UNSET,
+    inherited: float | UnsetType = UNSET,
 ) -> response_schemas.QueueListItem:
-    target = settings.dead_letter_queue
+    """`target` is the result of `dead_letters_to`, and `inherited` that of `inherited_retention`."""
+    dead = settings.dead_letter_queue
     backoff = settings.backoff
     return response_schemas.QueueListItem(
         name=identifiers.queue_name(queue),
@@ -328,7 +337,7 @@ def queue_response(
         dedup_window_seconds=settings.dedup_window_ms / 1000,
         paused=settings.paused,
         retention_seconds=None if settings.retention_ms is None else settings.retention_ms / 1000,
-        dead_letter_queue=None if target is None else identifiers.queue_name(target),
+        dead_letter_queue=None if dead is None else identifiers.queue_name(dead),
         max_failures=settings.failures_max(),
         backoff=None if backoff is None else _backoff_response(backoff),
         max_messages=settings.max_messages,
@@ -337,8 +346,22 @@ def queue_response(
         **{option.setting: _response_value(option, options.get(name)) for name, option in OPTIONS.items()},
         partitions=partitions,
         pause=pause,
+        dead_letters_to=target,
+        inherited_retention_seconds=inherited,
         stats=counts,
     )
+
+
+def dead_letters_to(view: View, key: str, settings: QueueSettings | None) -> str | UnsetType:
+    """Return the field `dead_letters_to`. It waits for the upgrade, since older nodes refuse it in a definition."""
+    target = view.dead_letters_to(key, settings) if view.version >= versions.IMPLICIT_DEAD_LETTERS else None
+    return UNSET if target is None else identifiers.queue_name(target)
+
+
+def inherited_retention(view: View, key: str, settings: QueueSettings) -> float | UnsetType:
+    """Return the field `inherited_retention_seconds`."""
+    retention_ms = view.retention_ms(key, settings)
+    return UNSET if retention_ms is None or settings.retention_ms is not None else retention_ms / 1000
 
 
 def _backoff_response(backoff: Backoff) -> response_schemas.Backoff:
@@ -354,7 +377,12 @@ def _settings_response(ctx: RequestContext, view: View) -> Response:
     queue = ctx.queue
     info = require_queue(view, queue)
     pause = _pause_response(ctx, view, info)
-    return ctx.respond(queue_response(queue, info.settings, info.options, info.partitions, pause=pause))
+    target = dead_letters_to(view, queue, info.settings)
+    inherited = inherited_retention(view, queue, info.settings)
+    response = queue_response(
+        queue, info.settings, info.options, info.partitions, pause=pause, target=target, inherited=inherited
+    )
+    return ctx.respond(response)
 
 
 async def purge(ctx: RequestContext) -> Response:
@@ -394,6 +422,8 @@ async def list_all(ctx: RequestContext) -> Response:
                 info.options,
                 counts=stats.queue_counts(view, info, now_ms) if with_stats else UNSET,
                 pause=_pause_response(ctx, view, info),
+                target=dead_letters_to(view, info.key, info.settings),
+                inherited=inherited_retention(view, info.key, info.settings),
             )
             for info in infos
         ]

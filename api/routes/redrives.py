@@ -34,7 +34,7 @@ async def begin(ctx: RequestContext) -> Response:
     command = commands.Redrive(
         queue,
         None if payload.to is None else identifiers.queue_key(payload.to, "to"),
-        topics.filter_text(ctx, payload.filter),
+        topics.filter_text(payload.filter),
         payload.messages_per_second,
         payload.max_redrives,
         payload.limit,

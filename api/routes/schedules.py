@@ -18,7 +18,7 @@ from raftq.api.http.responses import JSON, Response
 from raftq.api.request import auth
 from raftq.api.request.audit import RequestActivity
 from raftq.api.request.context import RequestContext
-from raftq.api.request.proposals import check_version, once, propose, read_before_change, request_key
+from raftq.api.request.proposals import once, propose, read_before_change, request_key
 from raftq.api.request.reads import (
     PAGE_BYTES_MAX,
     PAGE_MAX,
@@ -31,7 +31,7 @@ from raftq.api.routes.messages import message_content, message_options, message_
 from raftq.api.routes.messages.enqueue_blobs import split_into_parts
 from raftq.common import cron_syntax
 from raftq.queues import commands, message_format, replies
-from raftq.queues.commands import TICK_ATTRIBUTES, EnqueuePart, EnqueueWithOptions, Schedule, ScheduleKey
+from raftq.queues.commands import TICK_ATTRIBUTES, EnqueuePart, Schedule, ScheduleKey
 from raftq.queues.features.schedules import cron
 from raftq.queues.features.schedules.pauses import PauseSchedule, ResumeSchedule
 from raftq.queues.features.schedules.schedules import (
@@ -70,7 +70,6 @@ async def define(ctx: RequestContext) -> Response:
     runs = None if previous is None else ctx.node.replica.stale().schedule_repeat_limit(key)
     command = commands.DefineSchedule(key, schedule, next_ms)
     if payload.repeat is not None:
-        check_version(ctx, DefineScheduleWithRepeat.since, DefineScheduleWithRepeat.feature_name)
         command = DefineScheduleWithRepeat(key, schedule, next_ms, payload.repeat)
     reply, _ = await propose(ctx, command, replies.ScheduleDefined, schedule.topic or key)
     # The reply `ScheduleChanged` means that the definition has kept a pause made with the pause route. If the request
@@ -117,7 +116,6 @@ async def _set_paused(ctx: RequestContext, *, paused: bool) -> Response:
     await ctx.decode(request_schemas.EMPTY)
     view = await linearizable_view(ctx)
     record = view.schedule(key)
-    runs = view.schedule_repeat_limit(key)
     if record is None:
         raise problems.unknown("schedule", key)
     schedule = record.definition
@@ -126,17 +124,9 @@ async def _set_paused(ctx: RequestContext, *, paused: bool) -> Response:
         auth.require(ctx, "produce", identifiers.queue_name(schedule.queue or schedule.topic or ""))
         with _as_invalid_field("cron"):
             next_ms = cron.next_after(schedule, ctx.node.replica.wall_ms())
-    if view.version >= PauseSchedule.since:
-        command = PauseSchedule(key) if paused else ResumeSchedule(key, schedule.times, next_ms)
-        reply, _ = await propose(ctx, command, replies.ScheduleChanged, key)
-        response = _to_response(ctx, key, reply.definition, reply.state, reply.repeat_limit)
-    else:  # The cluster's machine version has no pause command yet, so redefine the schedule with `paused` changed.
-        fields = key, msgspec.structs.replace(schedule, paused=paused), next_ms
-        definition = (
-            commands.DefineSchedule(*fields) if runs is None else DefineScheduleWithRepeat(*fields, runs.repeat)
-        )
-        defined, _ = await propose(ctx, definition, replies.ScheduleDefined, schedule.topic or key)
-        response = _definition_response(ctx, definition, defined)
+    command = PauseSchedule(key) if paused else ResumeSchedule(key, schedule.times, next_ms)
+    reply, _ = await propose(ctx, command, replies.ScheduleChanged, key)
+    response = _to_response(ctx, key, reply.definition, reply.state, reply.repeat_limit)
     if schedule.paused == paused:
         ctx.activity = RequestActivity("")
     else:
@@ -200,12 +190,11 @@ def _as_invalid_field(field: str) -> Iterator[None]:
 
 
 def _message_part(ctx: RequestContext, message: MessageRequest) -> EnqueuePart:
-    """Validate and pack the schedule's message. Raises Problem 409, 413 or 422."""
+    """Validate and pack the schedule's message. Raises Problem 413 or 422."""
     message_options.refuse_options([message], "message.", "batch", "then", "expires_seconds", "wait_for")
     if message.dedup_id is not None:
         raise problems.invalid("message.dedup_id", "leave it out: each tick is a new message")
     if message.dedup_until is not None:  # the schedule's name serves as the dedup id
-        check_version(ctx, EnqueueWithOptions.since, "Schedules with dedup_until")
         message = msgspec.structs.replace(message, dedup_id=ctx.parameters[0])
         message_options.dedup_until_option(ctx, message, "message.")
     packed = message_content.pack(message, ctx.content_type, "message.", ctx.node.limits)

@@ -13,10 +13,10 @@ from raftq.api.http.responses import Response
 from raftq.api.request.audit import RequestActivity
 from raftq.api.request.context import RequestContext
 from raftq.api.request.grants import ALL
-from raftq.api.request.proposals import check_version, confirm_version, propose, read_before_change
+from raftq.api.request.proposals import propose, read_before_change
 from raftq.api.request.reads import PAGE_MAX, int_parameter, requested_view
 from raftq.queues import commands, replies
-from raftq.queues.commands import Grant, required_version
+from raftq.queues.commands import Grant
 from raftq.queues.features.tokens import GRANTS_MAX, TokenRecord
 from raftq.replication.replica import OutcomeUnknown
 
@@ -28,10 +28,6 @@ async def create(ctx: RequestContext) -> Response:
     payload = await ctx.decode(request_schemas.TOKEN)
     name = identifiers.checked_name("name", payload.name)
     grants = _grants(payload.grants)
-    newest = max(grants, key=lambda grant: required_version([grant]))
-    if (version := required_version([newest])) > commands.CreateToken.since:
-        await confirm_version(ctx, version)
-        check_version(ctx, version, f"Tokens with the scope {newest.scope}")
     namespace = (
         payload.namespace if payload.namespace == ALL else identifiers.checked_name("namespace", payload.namespace)
     )

@@ -19,7 +19,7 @@ from raftq.api.http.responses import Response
 from raftq.api.request import auth
 from raftq.api.request.audit import RequestActivity
 from raftq.api.request.context import RequestContext
-from raftq.api.request.proposals import check_version, once, propose, read_before_change, request_key
+from raftq.api.request.proposals import once, propose, read_before_change, request_key
 from raftq.api.request.publishes import propose_publish
 from raftq.api.request.reads import PAGE_MAX, int_parameter, name_parameter, requested_view
 from raftq.api.routes.messages import message_options
@@ -106,7 +106,7 @@ async def subscribe(ctx: RequestContext) -> Response:
         stored = (await requested_view(ctx)).subscription(topic, queue)
         if stored is not None:
             return ctx.respond(_subscription(queue, stored.filter))
-    text = filter_text(ctx, {} if payload.filter is UNSET else payload.filter)
+    text = filter_text({} if payload.filter is UNSET else payload.filter)
     previous = read_before_change(ctx, lambda view: view.subscription(topic, queue))
     reply, _ = await propose(ctx, commands.Subscribe(topic, queue, text), replies.TopicDefined, topic)
     is_same = previous is None or previous.filter == text
@@ -119,13 +119,12 @@ def subscription_activity(queue: QueueKey, action: str) -> RequestActivity:
     return RequestActivity(action, {"queue": identifiers.queue_name(queue)})
 
 
-def filter_text(ctx: RequestContext, payload: request_schemas.Filter) -> bytes:
-    """Validate a message filter and return its stored form. Raises Problem 409 or 422."""
+def filter_text(payload: request_schemas.Filter) -> bytes:
+    """Validate a message filter and return its stored form. Raises Problem 422."""
     try:
         parsed = filters.parse(msgspec.json.encode(payload))
     except (TypeError, ValueError) as error:  # a filter sent as msgpack may have values that JSON cannot encode
         raise problems.invalid("filter", str(error)) from None
-    check_version(ctx, parsed.since, "Some conditions of this filter")
     return parsed.text
 
 

@@ -23,7 +23,6 @@ from raftq.api.routes.messages import (
     message_content,
     message_options,
     pause_access,
-    receipt_checks,
     settlements,
     value_conversion,
 )
@@ -66,13 +65,9 @@ async def transact(ctx: RequestContext) -> Response:
     if len(ctx.body) > value_conversion.STEP_BYTES:
         await value_conversion.convert_in_steps([_kind_of(item)[1] for item in payload.operations], ctx.content_type)
     messages = [message for item in payload.operations if item.enqueue is not None for message in item.enqueue.messages]
-    await message_options.confirm_version_for(ctx, messages)
     if ctx.token is not None and _lacks_partition(ctx, payload.operations):
         await up_to_date_view(ctx)
     await catch_up_for_targets(ctx, message_options.target_queues(messages))
-    settling = (getattr(item, kind) for item in payload.operations for kind in request_schemas.OPERATIONS)
-    receipts = (receipt for item in settling for receipt in getattr(item, "receipts", ()))
-    await receipt_checks.confirm_version_for(ctx, receipts)
     plans = [_plan(ctx, f"operations[{position}]", item) for position, item in enumerate(payload.operations)]
     if ctx.token is not None:
         await batch_access.authorize(ctx, messages)
@@ -150,7 +145,7 @@ def _plan(ctx: RequestContext, field: str, operation: request_schemas.OperationR
             return _PlannedOperation([_enqueue(ctx, queue, payload)], [], len(payload.messages))
         if not payload.receipts:
             raise problems.invalid("receipts", "give at least one")
-        queues = identifiers.parse_receipts(list(dict.fromkeys(payload.receipts)), ctx.shared.version)
+        queues = identifiers.parse_receipts(list(dict.fromkeys(payload.receipts)))
         factory = settlements.FACTORY_BUILDERS[kind](
             queue, pause_access.restrict(ctx, queue, payload), ctx.content_type
         )

@@ -19,7 +19,7 @@ from raftq.api.http.content_types import FORM
 from raftq.api.http.problems import Problem
 from raftq.api.http.responses import JSON, Response
 from raftq.api.reference_cycles import drop_tracebacks
-from raftq.api.request import auth, leader_retries
+from raftq.api.request import auth, host_names, leader_retries
 from raftq.api.request.audit import RouteActivity
 from raftq.api.request.context import RequestContext
 from raftq.api.request.reads import up_to_date_view
@@ -224,8 +224,10 @@ async def handle(ctx: RequestContext) -> Response:
         signed = signature.parse(ctx)
         if ctx.node.tokens_required:
             await _authenticate(ctx, signed)
-        elif is_get:
-            _refuse_cross_site(ctx, signed)
+        else:
+            host_names.refuse_foreign(ctx.shared, host_names.public_name(headers.get(hdrs.HOST, "")))
+            if is_get:
+                _refuse_cross_site(ctx, signed)
         body = ctx.body if ctx.received else await ctx.read(ctx.node.limits.batch_bytes)
         path = ctx.target.partition("?")[0] if is_query else "/"
         if is_query:

@@ -15,7 +15,7 @@ from raftq.api.sqs import aws_identifiers
 from raftq.api.sqs.errors import SqsError
 from raftq.queues.commands import QueueSettings
 from raftq.queues.features.metadata import METADATA_BYTES_MAX
-from raftq.queues.views.view import QueueInfo
+from raftq.queues.views.view import QueueInfo, View
 
 MAX_BYTES: Final = 1024 * 1024
 #: Prefix of the metadata keys that store tags.
@@ -193,7 +193,22 @@ def allows_source(policy: str | None, source_arn: str) -> bool:
             return False
 
 
-def describe(name: str, info: QueueInfo, metadata: Mapping[str, str], region: str) -> dict[str, str]:
+def retention_period(view: View, key: str, settings: QueueSettings) -> str:
+    retention_ms = view.retention_ms(key, settings)
+    return _DEFAULT_RETENTION if retention_ms is None else str(retention_ms // 1000)
+
+
+def without_inherited(view: View, key: str, requested: Mapping[str, str]) -> Mapping[str, str]:
+    """Leave out the retention that an implicit dead-letter queue reports, so that it keeps following its source."""
+    settings = view.settings(key)
+    if settings is None or settings.retention_ms is not None or view.retention_ms(key, settings) is None:
+        return requested
+
+    inherited = "MessageRetentionPeriod", retention_period(view, key, settings)
+    return dict(item for item in requested.items() if item != inherited)
+
+
+def describe(view: View, name: str, info: QueueInfo, metadata: Mapping[str, str], region: str) -> dict[str, str]:
     """Return all attributes of the queue."""
     settings = info.settings
     attributes = _DEFAULTS | (_FIFO_DEFAULTS | {"FifoQueue": "true"} if name.endswith(FIFO_SUFFIX) else {})
@@ -205,9 +220,7 @@ def describe(name: str, info: QueueInfo, metadata: Mapping[str, str], region: st
         "ApproximateNumberOfMessagesDelayed": str(info.delayed),
         "ApproximateNumberOfMessagesNotVisible": str(info.leased),
         "DelaySeconds": str(settings.delay_ms // 1000),
-        "MessageRetentionPeriod": _DEFAULT_RETENTION
-        if settings.retention_ms is None
-        else str(settings.retention_ms // 1000),
+        "MessageRetentionPeriod": retention_period(view, info.key, settings),
         "QueueArn": aws_identifiers.queue_arn(region, name),
         "VisibilityTimeout": str(settings.lease_ms // 1000),
     }

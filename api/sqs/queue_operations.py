@@ -63,8 +63,8 @@ async def create_queue(request: SqsRequest, params: shapes.CreateQueueRequest) -
     )
     reply = await _define_queue(request, command)
     if not reply.created:
-        _, info = await request.read_queue(name)
-        existing = queue_attributes.describe(name, info, reply.metadata, request.region)
+        view, info = await request.read_queue(name)
+        existing = queue_attributes.describe(view, name, info, reply.metadata, request.region)
         differing = queue_attributes.first_difference(wanted, existing)
         if differing is not None:
             detail = "A queue already exists with the same name and a different value for attribute"
@@ -127,7 +127,12 @@ async def _change_metadata(request: SqsRequest, url: str, metadata: Mapping[str,
 
 async def set_queue_attributes(request: SqsRequest, params: shapes.SetQueueAttributesRequest) -> None:
     name = request.resolve_queue(params.QueueUrl, "admin")
-    changed = queue_attributes.parse_change(name, params.Attributes)
+    wanted: Mapping[str, str] = params.Attributes
+    if "MessageRetentionPeriod" in wanted:
+        view = await request.linearizable_view()
+        wanted = queue_attributes.without_inherited(view, identifiers.queue_key(name), wanted)
+
+    changed = queue_attributes.parse_change(name, wanted)
     await _check_dead_letter_queue(request, name, changed.settings)
     metadata = changed.metadata | {MODIFIED: str(int(time.time()))}
     command = DefineQueueWithMetadata(
@@ -141,7 +146,7 @@ async def get_queue_attributes(
 ) -> shapes.GetQueueAttributesResult:
     name = request.resolve_queue(params.QueueUrl, None)
     view, info = await request.read_queue(name)
-    described = queue_attributes.describe(name, info, view.metadata(info.key), request.region)
+    described = queue_attributes.describe(view, name, info, view.metadata(info.key), request.region)
     return shapes.GetQueueAttributesResult(Attributes=queue_attributes.select(described, params.AttributeNames) or None)
 
 
@@ -165,10 +170,13 @@ async def list_dead_letter_source_queues(
 ) -> shapes.ListDeadLetterSourceQueuesResult:
     name = request.resolve_queue(params.QueueUrl, None)
     _, target = await request.read_queue(name)
-    urls, token = await _list_page(
-        request, "", params.NextToken, params.MaxResults, lambda info: info.settings.dead_letter_queue == target.key
-    )
+    urls, token = await _list_page(request, "", params.NextToken, params.MaxResults, _sends_to(request, target.key))
     return shapes.ListDeadLetterSourceQueuesResult(queueUrls=urls, NextToken=token)
+
+
+def _sends_to(request: SqsRequest, target: str) -> Callable[[QueueInfo], bool]:
+    """Return a test of whether a queue sends its dead letters to `target`."""
+    return lambda info: request.ctx.node.replica.stale().dead_letters_to(info.key, info.settings) == target
 
 
 async def _list_page(
@@ -195,9 +203,7 @@ async def dead_letter_sources(request: SqsRequest, dead_letter_queue: str, limit
     cursor: str | None = None
     urls: list[str] = []
     while len(urls) < limit:
-        more, cursor = await _list_page(
-            request, "", cursor, limit, lambda info: info.settings.dead_letter_queue == dead_letter_queue
-        )
+        more, cursor = await _list_page(request, "", cursor, limit, _sends_to(request, dead_letter_queue))
         urls += more
         if cursor is None:
             break

@@ -24,7 +24,7 @@ from raftq.api.sqs.sns.envelope import build_envelope
 from raftq.api.sqs.sns.subscriptions import raw_delivery_key
 from raftq.api.sqs.wanted_attributes import WantedAttributes
 from raftq.api.state.loop_throttle import run_in_steps
-from raftq.queues import commands, replies, versions
+from raftq.queues import commands, replies
 from raftq.queues.message_format import DeadLetter
 from raftq.queues.repeated_requests import sdk_request_id
 from raftq.queues.views.view import Delivery, View
@@ -67,7 +67,7 @@ async def receive_message(request: SqsRequest, params: shapes.ReceiveMessageRequ
     # With a visibility timeout of 0, lease for one second; the messages are released below, before the response is
     # sent.
     lease_ms = None if visibility is None else max(visibility, 1) * 1000
-    attempt = _attempt_key(request, params, is_fifo=is_fifo) or request.idempotency_key(INVOCATION_PREFIX)
+    attempt = _attempt_key(params, is_fifo=is_fifo) or request.idempotency_key(INVOCATION_PREFIX)
     command = kind(key, limit, lease_ms, attempt, worker=request.ctx.worker)
     leased = await _lease(request, command, float(wait))
     if leased is None or not leased.details:
@@ -78,7 +78,7 @@ async def receive_message(request: SqsRequest, params: shapes.ReceiveMessageRequ
         if delivery is not None
     ]
     if visibility == 0:
-        slots = [receipt_checks.of_lease(request.ctx, leased.reply)]
+        slots = [receipt_checks.of_lease(leased.reply)]
         with suppress(ReplicaError):  # if the release fails, the lease expires in a second anyway
             await propose(
                 request.ctx, commands.NackToTail(key, leased.reply.queue_number, slots, 0), replies.Settled, key
@@ -99,9 +99,7 @@ def _needs_current_attributes(view: View, key: str, params: shapes.ReceiveMessag
     return params.WaitTimeSeconds is None and not view.lookahead(key).leasable
 
 
-def _attempt_key(
-    request: SqsRequest, params: shapes.ReceiveMessageRequest, *, is_fifo: bool
-) -> commands.RequestKey | None:
+def _attempt_key(params: shapes.ReceiveMessageRequest, *, is_fifo: bool) -> commands.RequestKey | None:
     """Return the idempotency key of a receive, with which a retry gets the same messages.
 
     As on AWS, a standard queue ignores ReceiveRequestAttemptId.
@@ -111,8 +109,8 @@ def _attempt_key(
         return None
     aws_identifiers.check_id("ReceiveRequestAttemptId", attempt)
     name = f"sqs {attempt:.120}"
-    if len(attempt) > 120 and request.ctx.node.replica.stale().version >= versions.SDK_REQUESTS:
-        name = sdk_request_id(name, attempt[120:], 0)  # older nodes ignore the rest
+    if len(attempt) > 120:
+        name = sdk_request_id(name, attempt[120:], 0)
     return commands.RequestKey(name, _ATTEMPT_ID_TTL_MS)
 
 
@@ -136,7 +134,7 @@ async def _renew(request: SqsRequest, command: commands.WorkerLease, leased: Com
     reply = leased.reply
     await claim_for_retry(request.ctx, command, reply)
     extend = commands.Extend(
-        command.queue, reply.queue_number, [receipt_checks.of_lease(request.ctx, reply, held)], command.lease_ms
+        command.queue, reply.queue_number, [receipt_checks.of_lease(reply, held)], command.lease_ms
     )
     settled, _ = await propose(request.ctx, extend, replies.Settled, command.queue)
     for slot, result in zip(held, settled.results[0], strict=True):
@@ -172,12 +170,9 @@ def _to_message(
     if request.reads_xml:
         body = query_protocol.replace_invalid(body)
         attributes = {query_protocol.replace_invalid(name): _xml_safe(value) for name, value in attributes.items()}
-    # Leave the delivery count out of the receipt handle (0) until all nodes are upgraded, because older nodes cannot
-    # parse a handle that includes it.
-    deliveries = delivery.deliveries if request.ctx.node.replica.stale().version >= commands.ExtendLate.since else 0
     # The receipt needs no check, because the handle names the message: see `_settle`.
-    receipt = f"{identifiers.receipt_prefix(reply, version=0)}.{slot}"
-    handle = ReceiptHandle(receipt, reply.queue_number, delivery.priority, delivery.number, deliveries)
+    receipt = f"{identifiers.unchecked_prefix(reply)}.{slot}"
+    handle = ReceiptHandle(receipt, reply.queue_number, delivery.priority, delivery.number, delivery.deliveries)
     return shapes.Message(
         MessageId=message_id,
         ReceiptHandle=str(handle),
@@ -263,7 +258,7 @@ async def delete_message(request: SqsRequest, params: shapes.DeleteMessageReques
     handle = await _parse_handle(request, name, params.ReceiptHandle)
 
     def make(queue_number: int, leases: list[commands.LeaseSlots]) -> commands.Ack:
-        checked = receipt_checks.with_numbers(ctx, leases[0].lease_id, leases[0].slots, [handle.number])
+        checked = commands.CheckedSlots(leases[0].lease_id, leases[0].slots, [handle.number])
         return commands.Ack(key, queue_number, [checked])
 
     outcome = await settle(ctx, [handle.receipt], make)
@@ -318,7 +313,7 @@ async def _settle(request: SqsRequest, handles: list[ReceiptHandle], make: Settl
 
     def checked(queue_number: int, lease: commands.LeaseSlots) -> commands.LeaseSlots:
         received = [numbers[receipt] for receipt in identifiers.original_receipts(queue_number, lease)]
-        return receipt_checks.with_numbers(request.ctx, lease.lease_id, lease.slots, received)
+        return commands.CheckedSlots(lease.lease_id, lease.slots, received)
 
     def make_checked(queue_number: int, slots: list[commands.LeaseSlots]) -> Any:
         return replace(make(queue_number, slots), leases=[checked(queue_number, lease) for lease in slots])

@@ -57,9 +57,7 @@ class SqsRequest(Struct):
         if not self.invocation:
             return None
         name = prefix + self.invocation + suffix
-        return RequestKey(
-            sdk_request_id(name, self.content_hash, self.attempt) if self.content_hash else name, _RETRY_WINDOW_MS
-        )
+        return RequestKey(sdk_request_id(name, self.content_hash, self.attempt), _RETRY_WINDOW_MS)
 
     def resolve_queue(self, url: str, scope: Scope | None) -> str:
         """Return the queue name in a queue URL.

@@ -15,12 +15,10 @@ from xxhash import xxh3_128_hexdigest
 
 from raftq.api.http.problems import Problem, StaleAttempt
 from raftq.api.request import attempts
-from raftq.api.request.proposals import confirm_version
 from raftq.api.sqs.errors import SqsError, from_problem
 from raftq.api.sqs.operation import Operation
 from raftq.api.sqs.request import SqsRequest
 from raftq.api.state.admission import LARGE_BYTES
-from raftq.queues import versions
 
 #: Header whose value is the same in all attempts of one call. Forked processes may send the same values.
 _INVOCATION_HEADER: Final = "amz-sdk-invocation-id"
@@ -47,13 +45,11 @@ async def run_revocable(operation: Operation, request: SqsRequest, params: Any) 
     if not (invocation := headers.get(_INVOCATION_HEADER) or headers.get(_OLD_INVOCATION_HEADER)):
         return await operation.handler(request, params)
     request.invocation = f"sqs {invocation:.100}"
-    if ctx.shared.version < versions.SDK_REQUESTS:
-        await confirm_version(ctx, versions.SDK_REQUESTS)
-    if ctx.shared.version >= versions.SDK_REQUESTS:  # the body is no use here: it may contain a new signature
-        encode = msgspec.json.encode if len(ctx.body) > LARGE_BYTES and _has_huge_map(params) else _encode
-        request.content_hash = xxh3_128_hexdigest(encode((ctx.pattern, params)))
+    # The body is no use for the hash, because it may contain a new signature.
+    encode = msgspec.json.encode if len(ctx.body) > LARGE_BYTES and _has_huge_map(params) else _encode
+    request.content_hash = xxh3_128_hexdigest(encode((ctx.pattern, params)))
     found = _NUMBER.search(headers.get("amz-sdk-request", ""))
-    if found is None or ctx.shared.version < versions.REVOKED_ATTEMPTS:
+    if found is None:
         return await operation.handler(request, params)
     ruby = _RUBY.match(ctx.user_agent)
     counts_from_zero = ruby is not None and int(ruby[1]) <= _RUBY_FROM_ZERO_MAX

@@ -36,7 +36,6 @@ from typing import NamedTuple
 
 from raftq.api.interfaces import Node
 from raftq.api.state.loop_throttle import LoopThrottle, wake
-from raftq.queues import versions
 from raftq.queues.commands import Enqueue, Lease, LeaseGroups
 from raftq.queues.replies import Effect
 from raftq.replication.peer_messages import Notification
@@ -56,16 +55,12 @@ class Waiter:
 
     __slots__ = ("abandoned", "awake", "future", "groups", "has_id", "is_early", "queue_name", "release", "ticket")
 
-    def __init__(self, lease: Lease, version: int, release: str = "") -> None:
-        """`version` is the cluster's machine version. `release` identifies the release of the worker's program.
-
-        Before `versions.AWS`, a `LeaseGroups` waits together with the other leases, because older nodes have no
-        separate wait queue for it.
-        """
+    def __init__(self, lease: Lease, release: str = "") -> None:
+        """`release` identifies the release of the worker's program."""
         #: Name of the wait queue that this long poll is in: the key of the message queue, followed by `_WHOLE_GROUPS`
         #: for a `LeaseGroups`.
         self.queue_name = lease.queue
-        if isinstance(lease, LeaseGroups) and version >= versions.AWS:
+        if isinstance(lease, LeaseGroups):
             self.queue_name += _WHOLE_GROUPS
         #: If not None, wait only for messages with these group keys.
         self.groups = lease.groups

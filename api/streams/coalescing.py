@@ -25,7 +25,7 @@ from raftq.api.routes.messages.enqueue_blobs import compressed_parts
 from raftq.api.streams import frames
 from raftq.api.streams.frames import Enqueue, FrameFormat, InvalidOperation, Operation, Settlement
 from raftq.api.streams.operation_context import OperationContext
-from raftq.queues import commands, message_format, replies, versions
+from raftq.queues import commands, message_format, replies
 from raftq.replication.replica import Committed
 
 _FACTORY_BUILDERS = {kind: settlements.FACTORY_BUILDERS[kind.__struct_config__.tag] for kind in get_args(Settlement)}
@@ -192,9 +192,7 @@ def coalesce(ctx: OperationContext, operations: Sequence[Any]) -> CoalescedComma
     if type(operations[0]) is Enqueue:
         return CoalescedEnqueue(ctx, operations)
     receipts = _distinct_receipts(operations)
-    if ctx.shared.version < versions.RECEIPT_CHECKS and identifiers.has_check(receipts):
-        return None  # the HTTP handler finds out whether this node is only behind
-    leases = identifiers.parse_receipts(receipts, ctx.shared.version)
+    leases = identifiers.parse_receipts(receipts)
     if len(leases) > 1 or len(receipts) > ctx.node.limits.lease_messages:
         return None
     coalesced = CoalescedSettlement(ctx, operations, leases)

@@ -198,7 +198,7 @@ class Subscriptions:
         ctx = subscription.ctx
         reply = committed.reply
         stream = self._stream
-        prefix = identifiers.receipt_prefix(reply, ctx.shared.version)
+        prefix = identifiers.receipt_prefix(reply)
         receipts = [f"{prefix}.{slot}" for slot, item in enumerate(committed.details or ()) if item is not None]
         subscription.credit -= len(receipts)
         self._pushed.update(dict.fromkeys(receipts, subscription))

@@ -48,7 +48,7 @@ class Consumer(msgspec.Struct, gc=False):
     leased: int = 0
     #: The start of the `User-Agent` header of the last lease request.
     user_agent: str = ""
-    #: The start of the `Rq-Application` header of the last lease request, and its values. Nodes before 0.8.0 lack them.
+    #: The start of the `Rq-Application` header of the last lease request, and its values. Old files lack them.
     application: str | UnsetType = UNSET
     started_at_ms: int | None | UnsetType = UNSET
     app_version: str | None | UnsetType = UNSET

@@ -95,7 +95,7 @@ class MemberReports:
         return any(report.stopped_by is not None for report, _ in self._reports.values())
 
     def all(self) -> dict[str, MemberReport]:
-        """Return member -> its last report. Members that run an older release send none."""
+        """Return member -> its last report."""
         now = monotonic()
         reports = {
             node: report if now - at < _FRESH_SECONDS else MemberReport(certificate=report.certificate)

@@ -1,6 +1,6 @@
 """A checksummed file in the data folder that saves monitoring data, such as statistics and consumer activity.
 
-The file is optional: a node runs without it, and older versions ignore it. Invariant: neither a disk error nor a
+The file is optional: a node runs without it. Invariant: neither a disk error nor a
 damaged file ever fails a request or the start of the node.
 """
 

@@ -46,6 +46,7 @@ WORKLOADS: Final[dict[str, Workload]] = {
     "topics": atomicity.TOPICS,
     "transactions": atomicity.TRANSACTIONS,
     "dead-letters": total_queue.DEAD_LETTERS,
+    "rejects": total_queue.REJECTS,
     "schedules": schedules.WORKLOAD,
     "batches": batches.WORKLOAD,
     "cancelled-batches": cancelled_batches.WORKLOAD,

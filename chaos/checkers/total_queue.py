@@ -1,8 +1,9 @@
 """Checks that each message whose enqueue succeeded is acked once, and that no other message appears (Jepsen's "total
 queue").
 
-Defines three workloads: small messages, messages of 1 MB, and messages that become dead letters. Workers ack, nack,
-release and extend messages, are slow, or crash. Some acks share a request with the next lease.
+Defines four workloads: small messages, messages of 1 MB, and messages that become dead letters, with and without the
+setting `dead_letter_queue`. Workers ack, nack, release and extend messages, are slow, or crash. Some acks share a
+request with the next lease.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ QUEUE: Final = "jobs"
 LEASE_SECONDS: Final = 2.0
 _LARGE: Final = "large"
 DEAD: Final = "dead"
+_IMPLICIT_DEAD: Final = f"{QUEUE}.dead"
 _FAILING_LEASE_SECONDS: Final = 1.0
 
 
@@ -119,24 +121,27 @@ def _fail(_client: str, rng: random.Random) -> Steps:
         yield Sleep(rng.uniform(0, 0.05))
 
 
-def _redrive(_client: str, rng: random.Random) -> Steps:
+def _redrive(_client: str, rng: random.Random, queue: str = DEAD) -> Steps:
     while True:
         yield Sleep(rng.uniform(1, 3))
-        yield Op("redrive", DEAD, {"messages_per_second": 500})
+        yield Op("redrive", queue, {"messages_per_second": 500})
 
 
+_FAILING_SETTINGS: Final = {
+    "lease_seconds": _FAILING_LEASE_SECONDS,
+    "max_failures": 2,
+    "backoff": {"initial_seconds": 0.1, "factor": 2, "max_seconds": 1},
+}
 DEAD_LETTERS: Final = Workload(
     summary="messages fail, are rejected or expire until they are dead, and are redriven",
-    queues={
-        QUEUE: {
-            "lease_seconds": _FAILING_LEASE_SECONDS,
-            "dead_letter_queue": DEAD,
-            "max_failures": 2,
-            "backoff": {"initial_seconds": 0.1, "factor": 2, "max_seconds": 1},
-        },
-        DEAD: {},
-    },
-    clients={"p": (3, partial(produce, queue=QUEUE)), "w": (5, _fail), "r": (1, _redrive)},
+    queues={QUEUE: {**_FAILING_SETTINGS, "dead_letter_queue": DEAD}, DEAD: {}},
+    clients={"p": (3, produce), "w": (5, _fail), "r": (1, _redrive)},
+)
+REJECTS: Final = Workload(
+    summary="messages fail or are rejected in a queue without dead_letter_queue, and are redriven",
+    queues={QUEUE: _FAILING_SETTINGS},
+    implicit_queues=(_IMPLICIT_DEAD,),
+    clients={"p": (3, produce), "w": (5, _fail), "r": (1, partial(_redrive, queue=_IMPLICIT_DEAD))},
 )
 
 #: Kind of violation -> query for the queue and the key of each such message.

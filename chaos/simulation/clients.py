@@ -171,11 +171,20 @@ class Clients:
     """All simulated clients of a run.
 
     `rate` is the number of operations per second over all clients, without retries. With `large`, some message bodies
-    have many megabytes.
+    have many megabytes. With `compresses`, the large bodies of random enqueues are compressed. Without
+    `checks_receipts`, receipts carry no check, like those of SQS.
     """
 
     def __init__(
-        self, cluster: Cluster, listener: Listener, *, rate: float, clients: int = 6, large: bool = False
+        self,
+        cluster: Cluster,
+        listener: Listener,
+        *,
+        rate: float,
+        clients: int = 6,
+        large: bool = False,
+        compresses: bool = False,
+        checks_receipts: bool = False,
     ) -> None:
         self.cluster = cluster
         self.listener = listener
@@ -185,10 +194,8 @@ class Clients:
         self.operations: Counter[str] = Counter()
         self.outcomes: Counter[Outcome] = Counter()
         self.stopped = False
-        #: Whether receipts carry a check, as they do once the cluster has reached `versions.RECEIPT_CHECKS`.
-        self.checks_receipts = False
-        #: Whether the large bodies of random enqueues are compressed.
-        self.compresses = False
+        self.checks_receipts = checks_receipts
+        self.compresses = compresses
         self._running_sessions = 0
         pause = clients * _OPS_PER_SESSION / rate
         self._clients = [

@@ -428,19 +428,13 @@ class Nemesis:
         return trace_result
 
     def _upgrade(self, apart: float) -> None:
-        """Do a rolling upgrade: restart the nodes one after another, with support for a newer version of the state
-        machine's rules.
-
-        The upgrade may skip versions.
-        """
-        oldest = min(node.version for node in self._target.nodes.values() if node.name_in_use)
-        version = self._rng.randint(min(oldest + 1, VERSION_MAX), VERSION_MAX)
+        """Do a rolling upgrade: restart the nodes one after another, with the newest rules of the state machine."""
         for index, node in enumerate(self._target.nodes.values()):
-            self.later(apart * index, self._upgrade_one, node, version)
+            self.later(apart * index, self._upgrade_one, node)
 
-    def _upgrade_one(self, node: SimNode, version: int) -> None:
+    def _upgrade_one(self, node: SimNode) -> None:
         node.stop()
-        node.version = max(node.version, version)
+        node.version = VERSION_MAX
         if node.name_in_use:
             self._repair_after(1.5, lambda: self._force_restart(node))
 

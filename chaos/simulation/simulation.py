@@ -53,8 +53,8 @@ from raftq.chaos.simulation.pairs import faults as pair_faults
 from raftq.chaos.simulation.pairs.run import PairNemesis
 from raftq.chaos.simulation.run_results import Failure, Options, Result
 from raftq.chaos.simulation.trace import Trace
-from raftq.queues import versions
-from raftq.queues.commands import VERSION_MAX, Command
+from raftq.queues.commands import Command
+from raftq.queues.versions import VERSION_MAX, VERSION_MIN
 from raftq.queues.views.view import View
 from raftq.replication.halts.failures import EntryFailed
 from raftq.replication.peer_messages import PeerMessage
@@ -140,7 +140,6 @@ class Simulation:
         self.folder = folder
         self._is_short = options.weather in containment_faults.WEATHERS
         self._has_standbys = options.weather == containment_faults.STANDBYS
-        self._compresses = options.weather == COMPRESSED
         self._is_ageing = options.weather == containment_faults.AGEING
         has_procedures = options.weather == containment_faults.PROCEDURES
         has_copies = options.weather == containment_faults.COPIES
@@ -188,20 +187,18 @@ class Simulation:
         self.clients = NodeLoop(scheduler, true_clock, rng, self._unexpected)  # type: ignore[abstract]
         spares = [f"m{number}" for number in range(1, 1 + _SPARES + has_procedures)]
         self.nodes = {name: SimNode(self, name, folder / name) for name in (*self._names, *spares)}
-        # Half of the seeds begin with the newest version of the state machine's rules, the others with an earlier one.
-        version = min(1 + int(2 * (VERSION_MAX - 1) * rng.random()), VERSION_MAX)
-        # Only the newest versions void entries and check receipts. A few defects strike before those.
-        if (
+        # Half of the seeds begin with the rules of the previous release, so that an upgrade can be among their faults.
+        version = VERSION_MIN if rng.random() < 0.5 else VERSION_MAX
+        # Runs that aim at one subject mostly test today's rules.
+        is_aimed = (
             self._contained == containment_faults.DAMAGE
             or (self._contained and own_rng.random() < 0.8)
             or self._has_standbys
             or has_pairs
-        ):
-            version = VERSION_MAX
-        # Runs with large bodies need the newest version, because nodes of early versions do not forward commands to the
-        # leader.
+            or large
+        )
         for name in self._names:
-            self.nodes[name].version = VERSION_MAX if large else version
+            self.nodes[name].version = VERSION_MAX if is_aimed else version
         # Slow down the disks, the first node's most. Commands then pile up during a write, so that several share a log
         # entry, and the first node often lacks the last entry.
         if large:
@@ -217,6 +214,8 @@ class Simulation:
             rate=1.1 * self._operations / self._seconds,
             clients=3 if self._is_short else 6,
             large=large,
+            compresses=options.weather == COMPRESSED,
+            checks_receipts=self._contained is not None,
         )
         self.nemesis = Nemesis(self)
         self._containment = _NEMESES.get(options.weather, ContainmentNemesis)(self)
@@ -461,10 +460,6 @@ class Simulation:
                 point = node.recovery_point_ms / 1000
                 now = node.true_wall_time()
                 self.run_check(self.checkers.standbys.check_recovery_point, node, point, now)
-            if self._contained is not None and not self.workload.checks_receipts and node.has_tables:
-                self.workload.checks_receipts = node.view().version >= versions.RECEIPT_CHECKS
-            if self._compresses and not self.workload.compresses and node.has_tables:
-                self.workload.compresses = node.view().version >= versions.COMPRESSED_BODIES
 
     def sent(self, node: SimNode, target: str, message: PeerMessage) -> None:
         self.run_check(self.checkers.sent, node.id, target, message)

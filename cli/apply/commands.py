@@ -103,7 +103,7 @@ def export(name: str, prefix: str) -> None:
     \b
     raftq export --name shop > queues.toml
     """
-    import tomli_w
+    import tomlkit
 
     from raftq.cli.apply.export import read_cluster
 
@@ -117,4 +117,4 @@ def export(name: str, prefix: str) -> None:
     if not any(content.get(kind) for kind in ("queues", "topics", "schedules")):
         echo("raftq: found nothing to export: check --prefix, --namespace and --url", err=True)
     if not print_if_json(content):
-        echo_exact(tomli_w.dumps(content).encode(), nl=False)
+        echo_exact(tomlkit.dumps(content).encode(), nl=False)

@@ -39,6 +39,7 @@ async def read_cluster(client: AsyncClient, name: str, prefix: str, skip: Skip) 
         if not _fits_toml(table.get("subscriptions", {})):
             skip(f"the subscriptions of {queue}: a filter has a value that TOML lacks, such as null")
             del table["subscriptions"]
+    await _omit_inheriting_queues(client, queues, prefix, skip)
     for listed in await client.schedules(prefix=prefix):
         state = await if_exists(client.schedule(listed["name"]))  # a list does not have the exact text of a body
         if state is None:
@@ -72,6 +73,19 @@ async def _queues(client: AsyncClient, prefix: str, skip: Skip) -> dict[str, Tab
         mode = await archive_mode(client, name)
         queues[name] = table | ({} if mode == values.ARCHIVE_DEFAULT else {"archive": mode})
     return queues
+
+
+async def _omit_inheriting_queues(client: AsyncClient, queues: dict[str, Table], prefix: str, skip: Skip) -> None:
+    """Declaring an implicit dead-letter queue would create an ordinary one elsewhere, which inherits no retention."""
+    for details in await client._queues_in_detail(prefix):
+        name = details["name"]
+        if "inherited_retention_seconds" not in details or name not in queues:
+            continue
+
+        if queues[name]:
+            skip(f"the retention that {name} inherits: declare one, for a cluster that lacks this queue")
+        else:
+            del queues[name]
 
 
 def _is_read_as_name(dead_letter_queue: str) -> bool:

@@ -70,7 +70,7 @@ async def has_retry_beyond(
 
 
 async def archive_mode(client: AsyncClient, queue: str) -> str:
-    """Return the queue's archive mode. Nodes of old versions do not have the route."""
+    """Return the queue's archive mode. A queue that does not exist has the default."""
     settings = await if_exists(client.archive_settings(queue))
     return ARCHIVE_DEFAULT if settings is None else settings.mode
 

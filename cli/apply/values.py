@@ -23,7 +23,8 @@ from raftq.requests import SCHEDULE_FILE_ATTRIBUTE
 OWNER = SCHEDULE_FILE_ATTRIBUTE
 ARCHIVE_DEFAULT: Final = "on"
 
-QUEUE_KEYS = tuple(key for key in QueueRequest.__struct_fields__ if key not in ("paused", "pause"))
+_NOT_DECLARED = ("paused", "pause", "dead_letters_to", "inherited_retention_seconds")
+QUEUE_KEYS = tuple(key for key in QueueRequest.__struct_fields__ if key not in _NOT_DECLARED)
 SCHEDULE_KEYS = tuple(key for key in ScheduleRequest.__struct_fields__ if key != "paused")
 MESSAGE_KEYS: tuple[str, ...] = ScheduledMessage.__struct_fields__
 

@@ -52,10 +52,8 @@ class CopyTracker:
         for start in range(0, len(self._skipped), LOOKUP_COPIES_MAX):
             page = self._skipped[start : start + LOOKUP_COPIES_MAX]
             copies = [{"identity": item.identity, "priority": item.priority} for item in page]
-            found = (await client.begin_restore(target, restore_id, find=copies)).get("found")
+            found = (await client.begin_restore(target, restore_id, find=copies))["found"]
 
-            for index, item in enumerate(page):
-                if found is None:
-                    self._report.leave_out("unchecked", detail=item.id)
-                elif not found[index]:
+            for item, is_found in zip(page, found, strict=True):
+                if not is_found:
                     self._report.leave_out("gone", detail=item.id)

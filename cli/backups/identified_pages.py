@@ -72,11 +72,6 @@ class IdentifiedPages:
         self._tracker = CopyTracker(self._report)
 
     @property
-    def is_marked(self) -> bool:
-        """Whether the requests name the kind of repair, without which the nodes apply the rule of 0.11.0."""
-        return self._state.takes_repair is True
-
-    @property
     def is_own_backup(self) -> bool:
         """Whether the backup is known to be of the target's cluster."""
         return self._scope == self._state.cluster_id
@@ -93,9 +88,6 @@ class IdentifiedPages:
             first = FirstEnqueue(source.clock_name(first.clock), first.at_ms)
         identity = copy_identities.of_copy(copy, self._scope, source.queue, salt)
         fields = identified_fields(copy, time.time() * 1000, identity, first, is_again=bool(salt))
-        if not self.is_marked:
-            return fields
-
         fields["dedup_expires_at_ms"] = copy.dedup_expires_ms
         if self.is_own_backup and not salt:
             message = copy.message
@@ -120,7 +112,7 @@ class IdentifiedPages:
         send = partial(
             self._client.enqueue_copies,
             source=self._source_name,
-            repair=self._kind if self.is_marked else None,
+            repair=self._kind,
             request_id=request_id,
             request_seconds=KEEP_MS / 1000,
         )

@@ -1,7 +1,7 @@
 """Sends the pages of a restore whose copies cannot carry identities. `api.repairs.decisions` says when that is so.
 
-Each request id is derived from the source and the position within it, as in releases up to 0.10.0. So any release can
-continue the restore, but only with the same backup.
+Each request id is derived from the source and the position within it, so only the same backup can continue the restore.
+The derivation must not change: the cluster stores the ids of unfinished restores.
 """
 
 from __future__ import annotations
@@ -50,16 +50,15 @@ class PositionalPages:
     #: The statistics of the target before the restore, or None if the restore has created it.
     stats: Mapping[str, Any] | None
     #: See `IdentifiedPages`.
-    is_marked: ClassVar[bool] = False
     is_own_backup: ClassVar[bool] = False
 
     def __post_init__(self) -> None:
         stats = self.stats
         self._was_empty = stats is None or not stats["ready"] + stats["delayed"] + stats["leased"]
-        #: False if the nodes are too old for the route of copies, or if the token may only enqueue.
+        #: False if the token may only enqueue.
         self._sends_copies = True
         #: For each queue number: the sequence number that the next message would have got before this run added any.
-        self._first_new_sequence = {item.number: item.next_sequence for item in self._state.partitions if item.number}
+        self._first_new_sequence = {item.number: item.next_sequence for item in self._state.partitions}
 
     def fields(self, copy: MessageCopy) -> dict[str, Any]:
         fields = message_fields(copy, time.time() * 1000, keeps_dedup_id=True)
@@ -72,16 +71,13 @@ class PositionalPages:
     ) -> None:
         suffix = self._state.suffix if partition is None else self._state.partitions[partition].suffix
         ids = await self._send_outgoing(page, outgoing, page_id, f"-{suffix}")
-        newest = max(self._first_new_sequence, default=0)
-        if newest and any(int(new_id.partition("-")[0]) > newest for new_id in ids):
+        newest = max(self._first_new_sequence)
+        if any(int(new_id.partition("-")[0]) > newest for new_id in ids):
             raise restore_target.emptied_meanwhile(self._target)
         self._count_repeated(sum(map(self._existed_before, ids)))
 
     async def finish(self) -> None:
-        # older nodes, and a token that cannot read messages: use the `enqueued` counter to tell how many are new
-        if self.stats is not None and not self._first_new_sequence:
-            added = (await self._client.stats(self._target))["totals"]["enqueued"] - self.stats["totals"]["enqueued"]
-            self._count_repeated(max(self._report.messages - max(added, 0), 0))
+        """Without identities, there are no earlier copies to check."""
 
     def _count_repeated(self, count: int) -> None:
         self._report.messages -= count
@@ -115,7 +111,7 @@ class PositionalPages:
         """
         results = await self._enqueue(queue, copies, request_id, has_expired=has_expired)
         purged: dict[int, list[int]] = {}
-        newest = max(self._first_new_sequence, default=0)
+        newest = max(self._first_new_sequence)
         # Dedup ids outlast a purge, so a copy can count as a duplicate of the earlier run's purged copy.
         outcomes = ("enqueued", "duplicate") if self._state.continues else ("enqueued",)
         for index, result in enumerate(results):
@@ -154,7 +150,7 @@ class PositionalPages:
                 )
                 return msgspec.convert(results, list[CopyResult])
             except Refused as error:
-                if needs_copies or error.status not in (HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND):
+                if needs_copies or error.status != HTTPStatus.FORBIDDEN:
                     raise
                 self._sends_copies = False
         if has_expired and self._state.continues and not self.again:

@@ -191,9 +191,6 @@ def _update_settings(file: Path, settings: Config, cluster_id: str, peer_address
         text = config_file.with_single_member(
             config_file.read_toml_text(file), cluster_id, settings.node_id, peer_address
         )
-        if text is None:
-            echo(f"{file} was not changed, because this command cannot edit its layout safely")
-            return False
         file.write_text(text, encoding="utf-8")  # in place, which keeps the file's owner and mode
     except OSError as error:
         echo(f"cannot update {file}: {error.strerror}")

@@ -15,6 +15,7 @@ from raftq.cli.check.sources import Incomplete, Sources
 from raftq.cli.common.foreign_refusals import for_commands
 from raftq.client.errors import Forbidden, NotFound
 from raftq.client.models import Message
+from raftq.client.operations.queues import dead_letters_to
 from raftq.client.worker.declaring.bindings import QueueBinding
 from raftq.client.worker.declaring.schedules import describe_undeclared
 from raftq.client.worker.worker import Worker
@@ -83,15 +84,7 @@ async def _check_handled(report: QueueReport, sources: Sources, inspector: Inspe
     await _check_traffic(report, sources, inspector)
     for name in await asyncio.to_thread(inspector.handler_names):
         report.handlers.setdefault(name, HandlerReport())
-    dead = settings["dead_letter_queue"] if settings else None
-    if dead is None and not any(handler.dead_letter_queue for handler in inspector.handlers):
-        failures = settings and settings["max_failures"]
-        fate = f"discarded after {failures} failures" if failures else "retried forever"
-        for handler in inspector.handlers:
-            if handler.retries.maximum is not None:
-                text = f"`{handler.name}` has retries but no dead-letter queue, so a failing message is {fate}"
-                report.note("warning", f"{text}: set dead_letter_queue")
-    return dead
+    return dead_letters_to(settings) if settings else None
 
 
 async def _check_declarations(report: QueueReport, sources: Sources, workers: Collection[Worker]) -> None:
@@ -126,8 +119,8 @@ async def _check_unhandled(sources: Sources, bindings: Sequence[QueueBinding], p
             None if message.dead_letter else Verdict([Problem("error", "none of the given workers handles this queue")])
         )
 
-    listed = await sources.client.queues(prefix=prefix)
-    exempt = {binding.queue for binding in bindings} | {queue["dead_letter_queue"] for queue in listed}
+    listed = await sources.client._queues_in_detail(prefix)
+    exempt = {binding.queue for binding in bindings} | set(map(dead_letters_to, listed))
     exempt |= {handler.dead_letter_queue for binding in bindings for handler in binding.handlers}
     exempt |= set((await sources.all_holding_queues()).values())
     # A schedule's queue may not exist before the first tick.
@@ -198,7 +191,5 @@ async def _scan(
         if source == "waiting" and isinstance(error, Forbidden):
             raise  # otherwise a token that can read nothing would pass every check
         reason = error if isinstance(error, Incomplete) else error.detail or error.title
-        if source == "recent" and isinstance(error, NotFound):
-            reason = "the node is too old to have an archive"
         return f"cannot check all {_SOURCE_NAMES.get(source, 'schedules')}: {reason}"
     return None

@@ -23,6 +23,7 @@ def confirm(question: str, yes: bool) -> None:
     if yes:
         return
     if not sys.stdin.isatty():
-        raise Fatal(Exit.USAGE, f"{question} Nobody can answer here, since there is no terminal: add --yes")
+        line = question.replace("\n", " ")
+        raise Fatal(Exit.USAGE, f"{line} Nobody can answer here, since there is no terminal: add --yes")
     if not click.confirm(escape_lines(question), err=True):
         raise Fatal(Exit.USAGE, "nothing was changed")

@@ -150,11 +150,7 @@ To run a task, save this as tasks.py, and run `{raftq} worker tasks` in another 
 Then enqueue a call:
   {python} -c 'import tasks; tasks.greet.enqueue("ada")'
 
-Other languages use HTTP. Enqueue a message through one node, and take it through another:
-  {curl} -d hello {first}/q/jobs
-  {curl} -X POST {last}/q/jobs/take
-
-To lose no message when a worker dies, lease it, and ack it with its receipt when the work is done:
+Other languages use HTTP. Enqueue a message through one node, lease it through another, and ack it with its receipt:
   {curl} -L --json '{{"body": {{"to": "ada"}}}}' {first}/v1/queues/jobs/messages
   {curl} -L --json '{{"lease_seconds": 60}}' {last}/v1/queues/jobs/lease
   {curl} -L --json '{{"receipts": ["THE-RECEIPT"]}}' {last}/v1/queues/jobs/ack

@@ -172,7 +172,7 @@ async def _wait_with_progress(client: AsyncClient, name: str, wait_seconds: floa
 
 async def _fetch_pending_parts(client: AsyncClient, batch: BatchState) -> PendingParts:
     if batch.left and not batch.has_ended:
-        with suppress(NotFound):  # older nodes have no route for pending parts
+        with suppress(NotFound):  # the cluster has forgotten the batch since it was read
             return await client.batch(batch.name).pending()
     return PendingParts(parts=[])
 

@@ -139,11 +139,7 @@ def _text_body(data: bytes) -> str | bytes:
     try:
         return re.sub(r"\r?\n\Z", "", text_files.decode(data))
     except ValueError:
-        from raftq.cli.messages.file_checks import is_legacy_text
-
-        if is_legacy_text(data):
-            convert = "iconv -f WINDOWS-1252 -t UTF-8"
-            echo(f"raftq: the body is bytes and not text, since it is not UTF-8: convert it with {convert}", err=True)
+        echo("raftq: the body is not UTF-8 text, so workers get bytes: if it is text, convert it to UTF-8", err=True)
         return data
 
 

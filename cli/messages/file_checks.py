@@ -9,7 +9,6 @@ from __future__ import annotations
 import codecs
 import csv
 import logging
-import re
 import shlex
 from collections.abc import Iterator
 from contextlib import closing, suppress
@@ -37,7 +36,6 @@ _BINARY_SIGNATURES = (b"\x1f\x8b", b"PK\x03\x04", b"\x28\xb5\x2f\xfd", b"\xfd7zX
 _JSON_SUFFIXES = (".json", ".jsonl", ".ndjson")
 _CSV_SUFFIXES = (".csv", ".tsv")
 _DELIMITERS = ",;\t|"
-_CONTROL = re.compile(rb"[\x00-\x08\x0e-\x1f]")
 #: A longer line cannot be a message: a request is at most 32 MiB, which is 43 MiB in base64.
 _MESSAGE_BYTES_MAX = 48 * 1024 * 1024
 #: Limits that accept any body size, because only the node knows its configured maximum.
@@ -111,14 +109,13 @@ def _detect_utf16(start: bytes) -> str | None:
 
 
 def _encoding_warning(file: Path, start: bytes) -> str | None:
-    """Return a warning if a byte-order mark, a legacy encoding or CRLF would make the messages differ from the visible
+    """Return a warning if a byte-order mark, another encoding or CRLF would make the messages differ from the visible
     text.
     """
     if start.startswith(codecs.BOM_UTF8):
         return f"{file} begins with a byte-order mark, which becomes part of the first message"
-    if is_legacy_text(start):
-        convert = f"iconv -f WINDOWS-1252 -t UTF-8 {shlex.quote(str(file))}"
-        return f"{file} is not UTF-8, so workers get bytes and no text: if it is Western European, use {convert}"
+    if not _is_utf8(start):
+        return f"{file} is not UTF-8, so workers get bytes and no text: if it is text, save it as UTF-8"
     if start.partition(b"\n")[0].endswith(b"\r") and b"\n" in start:
         return f"the lines of {file} end in \\r\\n, and the \\r becomes part of each message"
     return None
@@ -132,13 +129,13 @@ def _carriage_return_warning(file: Path, start: bytes) -> str | None:
     return f"the lines of {file} end in \\r, so they become one message: convert them with {convert}"
 
 
-def is_legacy_text(start: bytes) -> bool:
-    """Return whether `start` is probably text in an encoding other than UTF-8. The last character may be truncated."""
+def _is_utf8(start: bytes) -> bool:
+    """The last character of `start` may be truncated."""
     try:
         codecs.getincrementaldecoder("utf-8")().decode(start)
     except UnicodeDecodeError:
-        return not _CONTROL.search(start)
-    return False
+        return False
+    return True
 
 
 def _iter_chunks(source: SourceFile) -> Iterator[Chunk | LongLine]:

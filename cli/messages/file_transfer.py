@@ -137,7 +137,15 @@ def write(queue: str, file: Path, again: bool, json_lines: bool, as_is: bool, ba
     "[default: run until Ctrl-C]",
 )
 @click.option("--json-lines", is_flag=True, help="Write each message as JSON with its attributes, not only its body.")
-def read(queue: str, file: Path, until_empty: float | None, json_lines: bool, batch: int, timeout: float) -> None:
+@click.option(
+    "--ack-workflows",
+    is_flag=True,
+    help="With --json-lines, do not stop at a step of a chain or a part of a batch. "
+    "Its ack counts as if its job had run.",
+)
+def read(
+    queue: str, file: Path, until_empty: float | None, json_lines: bool, ack_workflows: bool, batch: int, timeout: float
+) -> None:
     """Read a queue into a file, one line per message.
 
     Each message is written exactly once, in the order of the queue, even if several commands read the same queue into
@@ -155,6 +163,7 @@ def read(queue: str, file: Path, until_empty: float | None, json_lines: bool, ba
                 until_empty=until_empty,
                 lines_max=batch,
                 json_lines=json_lines,
+                acks_workflows=ack_workflows,
                 progress=lambda _offset, lines: show(lines),
             )
             return await _stop_on_signal(reader.run(), reader.stop)

@@ -73,12 +73,12 @@ SETTINGS = {
     "lease_seconds": _Setting("DURATION", units.seconds, "Default length of a lease (the visibility timeout).  [30s]"),
     "delay_seconds": _Setting("DURATION", units.seconds, "Default delay of a new message.  [0]"),
     "dead_letter_queue": _Setting(
-        "QUEUE", _parse_queue, "Queue that receives a message after --max-failures failures.  [none]"
+        "QUEUE", _parse_queue, "Queue that receives failed and expired messages.  [QUEUE.dead, only for failed ones]"
     ),
     "max_failures": _Setting(
         "NUMBER",
         units.integer,
-        "Dead-letter a message when it has failed this many times.  [20 with a dead-letter queue]",
+        "Dead-letter a message when it has failed this many times.  [20 with --dead-letter-queue]",
     ),
     "backoff": _Setting(
         "FIRST[:FACTOR[:MAX]]",

@@ -128,7 +128,7 @@ def redrive(
 async def _dead_letter_advice(client: AsyncClient, queue: str) -> str | None:
     """Name the queue's dead-letter queue, which the user has probably meant."""
     with suppress(RaftqError):
-        if dead := (await client.queue_settings(queue)).get("dead_letter_queue"):
+        if dead := await client._dead_letter_queue_in_use(queue):
             # Other queues may share the dead-letter queue, and their dead letters must stay.
             names = await _partitions_if_known(client, dead)
             command = suggest("queues redrive", names[0], origin=queue)

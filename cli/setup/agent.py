@@ -83,11 +83,11 @@ class Response(msgspec.Struct, kw_only=True):
     lines: list[str] = []
     error: str = ""
     exit_code: int = 0
-    #: Whether the agent understands `listen` and `connect`.
+    #: Always true in a response. `raftq setup` of 0.16.0 checks no ports without it.
     checks_ports: bool = False
     #: The reason for each address of `connect` that the machine cannot reach.
     connection_failures: dict[str, str] = {}
-    #: The release that is installed on the machine. Agents up to 0.9.0 do not report it.
+    #: The release that is installed on the machine.
     version: str = ""
 
 

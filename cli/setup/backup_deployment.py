@@ -9,7 +9,6 @@ Invariant: while nightly backups are on, a token is revoked only after every mem
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
@@ -19,7 +18,7 @@ import msgspec
 from raftq.api.http.response_schemas import CreateTokenResponse, Rights, TokenInfo, TokenPage
 from raftq.api.monitoring.backup_status import BackupStatus
 from raftq.cli.common.output import echo
-from raftq.cli.setup import live_cluster, nightly_backup
+from raftq.cli.setup import nightly_backup
 from raftq.cli.setup.agent import InstalledNode, Request
 from raftq.cli.setup.cluster_folder import ClusterFolder
 from raftq.cli.setup.live_cluster import ErrorResponse, LiveCluster, wait_while
@@ -33,23 +32,11 @@ from raftq.storage.fsync import sync_folder
 _PATH = "/v1/cluster/backups"
 _NAME = "raftq-setup-nightly-backup"
 _GRANTS = [{"scope": "backup", "names": "*"}]
-#: How long the leader may take to raise the machine version after a first start, a restore or an upgrade.
-_VERSION_WAIT_SECONDS = 10.0
 
 
-def read_status(cluster: LiveCluster, wait_seconds: float = 0) -> BackupStatus | None:
-    """Return None if not all nodes run a release that records backups. Raises Fatal."""
-    deadline = time.monotonic() + wait_seconds
-    try:
-        while not (status := cluster.call_leader("GET", _PATH, BackupStatus)).supported:
-            if time.monotonic() >= deadline:
-                return None
-            time.sleep(live_cluster.POLL_SECONDS)
-    except ErrorResponse as error:
-        if error.status != 404:
-            raise
-        return None
-    return status
+def read_status(cluster: LiveCluster) -> BackupStatus:
+    """Raises Fatal."""
+    return cluster.call_leader("GET", _PATH, BackupStatus)
 
 
 def read_rights(cluster: LiveCluster, file: Path) -> Rights | None:
@@ -84,22 +71,12 @@ class BackupDeployment:
 
     def will_replace_token(self) -> bool:
         """Return whether `run` will discard the folder's token. It must not overwrite a working one until then."""
-        return (
-            self._file.exists()
-            and read_status(self._cluster) is not None
-            and _is_unfit(read_rights(self._cluster, self._file))
-        )
+        return self._file.exists() and _is_unfit(read_rights(self._cluster, self._file))
 
     def run(self, wanted: bool | None, *, dry_run: bool) -> None:
         """If `wanted` is None, nightly backups stay on or off."""
-        status = read_status(self._cluster, _VERSION_WAIT_SECONDS)
-        if status is None:
-            advice = "upgrade and start all nodes, and deploy again"
-            if wanted is not None:
-                raise Fatal(Exit.NOT_READY, f"the cluster cannot turn nightly backups on or off yet: {advice}")
-            if self._file.exists():
-                echo(f"warning: the cluster does not notice a missed backup yet: {advice}")
-        elif wanted is False:
+        status = read_status(self._cluster)
+        if wanted is False:
             self._turn_off(dry_run)
         elif wanted or status.nightly or self._file.exists():
             self._turn_on(dry_run)

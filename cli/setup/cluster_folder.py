@@ -187,10 +187,8 @@ class ClusterFolder:
         address = self.nodes[node].public_peer_address
         others = {name: other for name, other in members.items() if name != node}
         text = config_file.with_cluster(
-            text_files.read(file), cluster_id, address, others or {node: address}, join=bool(others)
+            config_file.read_toml_text(file), cluster_id, address, others or {node: address}, join=bool(others)
         )
-        if text is None:
-            raise Fatal(Exit.CONFIG, f'cannot edit the layout of {file} safely: set cluster_id = "{cluster_id}" in it')
         secret_file.replace(file, text.encode())
         self.nodes[node] = node_folder.load_settings(file.parent)
 

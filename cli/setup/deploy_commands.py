@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import shlex
 import sys
 import time
@@ -297,7 +296,6 @@ def nightly_backup(folder: Path) -> None:
         return
     options = ["--url", url, "--ca", str(etc / CA), "--token-file", str(etc / BACKUP_TOKEN)]
     file = folder / time.strftime("%u")
-    os.umask(0o027)  # the folder may be readable by all, as the root of a mounted disk is
     with backup.make_context("backup", [str(file), *options]):
         backup_online(file, config.node_id)
 

@@ -29,7 +29,7 @@ UNITS = Path("/etc/systemd/system")
 PROGRAM = "/opt/raftq/bin/raftq"
 #: The exit codes of a node after which a restart would fail again. The codes from UNAVAILABLE on are those of commands.
 _NO_RESTART = " ".join(f"{code:d}" for code in Exit if needs_operator(code) and code < Exit.UNAVAILABLE)
-#: The setting is in the unit, because older releases ignore the variable, but would refuse it in the settings file.
+#: The setting is in the unit, where `upgrade_unit` adds it to installed nodes.
 _WAIT_VARIABLE = config_sources.variable("wait_for_address")
 UNIT_TEXT = f"""\
 [Unit]
@@ -137,6 +137,8 @@ def settings_text(
 
     `shared` has the common settings of the `others`. They override the defaults, but nothing that identifies the node.
     """
+    import tomlkit  # most commands do not need it
+
     certificate = str(ETC / certificate_name(node.name))
     key = str(ETC / key_name(node.name))
     settings: dict[str, Any] = {
@@ -161,15 +163,8 @@ def settings_text(
     for setting, port in (("api_listen", network.api_port), ("peer_listen", network.peer_port)):
         settings[setting] = _narrow_listen_address(setting, node, port, others) or settings[setting]
     settings |= {name: value for name, value in shared.items() if name not in {*settings, "members"}}
-    lines = [
-        "# `raftq node --help` lists all settings. Add them above the table of members.",
-        *(f"{name} = {json.dumps(value, ensure_ascii=False)}" for name, value in settings.items()),
-        "",
-        "[members]",
-        # In a TOML key without quotes, a dot would begin a table.
-        *(f'{json.dumps(name) if "." in name else name} = "{address}"' for name, address in members.items()),
-    ]
-    return "\n".join(lines) + "\n"
+    header = "# `raftq node --help` lists all settings. Add them above the table of members.\n"
+    return header + tomlkit.dumps(settings | {"members": dict(members)})
 
 
 def adapt_unit(text: str, program: Sequence[str], data: Path) -> str:

@@ -36,13 +36,6 @@ def connection_failures(targets: Sequence[str]) -> dict[str, str]:
         return {target: reason for target, reason in zip(targets, reasons, strict=True) if reason}
 
 
-def resolves(address: str) -> bool:
-    try:
-        return bool(socket.getaddrinfo(*addresses.split(address)))
-    except socket.gaierror:
-        return False
-
-
 def check_change(old: Config, new: Config) -> None:
     """Raise Fatal if the node would stop listening at an address that it still advertises.
 

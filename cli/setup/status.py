@@ -92,12 +92,9 @@ def _show_backups(folder: ClusterFolder, cluster: LiveCluster) -> None:
         if cluster.leader_view(folder.cluster_id(), cluster.survey(folder.nodes)) is None:  # do not wait for a leader
             raise cluster.refusal() or Fatal(Exit.NOT_READY, "no leader responds")
         status = backup_deployment.read_status(cluster)
-        is_refused = status is not None and has_token and backup_deployment.read_rights(cluster, token_file) is None
+        is_refused = has_token and backup_deployment.read_rights(cluster, token_file) is None
     except Fatal as error:
         echo(f"last complete backup: unknown ({error})")
-        return
-    if status is None:
-        echo("last complete backup: unknown until all nodes are upgraded")
         return
     echo(f"last complete backup: {_age(status.age_seconds)}")
     ages = ", ".join(f"{item.node} {_age(item.age_seconds)}" for item in status.nightly)

@@ -16,7 +16,7 @@ import msgspec
 
 from raftq.client.connection.nodes.cluster_identity import ClusterIdentity, ClusterLeft, only_in
 from raftq.client.connection.request_coalescing import Coalescer, Coalescers, PendingCall, fail_calls
-from raftq.client.errors import NotApplied, OutcomeUnknown, Refused, is_foreign
+from raftq.client.errors import NotApplied, OutcomeUnknown, Refused
 from raftq.client.models import Settled
 from raftq.requests import REQUEST_PROGRESS_BYTES_MAX
 
@@ -179,8 +179,8 @@ class _ActionCoalescer(Coalescer[_Call]):
                     by_lease.setdefault(call.receipt.rpartition(".")[0], []).append(call)
             if len(by_lease) > 1:
                 await asyncio.gather(*map(self.send, by_lease.values()))
-            elif len(calls) > 1 and isinstance(error, Refused) and error.status == 413 and is_foreign(error):
-                # A proxy may have a lower limit than the nodes, such as nginx's default of 1 MiB.
+            elif len(calls) > 1 and isinstance(error, Refused) and error.status == 413:
+                # A node limits the bytes that one request dead-letters, and a proxy may limit the request itself.
                 await asyncio.gather(self.send(calls[: len(calls) // 2]), self.send(calls[len(calls) // 2 :]))
             else:
                 if isinstance(error, NotApplied):

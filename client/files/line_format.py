@@ -112,8 +112,17 @@ class NotALine(Exception):
     """A message cannot be written as one line of the output file."""
 
 
-def check_is_line(message: LeasedMessage, *, json_lines: bool) -> None:
-    """Raises NotALine if the message cannot be written as one line in the chosen format."""
+def check_is_line(message: LeasedMessage, *, json_lines: bool, acks_workflows: bool) -> None:
+    """Raises NotALine if the message cannot be written as one line in the chosen format.
+
+    A line of JSON is meant as a copy, but the cluster takes the ack for finished work. So it must not hide a workflow.
+    """
+    is_in_workflow = message.has_next_steps or message.batch is not None
+    if json_lines and is_in_workflow and not acks_workflows:
+        raise NotALine(
+            f"message {message.id} has next steps or is part of a batch. Its line would lack these, and its ack would "
+            "start or drop them: use `raftq move`, or add --ack-workflows"
+        )
     if json_lines and _pointer(message.attributes):
         raise NotALine(
             f"message {message.id} is a line of more than 1 MiB: read it into another file without --json-lines"

@@ -100,12 +100,22 @@ class Spooler:
     An oversized line is fetched in pieces from a separate queue, and the leases are extended meanwhile.
     """
 
-    def __init__(self, client: AsyncClient, queue: str, spool: Path, lease_seconds: float, *, json_lines: bool) -> None:
+    def __init__(
+        self,
+        client: AsyncClient,
+        queue: str,
+        spool: Path,
+        lease_seconds: float,
+        *,
+        json_lines: bool,
+        acks_workflows: bool,
+    ) -> None:
         self._client = client
         self._queue = queue
         self._spool = spool
         self._lease_seconds = lease_seconds
         self._json_lines = json_lines
+        self._acks_workflows = acks_workflows
 
     async def write(self, leased: Sequence[LeasedMessage]) -> SpooledLines | None:
         """Write the messages durably to the spool file. Return None if their lease has expired meanwhile.
@@ -132,7 +142,7 @@ class Spooler:
     async def _valid_prefix(self, leased: Sequence[LeasedMessage]) -> Sequence[LeasedMessage]:
         for index, message in enumerate(leased):
             try:
-                check_is_line(message, json_lines=self._json_lines)
+                check_is_line(message, json_lines=self._json_lines, acks_workflows=self._acks_workflows)
             except NotALine:
                 await self._client.release(self._queue, [rest.receipt for rest in leased[index:]])
                 if index:
@@ -256,7 +266,7 @@ class OutputFile:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o666)
+        self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         sync_folder(path.parent)
 
     def close(self) -> None:

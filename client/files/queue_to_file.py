@@ -51,7 +51,6 @@ from raftq.client.files.line_format import NotALine
 from raftq.client.files.output_file import OutputFile, SpooledLines, Spooler, check_output_is_new, check_spool, segments
 from raftq.client.files.queue_identity import has_another_number
 from raftq.client.files.sidecar import REPLY_CACHE_SECONDS, RESUME_SECONDS_MAX, Sidecar
-from raftq.client.log import Log
 from raftq.client.models import LeasedMessage
 from raftq.client.validation import qualified_name, queue_name
 
@@ -62,8 +61,6 @@ LEASE_SECONDS = 60.0
 POLL_SECONDS = 5.0
 #: Poll interval while the queue does not exist, or while none of its messages can be leased.
 CHECK_SECONDS = 1.0
-
-_log = Log("raftq.client")
 
 
 class ReadState(msgspec.Struct, kw_only=True, rename={"spooled": "held", "side_queues": "forget"}):
@@ -94,6 +91,7 @@ class FileReader:
     until_empty: stop if no line has arrived for this many seconds and the queue is empty. Delayed messages and messages
     leased by others count as content, since they may become ready. None: read until `stop` is called.
     json_lines: write each message as a line of JSON. Otherwise write only the body, which must be a single line.
+    acks_workflows: with `json_lines`, also read the steps of chains and the parts of batches, instead of stopping.
     progress: called with the number of bytes and lines in the file.
     reached: called with the name of each completed step. Tests use it to simulate crashes.
     """
@@ -108,6 +106,7 @@ class FileReader:
         lease_seconds: float = LEASE_SECONDS,
         lines_max: int = LINES_MAX,
         json_lines: bool = False,
+        acks_workflows: bool = False,
         progress: Callable[[int, int], None] = lambda _offset, _lines: None,
         reached: Callable[[str], None] = lambda _: None,
     ) -> None:
@@ -122,8 +121,9 @@ class FileReader:
         self._on_step = reached
         self._spool = path.with_name(path.name + ".raftq-read.lines")
         self._json_lines = json_lines
-        self._has_warned = False
-        self._spooler = Spooler(client, queue, self._spool, lease_seconds, json_lines=json_lines)
+        self._spooler = Spooler(
+            client, queue, self._spool, lease_seconds, json_lines=json_lines, acks_workflows=acks_workflows
+        )
         self._stop = asyncio.Event()
 
     @property
@@ -214,7 +214,6 @@ class FileReader:
             # The long poll that `stop` cancelled may still lease lines. Leave `turn` unchanged, so that the next run
             # repeats the request with the same id and gets those lines.
             return False
-        self._warn_of_workflows(leased)
         try:
             spooled = await self._spooler.write(leased) if leased else None
         except NotALine as error:
@@ -233,19 +232,6 @@ class FileReader:
         await self._settle(spooled)
         await self._delete_side_queues()
         return True
-
-    def _warn_of_workflows(self, leased: list[LeasedMessage]) -> None:
-        """Lines of JSON are usually meant as a copy, but the cluster takes each ack for finished work."""
-        if self._json_lines and not self._has_warned:
-            # Until all nodes run 0.10.0, they only say whether a next step needs the result.
-            found = (each.id for each in leased if each.has_next_steps or each.needs_result or each.batch)
-            if (first := next(found, None)) is not None:
-                self._has_warned = True
-                _log.warning(
-                    "warning: message %s has next steps, or is part of a batch. Its line lacks these, and its ack "
-                    "starts or drops them as if its job had run. To keep workflows whole, use `raftq move`",
-                    first,
-                )
 
     async def _lease(self, wait_seconds: float) -> list[LeasedMessage]:
         """Lease messages. Waits up to `wait_seconds` for the first one, or until `stop` is called."""

@@ -281,7 +281,7 @@ def _ssl_context(ca_file: str | None) -> Any:
     else:
         with open(ca_file, "rb") as file:  # noqa: PTH123 - pathlib is large
             data = file.read()
-        text = data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig")
+        text = data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8", "ignore")
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.load_verify_locations(cadata=text.encode("ascii", "ignore").decode())  # raises for an empty file
     # The same flags as in `tls_trust.py`. This process cannot import that module, since it runs with the standard

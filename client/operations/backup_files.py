@@ -88,10 +88,14 @@ def lock_backup(file: Path) -> Iterator[None]:
             lock_file.unlink(missing_ok=True)
 
 
-def copy_mode(replaced: Path, new: Path) -> None:
-    """Copy the permissions of the file `replaced`, if it exists and the file system supports them, to `new`."""
+def copy_access(replaced: Path, new: Path) -> None:
+    """Give `new` the permissions and the group of the file `replaced`, if that exists, as far as this user may."""
     with suppress(FileNotFoundError, PermissionError):
         shutil.copymode(replaced, new)
+
+    if hasattr(os, "chown"):  # Windows has none
+        with suppress(OSError):
+            os.chown(new, -1, replaced.stat().st_gid)
 
 
 def _why_keep(old_file: Path, new_file: Path) -> str | None:

@@ -20,8 +20,11 @@ spec:
           image: shop
           command: [raftq, outbox, relay]
           env:
-            - {name: RAFTQ_URL, value: "http://raftq.default.svc:7701"}
+            - {name: RAFTQ_URL, value: "https://raftq.default.svc:7701"}
+            - {name: RAFTQ_CA, value: /raftq-ca/ca.crt}
             - name: RAFTQ_TOKEN
               valueFrom: {secretKeyRef: {name: raftq-relay, key: token}}
             - name: RAFTQ_OUTBOX
               valueFrom: {secretKeyRef: {name: raftq-relay, key: database}}
+          volumeMounts: [{name: raftq-ca, mountPath: /raftq-ca, readOnly: true}]
+      volumes: [{name: raftq-ca, configMap: {name: raftq-ca}}]

@@ -5,7 +5,12 @@
 # Create a read-only token:
 #   raftq tokens create keda --grant read:jobs | tr -d '\n' |
 #     kubectl create secret generic raftq-keda --from-file=token=/dev/stdin
-# With HTTPS write https:// in both URLs, and mount the authority of the API's certificates into /custom/ca of KEDA's operator.
+# KEDA's operator must trust the nodes' CA. It reads the folder /custom/ca at its start:
+#   kubectl -n keda create configmap raftq-ca --from-file="$HOME/raftq-keys/tls/ca.crt"
+#   kubectl -n keda patch deployment keda-operator -p '{"spec": {"template": {"spec": {
+#     "volumes": [{"name": "raftq-ca", "configMap": {"name": "raftq-ca"}}],
+#     "containers": [{"name": "keda-operator", "volumeMounts": [{"name": "raftq-ca", "mountPath": "/custom/ca"}]}]}}}}'
+# Without TLS write http:// in both URLs.
 # Without tokens delete `authMode`, `authenticationRef` and the first object.
 apiVersion: keda.sh/v1alpha1
 kind: TriggerAuthentication
@@ -38,7 +43,7 @@ spec:
       authenticationRef: {name: raftq}
       metadata:
         authMode: bearer
-        url: "http://raftq.default.svc:7701/v1/queues/jobs/stats?consistency=stale"
+        url: "https://raftq.default.svc:7701/v1/queues/jobs/stats?consistency=stale"
         # A GJSON path: `ready`, or 0 while the queue is paused, when more workers would only wait.
         valueLocation: "[[@this].#(paused==false).ready,!0].0"
         targetValue: "100"
@@ -47,6 +52,6 @@ spec:
       authenticationRef: {name: raftq}
       metadata:
         authMode: bearer
-        url: "http://raftq.default.svc:7701/v1/queues/jobs/stats?consistency=stale"
+        url: "https://raftq.default.svc:7701/v1/queues/jobs/stats?consistency=stale"
         valueLocation: "leased"
         targetValue: "10"

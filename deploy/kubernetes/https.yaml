@@ -18,6 +18,9 @@ spec:
             - {name: RAFTQ_PEER_TLS_CERT, value: /cluster/$(RAFTQ_NODE_ID).crt}
             - {name: RAFTQ_PEER_TLS_KEY, value: /cluster/$(RAFTQ_NODE_ID).key}
             - {name: RAFTQ_PEER_TLS_CA, value: /cluster/ca.crt}
+            # For `kubectl exec raftq-0 -- raftq ...`.
+            - {name: RAFTQ_URL, value: "https://localhost:7701"}
+            - {name: RAFTQ_CA, value: /cluster/ca.crt}
           startupProbe: {httpGet: {scheme: HTTPS}}
           livenessProbe: {httpGet: {scheme: HTTPS}}
           readinessProbe: {httpGet: {scheme: HTTPS}}

@@ -12,6 +12,9 @@ images:
 replicas:
   - {name: raftq, count: 3}
 
-# HTTPS, and TLS between the nodes: replace [] with [{path: https.yaml}] before the first start.
-# With cert-manager, use [{path: https.yaml}, {path: tls-secret.yaml}].
-patches: []
+# HTTPS, and TLS between the nodes. A cluster that already runs without TLS needs `patches: []` instead, until you
+# follow docs/operating/kubernetes.md#https.
+patches:
+  - {path: https.yaml}
+  - {path: https-monitoring.yaml, target: {kind: ServiceMonitor}}
+  # - {path: tls-secret.yaml}  # with cert-manager

@@ -4,9 +4,7 @@
 #   raftq tokens create prometheus --grant 'read:*' | tr -d '\n' |
 #     kubectl create secret generic raftq-prometheus --from-file=token=/dev/stdin
 # kube-prometheus-stack only reads objects with its own label: add `release: NAME` to the metadata.
-# With HTTPS, add to both endpoints:
-#   scheme: https
-#   tlsConfig: {serverName: raftq, ca: {secret: {name: raftq, key: ca.crt}}}
+# Then enable this file in kustomization.yaml, which adds HTTPS, and run `kubectl apply -k deploy/kubernetes`.
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:

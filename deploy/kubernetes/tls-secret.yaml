@@ -15,5 +15,6 @@ spec:
             - {name: RAFTQ_PEER_TLS_CERT, value: /tls/tls.crt}
             - {name: RAFTQ_PEER_TLS_KEY, value: /tls/tls.key}
             - {name: RAFTQ_PEER_TLS_CA, value: /tls/ca.crt}
+            - {name: RAFTQ_CA, value: /tls/ca.crt}
           volumeMounts: [{name: tls, mountPath: /tls, readOnly: true}]
       volumes: [{name: tls, secret: {secretName: raftq-tls, defaultMode: 0440}}]

@@ -118,7 +118,6 @@ MENU = {
         "docs/reference/data-folders",
         "docs/reference/stability",
         "docs/reference/upgrading",
-        "contributing/older-upgrades",
         "client/TYPES",
         "CHANGELOG",
         "SECURITY",
@@ -138,7 +137,7 @@ MENU = {
     ),
 }
 #: The site's search finds only what users of today's release need.
-NOT_SEARCHED = {*MENU["Internals"], "contributing/older-upgrades", "client/TYPES"} - {"docs/internals/architecture"}
+NOT_SEARCHED = {*MENU["Internals"], "client/TYPES"} - {"docs/internals/architecture"}
 
 project = html_title = "raftq"
 root_doc = "README"

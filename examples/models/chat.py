@@ -88,4 +88,7 @@ async def events(chat_id: str) -> StreamingResponse:
 
 @app.post("/chats/{chat_id}/cancel", status_code=202)
 async def cancel(chat_id: str) -> None:
-    await answer.job(chat_id).acancel()
+    try:
+        await answer.job(chat_id).acancel()
+    except ValueError as error:  # the text is no id
+        raise HTTPException(404) from error

@@ -239,7 +239,7 @@ def _is_issuer(issuer: ChainLink, link: ChainLink) -> bool:
 
 def _read_certificates(path: Path, setting: str) -> list[x509.Certificate]:
     try:
-        return x509.load_pem_x509_certificates(_strip_bom(path.read_bytes()))
+        return x509.load_pem_x509_certificates(text_files.without_mark(path.read_bytes()))
     except OSError as error:
         raise UnusableFile(f"{setting}: cannot read {path}: {error.strerror}") from error
     except ValueError as error:
@@ -247,9 +247,9 @@ def _read_certificates(path: Path, setting: str) -> list[x509.Certificate]:
 
 
 def _check_key(path: Path, setting: str, cert: Path, leaf: x509.Certificate) -> None:
-    data = _strip_bom(secret_file.read(path, setting))
+    data = secret_file.read(path, setting)
     try:
-        key = load_pem_private_key(data, password=None)
+        key = load_pem_private_key(text_files.without_mark(data), password=None)
     except TypeError as error:
         raise UnusableFile(f"{setting}: {path} needs a passphrase: use a key without one") from error
     except ValueError as error:
@@ -313,11 +313,6 @@ def _load_cert_chain(context: ssl.SSLContext, files: TlsFiles) -> None:
         context.load_cert_chain(cert, key, password="")
 
 
-def _strip_bom(data: bytes) -> bytes:
-    """Return PEM data without a byte-order mark, which OpenSSL would treat as text before the first certificate."""
-    return text_files.decode(data).encode() if data.startswith(text_files.BYTE_ORDER_MARKS) else data
-
-
 @contextmanager
 def _for_openssl(path: Path | None) -> Iterator[Path | None]:
     """Yield a path from which OpenSSL can read the PEM file.
@@ -326,7 +321,7 @@ def _for_openssl(path: Path | None) -> Iterator[Path | None]:
     disk.
     """
     data = b"" if path is None else path.read_bytes()
-    if (pem := _strip_bom(data)) is data:
+    if (pem := text_files.without_mark(data)) == data:
         yield path
         return
     reading, writing = os.pipe()

@@ -112,11 +112,8 @@ class SecretWatcher:
     def __init__(self, path: Path, tls: PeerTls | None) -> None:
         """Raises UnusableFile."""
         self._path = path
-        data = secret_file.read(path, _SETTING)
-        self._loaded = parse(data, path)
-        # The first release of raftq treated a byte-order mark as part of the secret. To stay compatible with such
-        # peers, also accept the file's content with the byte-order mark.
-        alternate = data.strip() if self._loaded.stage == "single" else self._loaded.accepted[1]
+        self._loaded = read(path)
+        alternate = None if self._loaded.stage == "single" else self._loaded.accepted[1]
         self.peer = PeerSecurity(self._loaded.accepted[0], tls, alternate=alternate)
         self.state = self._loaded_state()
         self._logged_at = 0.0

@@ -23,7 +23,6 @@ from raftq.api.http import token_format
 from raftq.api.http.response_schemas import Action
 from raftq.common import text_files
 from raftq.node.credentials.secret_file import UnusableFile, is_stream
-from raftq.queues import versions
 from raftq.queues.commands import CreateToken, Grant
 from raftq.queues.replies import Refused
 from raftq.replication.replica import ChangeRefused, NotLeader, OutcomeUnknown, Replica, ReplicaError
@@ -153,7 +152,7 @@ class FirstTokens:
         """Propose the token from the file of the node `source`. Raises ReplicaError."""
         replica = self._node.replica
         view = replica.stale()
-        if not self._node.leads() or view.version < CreateToken.since:
+        if not self._node.leads():
             raise NotLeader(None)
         if view.had_first_token(command.id):
             return
@@ -164,7 +163,7 @@ class FirstTokens:
             _audit_log.info("first token", token=command.id, source=source, outcome="unknown")
             raise
         if isinstance(reply, Refused):
-            raise ChangeRefused(_refusal_reason(reply, replica.stale().version))
+            raise ChangeRefused(reply.detail)
         if reply.created:
             _audit_log.info("first token", token=command.id, source=source, outcome="created")
             if is_recovery:
@@ -177,9 +176,3 @@ class FirstTokens:
         if token_id + reason not in self._logged:
             self._logged.add(token_id + reason)
             _log.error(event, id=token_id, reason=reason)
-
-
-def _refusal_reason(reply: Refused, version: int) -> str:
-    if reply.reason == "conflict" and version < versions.UNLIMITED_FIRST_TOKENS:
-        return "the cluster has too many tokens or first tokens: upgrade all nodes, then these limits no longer apply"
-    return reply.detail

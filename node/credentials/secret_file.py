@@ -77,7 +77,7 @@ def _strip_bom(data: bytes) -> bytes:
     A binary secret that happens to begin like one is returned unchanged.
     """
     try:
-        text = text_files.decode(data) if data.startswith(text_files.BYTE_ORDER_MARKS) else ""
+        text = text_files.decode(data)
     except ValueError:
         text = ""
     return text.encode() if text.isascii() and len(text.strip()) >= SECRET_BYTES_MIN else data

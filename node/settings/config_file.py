@@ -6,7 +6,6 @@ Error messages name the faulty line and say how to fix it.
 from __future__ import annotations
 
 import difflib
-import json
 import re
 import tomllib
 from collections.abc import Collection, Mapping
@@ -62,30 +61,28 @@ def read(file: Path, names: Collection[str]) -> dict[str, Any]:
     return values
 
 
-def with_single_member(text: str, cluster_id: str, node_id: str, peer_address: str) -> str | None:
+def with_single_member(text: str, cluster_id: str, node_id: str, peer_address: str) -> str:
     """Return the settings file `text`, changed for a node that is now the only member of the cluster `cluster_id`.
 
-    All other settings and their comments are kept. Return None if the file has a layout that cannot be edited safely.
+    All other settings and their comments are kept.
     """
     return with_cluster(text, cluster_id, peer_address, {node_id: peer_address}, join=False)
 
 
-def with_cluster(
-    text: str, cluster_id: str, peer_address: str, members: Mapping[str, str], *, join: bool
-) -> str | None:
-    """Return the settings file `text`, changed for another cluster, or None if it cannot be edited safely."""
-    top = re.split(r"^[ \t]*\[[ \t]*members[ \t]*\]", text, maxsplit=1, flags=re.MULTILINE)[0]
-    top = re.sub(r"^[ \t]*(cluster_id|peer_address|join|members)[ \t]*[=.].*\n?", "", top, flags=re.MULTILINE)
-    changed = {"cluster_id": cluster_id, "peer_address": peer_address} | ({"join": True} if join else {})
-    lines = [f"{name} = {json.dumps(value)}" for name, value in changed.items()]
-    table = [f'"{name}" = "{address}"' for name, address in members.items()]
-    edited = "\n".join([*lines, *top.strip().splitlines(), "", "[members]", *table, ""])
-    try:
-        expected = {name: value for name, value in tomllib.loads(text).items() if name != "join"}
-        expected |= changed | {"members": dict(members)}
-        return edited if tomllib.loads(edited) == expected else None
-    except tomllib.TOMLDecodeError:
-        return None
+def with_cluster(text: str, cluster_id: str, peer_address: str, members: Mapping[str, str], *, join: bool) -> str:
+    """Return the settings file `text`, which is from `read_toml_text`, changed for another cluster."""
+    import tomlkit  # a node does not need it
+
+    settings = tomlkit.parse(text)
+    settings.pop("members", None)  # a table must follow all other settings, and the old members may not be one
+    settings.pop("join", None)
+
+    settings["cluster_id"] = cluster_id
+    settings["peer_address"] = peer_address
+    if join:
+        settings["join"] = True
+    settings["members"] = dict(members)
+    return tomlkit.dumps(settings)
 
 
 def closest_name(name: str, names: Collection[str], similarity_min: float = 0.6) -> str | None:

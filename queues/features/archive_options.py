@@ -14,7 +14,7 @@ from typing import Final
 
 import msgspec
 
-from raftq.queues import message_format, records, versions
+from raftq.queues import message_format, records, retries, versions
 from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, handles, unknown_queue
 from raftq.queues.features.metadata import exists
 from raftq.queues.features.partitions import Partitions
@@ -68,7 +68,6 @@ class Forgotten(msgspec.Struct, array_like=True, gc=False, frozen=True):
 
 class SetArchiveMode(QueueCommand, tag=125):
     since = versions.ARCHIVE
-    feature_name = "Archive settings of queues"
     passes_quarantine = True
     queue: QueueKey
     mode: ArchiveMode
@@ -78,7 +77,6 @@ class ForgetArchive(QueueCommand, tag=126):
     """Make every node erase what it has archived of the queue. The queue need not exist any more."""
 
     since = versions.ARCHIVE
-    feature_name = "Requests to erase an archive"
     passes_quarantine = True
     queue: QueueKey
 
@@ -200,7 +198,8 @@ class ArchiveReads(Reads):
         if not withholding and not options.deleted_modes:
             return False
 
-        targets = {settings.dead_letter_queue for settings in map(self.settings, withholding) if settings is not None}
+        sources = [(name, settings) for name in withholding if (settings := self.settings(name)) is not None]
+        targets = {retries.dead_letter_key(self._state, name, settings) for name, settings in sources}
         if not targets.isdisjoint(self.names(key)):
             return True
 

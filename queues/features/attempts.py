@@ -40,7 +40,6 @@ class CheckAttempts(QueueCommand, tag=140):
     """Check that all these attempts are valid. If so, revoke the attempts that they repeat."""
 
     since = versions.REVOKED_ATTEMPTS
-    feature_name = "Revocations of attempts"
     attempts: list[Attempt]
 
 

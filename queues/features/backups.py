@@ -23,7 +23,6 @@ class RecordBackup(QueueCommand, tag=170):
     """Record that a client has verified a backup, and has stored it durably."""
 
     since = versions.BACKUP_RECORDS
-    feature_name = "Records of backups"
     #: For a nightly backup, the node on whose machine the file is. Nightly backups are expected from then on.
     nightly_node: str | None = None
 
@@ -32,7 +31,6 @@ class ExpectNightlyBackups(QueueCommand, tag=171):
     """Set the nodes whose machines have a nightly backup. An empty list turns the expectation off."""
 
     since = versions.BACKUP_RECORDS
-    feature_name = "Records of backups"
     nodes: list[str]
 
 

@@ -35,7 +35,6 @@ class ManageMessages(QueueCommand, tag=29):
     """Delete, make ready, or redrive selected messages that are ready or delayed."""
 
     since = versions.BULK_ACTIONS
-    feature_name = "Actions on chosen messages"
     queue: QueueKey
     action: Literal["delete", "make_ready", "redrive"]
     #: (queue number, priority, sequence number) of each message, without repetitions.

@@ -29,7 +29,6 @@ class EnqueueSingles(QueueCommand, tag=110):
     """Enqueue one message for each of several requests. The queue must exist, and must not be partitioned."""
 
     since: ClassVar[int] = versions.COALESCED_ENQUEUES
-    feature_name: ClassVar[str] = "Coalesced enqueues"
 
     queue: QueueKey
     #: The messages, one for each request. Either all of them have a dedup id, or none.

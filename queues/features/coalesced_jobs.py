@@ -32,7 +32,6 @@ class LeaseSingles(Lease, tag=180):
     """Lease one message for each of `max` requests, in their order, for as long as there are messages."""
 
     since: ClassVar[int] = versions.COALESCED_JOBS
-    feature_name: ClassVar[str] = "Coalesced leases"
 
     #: The id of each request, or "" for a request without one, and `RequestKey.keep_ms` of those that have an id.
     request_ids: list[str] = []
@@ -54,7 +53,6 @@ class AckSingles(Ack, tag=181):
     """An ack in which each item of `leases` comes from a request of its own."""
 
     since: ClassVar[int] = versions.COALESCED_JOBS
-    feature_name: ClassVar[str] = "Coalesced acks"
 
     #: As in `LeaseSingles`.
     request_ids: list[str] = []

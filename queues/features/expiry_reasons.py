@@ -22,7 +22,6 @@ class ExtendWithReason(results.ExtendAndReport, tag=158):
     """An extension that also sets the nack reason that the messages get if this lease expires."""
 
     since = versions.EXPIRY_REASONS
-    feature_name = "Extensions with an expiry_reason"
     #: At most `REASON_BYTES_MAX` bytes. If empty, the stored reason stays unchanged.
     reason: str = ""
 

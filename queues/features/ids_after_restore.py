@@ -50,7 +50,6 @@ class SkipIds(QueueCommand, tag=68):
     """
 
     since = versions.SKIPPED_IDS
-    feature_name = "Restores"
 
 
 class IdSkipRequested(Reply, tag=68):

@@ -14,7 +14,6 @@ from raftq.replication.state_machine import Meta
 
 class KeepLogs(QueueCommand, tag=246):
     since = versions.JOB_LOGS
-    feature_name = "Logs of jobs"
     queue: QueueKey
     logs: list[SentLog]
 

@@ -27,7 +27,6 @@ class RestartRetention(QueueCommand, tag=182):
     """Let the retention of all messages count from now. A restore can put this into the first log entry."""
 
     since = versions.RESTARTED_RETENTION
-    feature_name = "Restores that restart the retention"
 
 
 class RetentionRestarted(Reply, tag=182):
@@ -77,8 +76,9 @@ def restart(state: State, meta: Meta, _command: RestartRetention) -> tuple[Reten
 def _on_retention_timer(step: expiry.ExpiryStep, queue: QueueRecord, key: bytes) -> None:
     feature = step.state.component(LateRetention)
     now_ms = step.meta.wall_ms
+    retention_ms = step.state.retentions.of(queue) or 0
     if feature.restarted_ms is not None:
-        earliest_ms = keys.after(feature.restarted_ms, queue.settings.retention_ms or 0)
+        earliest_ms = keys.after(feature.restarted_ms, retention_ms)
         if now_ms < earliest_ms:
             step.before_change(queue)
             step.state.waiting.schedule_retention(queue, earliest_ms)
@@ -88,7 +88,7 @@ def _on_retention_timer(step: expiry.ExpiryStep, queue: QueueRecord, key: bytes)
     ready = queue.ready
     start_ms = expiry.discard_old(step, queue, key)
     if start_ms is not None and queue.ready < ready:
-        due_ms = max(start_ms, feature.restarted_ms or 0) + (queue.settings.retention_ms or 0)
+        due_ms = max(start_ms, feature.restarted_ms or 0) + retention_ms
         feature.record(queue, ready - queue.ready, due_ms, now_ms)
 
 

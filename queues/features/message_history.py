@@ -133,9 +133,6 @@ class CancelMessageBy(CancelMessage, tag=50):
     """A cancellation that records in the message's history who cancelled it."""
 
     since = versions.MESSAGE_HISTORY
-    #: An empty name makes a cluster that is not upgraded yet fall back to `CancelMessage`, instead of returning an
-    #: error.
-    feature_name = ""
     by: str = ""
 
 

@@ -86,7 +86,6 @@ class AppliedOption(msgspec.Struct, array_like=True, forbid_unknown_fields=True,
 
 class EnqueueWithOptions(Enqueue, tag=42):
     since = versions.MESSAGE_OPTIONS
-    feature_name = "Batches and the newer options of messages"
     options: list[AppliedOption] = []
 
 

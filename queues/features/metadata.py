@@ -44,7 +44,6 @@ class DefineQueueWithMetadata(DefineQueue, tag=31):
     """
 
     since = versions.SQS
-    feature_name = "Attributes and tags of SQS"
     #: Metadata entries to change. A value of None removes the entry.
     metadata: dict[str, str | None] = {}
     #: If true, leave an existing queue unchanged.

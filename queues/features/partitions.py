@@ -199,9 +199,9 @@ def _create(state: State, meta: Meta, command: DefineQueue, count: int) -> Queue
     if not state.queues.has_room(count):
         return too_many_queues(state)
     cluster.last_queue += 1
+    state.component(Partitions).put(record)
     for key in record.partitions:
         state.queues.create(key, new_settings, meta.index, limited=False)
-    state.component(Partitions).put(record)
     return QueueDefined(record.number, created=True, settings=new_settings)
 
 

@@ -22,7 +22,7 @@ from typing import Final
 import msgspec
 
 from raftq.queues import expiry, keys, leases, queue_lifecycle, records, versions
-from raftq.queues.command_base import Effect, QueueCommand, Refused, handles
+from raftq.queues.command_base import Effect, Refused, handles
 from raftq.queues.features import partitions
 from raftq.queues.hooks import Feature, SettingsCommand
 from raftq.queues.keys import table
@@ -83,16 +83,9 @@ class ReleaseAndPause(ReleaseLater, tag=101):
     """
 
     since = versions.WORKER_PAUSES
-    feature_name = ""
     retry_of = ReleaseLater
     #: Length of the pause. It is cut to `WORKER_PAUSE_MS_MAX`.
     pause_ms: int = 0
-
-    @override
-    def fallback(self) -> QueueCommand:
-        """Return a release that delays only these messages for the length of the pause."""
-        delay_ms = max(self.delay_ms, min(self.pause_ms, WORKER_PAUSE_MS_MAX))
-        return ReleaseLater(self.queue, self.queue_number, self.leases, self.request, delay_ms)
 
 
 class Pauses(Feature):

@@ -87,8 +87,8 @@ def purge(state: State, _meta: Meta, command: PurgeQueue) -> tuple[Purged | Refu
     if count:
         if not state.queues.has_numbers(1, PURGE_NUMBER_MAX):
             return no_queue_numbers(), []
-        for observer in state.hooks.observers:
-            observer.before_purge(queue, deletes_queue=False)
+        for feature in state.hooks.features:
+            feature.before_purge(queue, deletes_queue=False)
         clear(state, queue)
         queue.removed += count
     if isinstance(command, PurgeQueueAndIds):

@@ -97,7 +97,6 @@ class DefineQueueWithOptions(DefineQueue, tag=38):
     """Create the queue, or change its settings and its options atomically."""
 
     since = versions.QUEUE_OPTIONS
-    feature_name = "Results and rate limits"
     #: Options to change. A value of None removes the option. If both `create` and `only` are set, an existing queue
     #: keeps its options.
     options: dict[str, int | None] = {}
@@ -110,7 +109,6 @@ class DefineQueueWithInitialOptions(DefineQueueWithMetadata, tag=47):
     """
 
     since = versions.INITIAL_OPTIONS
-    feature_name = ""
     options: dict[str, int] = {}
 
 

@@ -30,7 +30,6 @@ class RescheduleMessage(QueueCommand, tag=241):
     """Let the delay of a message end `delay_ms` from now."""
 
     since = versions.RESCHEDULING
-    feature_name = "Rescheduled messages"
     #: The queue or partition, and the message, as the request names them. A retry is recognized by these.
     queue: QueueKey
     position: MessagePosition
@@ -119,7 +118,7 @@ def _check_expiry(state: State, meta: Meta, queue: QueueRecord, message: Message
 
 def _retention_end_ms(state: State, queue: QueueRecord, message: MessageRange) -> int | None:
     """Retention limits only a retry, because it begins when the first delay ends."""
-    retention_ms = queue.settings.retention_ms
+    retention_ms = state.retentions.of(queue)
     if retention_ms is None or not message.deliveries:
         return None
 

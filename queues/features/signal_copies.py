@@ -33,7 +33,6 @@ class CopySignals(QueueCommand, tag=192):
     """Store the first of these signals, as many as fit into a step. A partition stands for its whole queue."""
 
     since = versions.SIGNAL_COPIES
-    feature_name = "Copies of signals"
     queue: QueueKey
     signals: list[SignalCopy]
     #: The messages that were enqueued before this wall time are also messages of the source, and get the signals.

@@ -122,7 +122,6 @@ class SendSignal(QueueCommand, tag=190):
     """
 
     since = versions.SIGNALS
-    feature_name = "Signals"
     queue: QueueKey
     name: str
     #: JSON text other than null.
@@ -143,7 +142,6 @@ class DeleteSignal(QueueCommand, tag=191):
     """Delete a stored signal. The messages that it has reached keep its value."""
 
     since = versions.SIGNALS
-    feature_name = "Signals"
     queue: QueueKey
     name: str
 

@@ -65,7 +65,6 @@ class CreateToken(QueueCommand, tag=27):
     """Create an API token. The command is idempotent: repeating it with equal fields succeeds."""
 
     since = versions.TOKENS
-    feature_name = "Tokens"
     #: The token's id: 12 lowercase hex digits.
     id: str
     #: SHA-256 of the secret. The secret has 256 random bits, so a slow hash would add no security.

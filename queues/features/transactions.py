@@ -223,7 +223,7 @@ class _Validator:
         if isinstance(operation, Nack | Reject):
             self._dead_bytes += leases.dead_bytes(self._state, queue, operation)
             if self._dead_bytes > retries.MOVED_BYTES_MAX:
-                refusal = retries.too_large(queue.settings)
+                refusal = retries.too_large(self._state, queue)
                 return OperationFailure(index, refusal.reason, refusal.detail)
         return None
 

@@ -34,7 +34,6 @@ class RaiseLimits(QueueCommand, tag=243):
     """
 
     since = versions.WORKER_RAISES
-    feature_name = "Limits that workers raise"
     queue: str
     max_failures: int = 0
     result_ms: int = 0
@@ -92,7 +91,7 @@ def raise_limits(
     raisable = WorkerLimitReads(state).raisable_limits(key)
     raised: dict[str, int] = {}
     failures = queue.settings.failures_max()
-    has_dead_letters = queue.settings.dead_letter_queue is not None  # otherwise a limit would discard messages
+    has_dead_letters = queue.settings.dead_letter_queue is not None  # another queue must not get a limit from a worker
     if "max_failures" in raisable and has_dead_letters and command.max_failures > (failures or 0):
         raised["max_failures"] = command.max_failures
     if "result_seconds" in raisable and command.result_ms > state.component(QueueOptions).get(key).get("result_ms", 0):

@@ -51,7 +51,7 @@ class ExpiryReads(BaseReads):
     def _expiring_queue(self, number: int) -> QueueRecord | None:
         """Return the queue with this number, unless none of its messages can expire."""
         queue = self._state.queues.peek_number(number)
-        if queue is None or (queue.settings.retention_ms is None and not self._has_ttls(queue)):
+        if queue is None or (self._state.retentions.of(queue) is None and not self._has_ttls(queue)):
             return None
         return queue
 
@@ -61,7 +61,7 @@ class ExpiryReads(BaseReads):
     def _expiry_times(self, queue: QueueRecord, priority: int, first: int, starts_ms: list[int]) -> list[int | None]:
         """Return the expiry times of consecutive messages. They age from `starts_ms`, or from the end of a delay."""
         count = len(starts_ms)
-        retention_ms = queue.settings.retention_ms
+        retention_ms = self._state.retentions.of(queue)
         times: list[int | None] = [None] * count
         if retention_ms is not None:
             times = [start_ms + retention_ms for start_ms in starts_ms]

@@ -137,7 +137,7 @@ class Obstacles(NamedTuple):
         if self._lasting_reasons():
             return f"Start {_names(down)}, and run `raftq why` again: that alone does not end the halt. {fix}"
         return (
-            f"Start {_names(down)}, with 0.5.0 or later: the cluster then continues by itself, unless the entry was "
+            f"Start {_names(down)}: the cluster then continues by itself, unless the entry was "
             "already in that node's log. In that case, run `raftq why` again."
         )
 

@@ -2,8 +2,7 @@
 
 The detector sends no messages of its own. A node judges only the peers that must send to it anyway: a leader and its
 followers exchange messages many times a second, and without a leader all voters request votes. About other peers it
-believes the leader, whose AppendEntries list the silent members. So a healthy node of an older version never counts as
-silent.
+believes the leader, whose AppendEntries list the silent members. So a healthy node never counts as silent.
 
 Invariant: time during which this process was stalled and could not read does not count as a peer's silence.
 """

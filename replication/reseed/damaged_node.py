@@ -1,7 +1,7 @@
 """Asks the cluster to re-seed a node whose data folder is damaged. The node runs no replica meanwhile.
 
-The node dials its peers with a handshake that has the request and no folder uuid. So no node admits it, not even one of
-an older release, and each refusal brings a decision. The connections are authenticated like all others.
+The node dials its peers with a handshake that has the request and no folder uuid. So no node admits it, and each
+refusal brings a decision. The connections are authenticated like all others.
 """
 
 from __future__ import annotations
@@ -106,8 +106,8 @@ class DamagedNode:
         return next((decision.reason for decision in decisions if decision.state == "waiting"), "")
 
     def _why_no_decision(self) -> str:
-        if older := [node for node, decision in self._current_responses().items() if decision is None]:
-            return f"no leader of release 0.5.0 or newer responds, and there is no decision from {', '.join(older)}"
+        if undecided := [node for node, decision in self._current_responses().items() if decision is None]:
+            return f"no leader responds, and there is no decision from {', '.join(undecided)}"
         return "no leader responds. A majority of the nodes must run on intact data"
 
     def _hello(self) -> Hello:

@@ -23,7 +23,7 @@ from raftq.replication.reseed.conditions import replace_command
 _REPEAT_SECONDS: Final = 60.0
 #: A refusal counts for this long. Peers are redialed every few seconds.
 _CURRENT_SECONDS: Final = 10.0
-_UNDECIDED: Final = "a leader of release 0.5.0 or newer must agree"
+_UNDECIDED: Final = "a leader must agree"
 
 _log = structlog.get_logger("raftq.replica")
 

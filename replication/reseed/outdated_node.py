@@ -2,7 +2,7 @@
 
 The member keeps running, with its data and its vote, and repeats the request in a peer message. Once the leader has
 committed the change, the member is excluded like any replaced folder. It then confirms the approval as a damaged node
-does, before it deletes anything. A leader of an older release ignores the message.
+does, before it deletes anything.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ from raftq.replication.replica import Reseed
 from raftq.replication.replica_config import ReplicaConfig
 from raftq.replication.reseed.conditions import OUTDATED, replace_command
 
-#: A request that has no response for this long has gone to an older leader. Requests are repeated each second.
+#: A request that has no response for this long is reported as undecided. Requests are repeated each second.
 _UNANSWERED_SECONDS: Final = 5.0
-_UNDECIDED: Final = "a leader of release 0.8.0 or newer must agree"
+_UNDECIDED: Final = "a leader must agree"
 
 _log = structlog.get_logger("raftq.replica")
 
@@ -63,7 +63,7 @@ class OutdatedNode:
             self._report(_UNDECIDED)
 
     def reports(self) -> list[Reseed]:
-        """Return this node's own state while it asks a leader that does not know such requests."""
+        """Return this node's own state while the leader does not respond to its request."""
         config = self._config
         now = self._raft.clock()
         if self._reason != _UNDECIDED or now - self._asked_at > _UNANSWERED_SECONDS:

@@ -21,7 +21,6 @@ _AMPLE_FACTOR: Final = 3
 class CopySize(NamedTuple):
     file_bytes: int
     #: Up to twice `file_bytes`, because the tables use whole pages.
-    #: Equal to `file_bytes`, which is a lower bound, if an older leader states no size.
     tables_bytes: int
 
 

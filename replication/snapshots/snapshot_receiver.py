@@ -70,8 +70,7 @@ class _Download:
         #: (index, term) of the last log entry that the snapshot includes.
         self.log_position = (message["index"], message["snapshot_term"])
         self.bytes = message["bytes"]
-        self.size = CopySize(self.bytes, max(self.bytes, message.get("tables_bytes", 0), 1))
-        self.is_size_stated = "tables_bytes" in message
+        self.size = CopySize(self.bytes, max(self.bytes, message["tables_bytes"], 1))
         #: Bytes written to the file so far. None until the file has been checked for an earlier partial download.
         self.written_bytes: int | None = None
         #: Bytes of the complete file that are loaded into the new tables. The loading thread updates this.
@@ -419,6 +418,7 @@ class SnapshotReceiver:
 
     def _append(self, part: Path, data: bytes) -> None:
         check_room(self._environment, self._reserve_bytes)
+        part.touch(0o600)
         with part.open("ab") as file:
             file.write(data)
             if file.tell() % _SYNC_BYTES < len(data):
@@ -438,7 +438,7 @@ class SnapshotReceiver:
         incoming = self._environment.incoming
         part = self._part(download)
         spare = self._environment.free_bytes() - kept_free_bytes(self._reserve_bytes)
-        consume = not download.is_size_stated or spare < download.size.tables_bytes
+        consume = spare < download.size.tables_bytes
         try:
             head = snapshot.load(part, incoming, on_chunk=on_chunk, on_progress=on_progress, consume=consume)
         finally:

@@ -64,8 +64,8 @@ class VerificationTiming:
         """Return why a verification is due, or None.
 
         `is_steady`: all reachable members have caught up, and run the same release. `is_degraded`: a member is down or
-        does not vote, and the majority needs all the others. A node that found damage could not be re-seeded, and one
-        of release 0.5.0 would stop the cluster. So only differing replies are a reason.
+        does not vote, and the majority needs all the others. A node that found damage could not be re-seeded. So only
+        differing replies are a reason.
         """
         if not self._interval_seconds:
             return None

@@ -22,7 +22,7 @@ from raftq.api.interfaces import BackupRefused, Limits, NodeMetric, SecretState
 from raftq.api.request import advertised_urls
 from raftq.chaos.simulation.checkers import command_encoding
 from raftq.common.restart_safety import Lag
-from raftq.queues import commands, versions
+from raftq.queues import commands
 from raftq.queues.features.results import CompletedRange
 from raftq.queues.features.schedules import tick_proposer
 from raftq.queues.features.tokens import NODE_TOKEN
@@ -37,6 +37,7 @@ from raftq.replication.verification_results import VerificationStatus
 from raftq.storage import snapshot
 from raftq.storage.memory_transaction import MemoryTxn
 from tests import machine_version
+from tests.api import old_commands
 from tests.storage.helpers import MADE
 
 
@@ -93,8 +94,7 @@ class LocalReplica:
         self._check()
         if self.refuse is not None:
             raise self.refuse
-        is_node_release = token is NODE_TOKEN and self.machine.version >= versions.NODE_RELEASES
-        if token is not None and not is_node_release and self.stale().token(token.id) is None:
+        if token is not None and token is not NODE_TOKEN and self.stale().token(token.id) is None:
             raise TokenRefused
         if self.untaken[kind := type(_unguarded(command))]:
             self.untaken[kind] -= 1
@@ -111,7 +111,7 @@ class LocalReplica:
             await self.gate.wait()
             self.withheld.remove(_unguarded(command))
         command_encoding.check(command, encoded, commands.decode(encoded))
-        committed = self.apply(command)
+        committed = self.apply(old_commands.as_proposed_at(self.machine.version, command))
         if self.unsure is not None:
             future.set_exception(self.unsure)
         elif not future.done():
@@ -209,6 +209,7 @@ class LocalReplica:
             lags={one.id: Lag(max(self.index - (one.applied_index or 0), 0), 0) for one in self.members},
             clock_offset_ms=0.5,
             verification=self.verification,
+            machine_version=self.machine.version,
         )
 
     async def transfer(self, target: str | None = None, *, token: Any = None) -> str:

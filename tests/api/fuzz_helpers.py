@@ -86,9 +86,7 @@ def _target(draw: st.DrawFn, route: Route) -> bytes:
 
 TYPES = ["application/json", "application/msgpack", "text/plain", "*/*", "application/json; charset=utf-8", "é", ";,"]
 HEADERS = st.tuples(
-    st.sampled_from(
-        ["Accept", "Raftq-Forward", "Raftq-Forwarded", "Authorization", "X-Y", "Expect", "Content-Encoding"]
-    ),
+    st.sampled_from(["Accept", "Raftq-Forward", "Authorization", "X-Y", "Expect", "Content-Encoding"]),
     st.sampled_from([*TYPES, "proxy", "proxy", "100-continue", "Bearer x", ""]),
 )
 

@@ -377,7 +377,7 @@ async def _held(node: LocalNode, body: bytes) -> Held:
     number = replica.stale().queue("default/jobs").number  # type: ignore[union-attr]
     ids = [identifiers.message_id(number, one.priority, one.number) for one in found]
     leased = replica.apply(commands.LeaseBy("default/jobs", len(ids) // 2, 3_600_000, worker="w0")).reply
-    receipts = [f"{identifiers.receipt_prefix(leased, commands.VERSION_MAX)}.{slot}" for slot in range(len(ids) // 2)]
+    receipts = [f"{identifiers.receipt_prefix(leased)}.{slot}" for slot in range(len(ids) // 2)]
     return Held(ids[len(ids) // 2 :], receipts, msgspec.Raw(body), 1 if is_large else 20, replica.clock_ms)
 
 

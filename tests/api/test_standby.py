@@ -156,6 +156,12 @@ def test_why_ignores_the_restart_of_a_standby() -> None:
     assert texts(status(standby(20, silent=20))) == []
 
 
+def test_why_names_the_machine_version_and_the_voter_that_holds_it_back() -> None:
+    [found] = node_rules.find(status(standby(), machine_version=25, upgrade_waits_for=["n3"]), NOW_MS)
+    assert (found.cause.type, found.cause.node) == ("outdated-node", "n3")
+    assert "machine version 25" in found.cause.text
+
+
 def test_why_names_the_standby_that_an_upgrade_waits_for() -> None:
     [found] = node_rules.find(status(standby(), upgrade_waits_for=["dr1"]), NOW_MS)
     assert (found.cause.type, found.cause.node) == ("outdated-standby", "dr1")

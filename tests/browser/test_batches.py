@@ -118,3 +118,17 @@ def test_a_batch_is_cancelled_after_its_name_was_typed(page: Any, url: str, clie
     page.locator(".facts .level").get_by_text("cancelled", exact=True).wait_for()
     assert page.get_by_role("button", name="Cancel the").count() == 0
     assert client.batch("mistake").wait(0).cancelled == 3
+
+
+def test_the_search_leads_from_the_name_of_a_batch_to_its_page(page: Any, url: str, client: Client) -> None:
+    batch(page, url, "census-9", "households", 1)
+    client.ack("households", [client.lease("households")[0].receipt])
+
+    page.goto(f"{url}/#/search?text=census-9")
+    page.locator(".matches").get_by_role("link", name="census-9").click()
+    page.get_by_role("heading", name="census-9").wait_for()
+
+    page.goto(url)
+    page.get_by_label("Find", exact=True).fill("census-9")
+    page.get_by_role("link", name="census-9 batch").click()
+    page.get_by_role("heading", name="census-9").wait_for()

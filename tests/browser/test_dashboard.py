@@ -700,7 +700,7 @@ def test_a_setting_that_people_read_in_two_ways_is_not_sent(page: Any, url: str,
     page.get_by_label("Maximum size in bytes").fill("1000")
     page.get_by_label("Dead-letter queue").fill("none")
     press(page, "Save")
-    page.get_by_role("alert").get_by_text("For none, leave the field empty").wait_for()
+    page.get_by_role("alert").get_by_text("For the default, leave the field empty").wait_for()
     page.get_by_label("Dead-letter queue").fill("")
     press(page, "Save")
     see(page, "1000 B")

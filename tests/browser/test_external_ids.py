@@ -59,3 +59,16 @@ def test_the_page_of_a_finished_job_says_why_it_lacks_the_call(page: Any, url: s
     page.route("**/archive/messages?*", lambda route: route.fulfill(status=403, json={"detail": "no"}))
     page.reload()
     see(page, "because the archive needs a token with the scopes admin and read.")
+
+
+def test_a_uuid_in_upper_case_finds_its_job_in_the_queue_to_which_it_has_moved(
+    page: Any, url: str, client: Client
+) -> None:
+    own = str(uuid4())
+    client.define_queue("first-home", {"result_seconds": 600})
+    client.define_queue("second-home")
+    [job] = client.enqueue("first-home", [NewMessage(body=1, attributes={"kind": "move", "raftq_id": own})]).messages
+    client.redrive_messages("first-home", [job.id], to="second-home")
+
+    page.goto(f"{url}/#/search?text={own.upper()}")
+    assert page.inner_text(".external-id").split() == f"External id of move {job.id} ready in second-home".split()

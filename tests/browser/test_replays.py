@@ -55,9 +55,7 @@ def test_the_prompt_of_a_purge_warns_that_it_may_evict_earlier_purges(page, url,
     see(page, "It may push earlier purges out of the archive")
 
 
-def test_an_undo_warns_of_dead_letters_that_return_without_their_next_steps(
-    page: Any, url: str, client: Client
-) -> None:
+def test_a_dead_letter_returns_from_an_undo_with_its_next_steps(page: Any, url: str, client: Client) -> None:
     client.queue("chained").define(dead_letter_queue="chained.dead")
     client.queue("chained").enqueue(1, then=[NextMessage(queue="chained", body=2)])
     client.reject("chained", [message.receipt for message in client.lease("chained")])
@@ -66,4 +64,9 @@ def test_an_undo_warns_of_dead_letters_that_return_without_their_next_steps(
     open_queue(page, url, "chained.dead")
     press(page, "Undo")
     page.locator("dialog [type=submit]").click()
-    see(page, "1 dead letter is back without its next steps.")
+    see(page, "1 message is back")
+    assert page.get_by_text("without its next steps").count() == 0
+
+    client.redrive_messages("chained.dead", [client.peek("chained.dead").messages[0].id])
+    client.ack("chained", [client.lease("chained")[0].receipt])
+    assert [message.body for message in client.lease("chained", wait_seconds=30)] == [2]

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from raftq import NewMessage, NextMessage
+from raftq import NewMessage
 from raftq.client.sync import Client
 from tests.browser.steps import choose, open_queue, press, see
 
@@ -96,20 +96,6 @@ def test_retry_keeps_the_delay_of_a_job_that_was_released_after_it_was_listed(
     client.release("postponed", [client.lease("postponed")[0].receipt], delay_seconds=3600)
     submit(page)
     assert ready_bodies(client, "postponed") == ["failed"]
-
-
-def test_a_second_undo_for_the_parts_does_not_repeat_the_other_messages(page: Any, url: str, client: Client) -> None:
-    failing = NewMessage(body="step", then=[NextMessage(queue="unparted.alarms", body=1, when="failed")])
-    client.enqueue("unparted", [NewMessage(body="plain"), failing])
-    client.purge_queue("unparted")
-    assert client.undelete_queue("unparted").left_out["part"].count == 1
-    page.goto(f"{url}/#/activity?text=unparted")
-    press(page, "Undo")
-    page.get_by_label("Also parts").check()
-    page.locator("dialog [type=submit]").click()
-    see(page, "are back")
-    client.delete_queue("unparted.alarms")
-    assert ready_bodies(client, "unparted") == ["plain", "step"]
 
 
 def submit_and_see(page: Any, problem: str) -> None:

@@ -36,8 +36,10 @@ def test_the_workers_of_all_queues_are_on_one_page(page: Any, url: str, client: 
 
 def test_silent_workers_stand_first_and_say_since_when(page: Any, url: str) -> None:
     worker = {"queue": "mail", "waiting": False, "leased": 9, "holds": 1, "holds_since_ms": 1, "asked_at_ms": 1}
-    consumers = [worker | {"worker": name, "silent": name == "hung"} for name in ("busy", "hung", "able")]
-    consumers.append(worker | {"worker": "slow", "silent": False, "waiting": True})
+    consumers = [
+        worker | {"worker": name, "silent": name == "hung", "live": name != "hung"} for name in ("busy", "hung", "able")
+    ]
+    consumers.append(worker | {"worker": "slow", "silent": False, "live": True, "waiting": True})
     cause = {"type": "long-lease", "level": "look", "queue": "mail", "worker": "slow", "text": "", "since_ms": 1}
     page.route("**/v1/causes", lambda route: route.fulfill(json={"causes": [cause]}))
     answer = {"consumers": consumers, "complete": True, "silent_nodes": []}
@@ -66,7 +68,7 @@ def test_the_leases_of_a_worker_are_ended(page: Any, url: str, client: Client) -
 
 def test_a_worker_of_several_queues_has_one_row_with_its_worst_status(page: Any, url: str) -> None:
     worker = {"worker": "web-1", "waiting": False, "leased": 9, "holds": 2, "holds_since_ms": 1, "asked_at_ms": 1}
-    consumers = [worker | {"queue": queue, "silent": queue == "b"} for queue in "abc"]
+    consumers = [worker | {"queue": queue, "silent": queue == "b", "live": queue != "b"} for queue in "abc"]
     response = {"consumers": consumers, "complete": True, "silent_nodes": []}
     page.route("**/v1/consumers", lambda route: route.fulfill(json=response))
     page.goto(f"{url}/#/workers")

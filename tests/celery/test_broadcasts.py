@@ -10,7 +10,7 @@ import pytest
 from kombu.exceptions import OperationalError
 from msgspec.structs import replace
 
-from raftq import Busy, Forbidden, Refused, Unavailable
+from raftq import Busy, Forbidden, Unavailable
 from raftq.celery.broadcasts import EXPIRES_SECONDS, Broadcasts, Listener
 from tests.celery.helpers import packed
 from tests.client.worker.memory_worker import with_memory_node
@@ -103,18 +103,8 @@ async def test_tasks_wait_only_while_commands_cannot_be_read(client, monkeypatch
 
 
 @with_memory_node
-async def test_a_listener_polls_an_older_node_and_ends_with_any_other_refusal(client, monkeypatch):
-    async def peek(queue, wait_seconds=0, real=client.peek, **options):
-        if wait_seconds:
-            raise Refused(422, {"field": "query.wait"})
-        return await real(queue, **options)
-
+async def test_a_listener_ends_with_a_refusal(client, monkeypatch):
     broadcasts = Broadcasts(client)
-    monkeypatch.setattr(client, "peek", peek)
-    async with listening(client, broadcasts) as bodies:
-        await broadcasts.send_command(COMMANDS, packed("ping"), "1")
-        await asyncio.sleep(1)
-    assert bodies == ["ping"]
     monkeypatch.setattr(client, "peek", raising(Forbidden(403, {})))
     with pytest.raises(Forbidden):
         await Listener(client, broadcasts, COMMANDS, "fanout").follow(print)

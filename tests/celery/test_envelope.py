@@ -33,7 +33,7 @@ def test_a_message_keeps_all_its_parts_except_for_properties_that_are_no_json(bo
     }
 
 
-def test_an_older_worker_gets_the_nearest_standard_json():
+def test_the_envelope_also_has_the_nearest_standard_json():
     body = packed(values=[1.5, math.nan, {"\udce9": "\udce9"}], price=Decimal(2)).body
     del body["exact"]
     assert body["headers"]["price"] == {"__type__": "decimal", "__value__": "2"}

@@ -162,16 +162,6 @@ def test_another_broker_still_acks_a_failed_task():
     assert request.message._state == "ACK"
 
 
-@pytest.mark.parametrize("dead", ["dead", None])
-def test_a_consumer_warns_if_its_queue_has_no_dead_letter_queue(site, caplog, dead):
-    app = site.app(options={"reject_failures": True})
-    site.client.define_queue("celery", {"dead_letter_queue": dead})
-    app.send_task("charge")
-    with app.connection() as connection:
-        receive(connection, [app.amqp.default_queue], 1)
-    assert ("--dead-letter-queue celery.dead" in caplog.text) == (dead is None)
-
-
 def test_a_text_is_refused_as_the_option(site):
     with pytest.raises(ImproperlyConfigured, match="True or False"):
         site.app(options={"reject_failures": "false"}).connection().connect()

@@ -24,7 +24,7 @@ from kombu.serialization import registry
 from kombu.transport import TRANSPORT_ALIASES
 print(*sorted(name for name in sys.modules if name.startswith(("raftq", "celery", "msgspec"))))
 print("raftq" in repr([registry._encoders.keys(), registry._decoders.keys()]), "raftqs" in TRANSPORT_ALIASES)"""
-    assert run(program, DEFECTS_OF_RAFTQ="") == ["raftq", "raftq.kombu_plugin", "raftq.moved_modules", "False", "True"]
+    assert run(program, DEFECTS_OF_RAFTQ="") == ["raftq", "raftq.kombu_plugin", "False", "True"]
 
 
 def test_the_entry_point_raises_nothing_if_kombu_changes():
@@ -34,11 +34,11 @@ def test_the_entry_point_raises_nothing_if_kombu_changes():
     assert run(program) == ["None"]
 
 
-def test_a_producer_needs_only_the_url_and_imports_neither_aiohttp_nor_a_worker(site):
+def test_a_producer_needs_only_the_url_and_imports_no_worker(site):
     program = """import sys, celery
 app = celery.Celery()
 for _ in range(2): app.send_task("job")
-print(*(name for name in ("aiohttp", "celery.worker.consumer", "raftq.client.worker") if name in sys.modules))"""
+print(*(name for name in ("celery.worker.consumer", "raftq.client.worker") if name in sys.modules))"""
     assert run(program, CELERY_BROKER_URL=site.url(), RAFTQ_CA=site.ca_file, DEFECTS_OF_RAFTQ="") == []
     assert site.tasks() == ["job", "job"]
 

@@ -16,7 +16,7 @@ from kombu import Exchange, Message, Queue, binding
 from kombu.common import Broadcast
 from kombu.exceptions import OperationalError
 
-from raftq import AsyncClient, Busy, NewMessage, OutcomeUnknown, Refused
+from raftq import AsyncClient, Busy, NewMessage, OutcomeUnknown
 from raftq.celery import declare, envelope, large_replies, routing
 from raftq.celery.broker import close_brokers
 from raftq.node.local.polling import wait_until
@@ -233,13 +233,10 @@ def test_unsupported_settings_are_refused(site, settings, text):
         site.app(**settings).send_task("job")
 
 
-@pytest.mark.parametrize("long_poll", ["hangs", "is refused by an older node"])
-def test_a_task_does_not_overtake_a_revoke(site, monkeypatch, long_poll):
+def test_a_task_does_not_overtake_a_revoke(site, monkeypatch):
     async def peek(client, queue, wait_seconds=0, real=AsyncClient.peek, **options):
-        if wait_seconds and long_poll == "hangs":
-            await asyncio.Event().wait()
         if wait_seconds:
-            raise Refused(422, {"field": "query.wait"})
+            await asyncio.Event().wait()
         return await real(client, queue, **options)
 
     monkeypatch.setattr(AsyncClient, "peek", peek)

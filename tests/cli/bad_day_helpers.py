@@ -21,6 +21,7 @@ from raftq.client.errors import NotFound
 from raftq.node.exit_codes import Exit
 from raftq.queues import message_format
 from raftq.queues.features import queue_moves
+from raftq.queues.reads import END
 from raftq.replication.replica import OutcomeUnknown
 from tests.cli.restore_queue_helpers import BACKUP
 from tests.cli.stranded_messages_helpers import recovery
@@ -193,19 +194,30 @@ class BadDay:
 
     @contextmanager
     def _as_released_nodes(self, is_released):
-        """Nodes up to 0.9.0 make no mark, and lack the route that begins a restore."""
+        """Store what a repair by 0.9.0 stored: no mark, and no record of a restore's beginning."""
 
         async def never(*_):
             return False
 
-        async def missing(*_, **__):
-            raise NotFound(404, {})
+        async def begin_without_record(client, queue, *_, **__):
+            """The command of that release took the suffixes of its request ids from the queue's numbers."""
+            try:
+                count = (await client.queue_settings(queue))["partitions"]
+            except NotFound:
+                return {"warnings": []}
+
+            partitions = []
+            for name in [f"{queue}.{index}" for index in range(count or 0)] or [queue]:
+                page = await client.peek(name, state="any", limit=1, cursor=END)
+                number, _, next_sequence = page.cursor.partition("-")
+                partitions.append({"number": int(number), "next_sequence": int(next_sequence), "suffix": number})
+            return {"partitions": partitions, "suffix": partitions[0]["suffix"], "continues": False, "warnings": []}
 
         with self.monkeypatch.context() as patch:
             if is_released:
                 self.story.append("by 0.9.0")
                 patch.setattr(Target, "must_start_again", never)
-                patch.setattr(AsyncClient, "begin_restore", missing)
+                patch.setattr(AsyncClient, "begin_restore", begin_without_record)
             yield
 
     # What happens between two runs

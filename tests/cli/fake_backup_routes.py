@@ -11,9 +11,7 @@ from raftq.node.local.http_probe import ProbeResponse
 
 class FakeBackupRoutes:
     def __init__(self):
-        self.supported, self.nightly, self.tokens = True, False, {}
-        #: How many more requests find the cluster at an older machine version.
-        self.version_delay = 0
+        self.nightly, self.tokens = False, {}
 
     def create(self, name, scope):
         token = token_format.new()
@@ -26,9 +24,7 @@ class FakeBackupRoutes:
         match method, *path.split("/")[2:]:
             case "GET", "cluster", "backups":
                 nightly = [{"node": "n1", "age_seconds": None, "missed": not self.tokens}] * self.nightly
-                self.version_delay -= 1
-                status = {"supported": self.version_delay < 0, "age_seconds": None, "nightly": nightly}
-                return _response(200, status) if self.supported else problem("not-found")
+                return _response(200, {"supported": True, "age_seconds": None, "nightly": nightly})
             case "PUT", "cluster", "backups":
                 self.nightly = json.loads(body)["nightly"]
                 return ProbeResponse(204, None, "")

@@ -65,7 +65,7 @@ class Scene:
 
 
 def as_command_of_0_10(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let restores send no identities, as if the command or the nodes were of 0.10.0."""
+    """Let restores send no identities, as the command of 0.10.0 did."""
     begin = AsyncClient.begin_restore
     monkeypatch.setattr(AsyncClient, "begin_restore", lambda *arguments, again, **_: begin(*arguments, again=again))
 

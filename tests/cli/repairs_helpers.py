@@ -12,6 +12,7 @@ from raftq import AsyncClient, NewMessage
 from raftq.api.trackers.member_reports import MemberReport
 from raftq.cli.backups import restore_queue, stranded_messages
 from raftq.client.connection.http.loop_lag import LoopLag
+from raftq.queues import versions
 from raftq.queues.features.queue_export import QueueCopy
 from raftq.queues.machine import Machine
 from tests.api.archive.conftest import Cluster
@@ -67,6 +68,12 @@ class Site:
     async def lease(self, **fields: Any) -> list[str]:
         await self.send(**fields)
         return [message.receipt for message in await self.client.lease("jobs")]
+
+
+@pytest.fixture
+def previous_rules(monkeypatch):
+    """Start `site` at the machine version of the previous release."""
+    monkeypatch.setattr("tests.api.archive.conftest.VERSION_MAX", versions.PURGED_CHAINS - 1)
 
 
 @pytest.fixture

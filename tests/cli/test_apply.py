@@ -455,7 +455,11 @@ def example_of(kind: inspect.Type) -> Any:
 
 @pytest.mark.parametrize(
     "setting",
-    [field for field in inspect.type_info(QueueRequest).fields if field.name not in ("paused", "pause")],
+    [
+        field
+        for field in inspect.type_info(QueueRequest).fields
+        if field.name not in ("paused", "pause", "dead_letters_to", "inherited_retention_seconds")
+    ],
     ids=lambda field: field.name,
 )
 async def test_every_queue_setting_of_the_api_is_exported_and_applied(

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import tomli_w
+import tomlkit
 
 from raftq.cli.apply.declarations import Declarations
 from raftq.cli.apply.export import read_cluster
@@ -95,7 +95,7 @@ async def test_an_interrupted_run_can_be_repeated_and_loses_no_message(
     rng, transport, file = random.Random(seed), DyingTransport(connect_seconds=20.0), tmp_path / "queues.toml"
 
     def declare(content: dict[str, Any]) -> Declarations:
-        file.write_text(tomli_w.dumps(content))
+        file.write_text(tomlkit.dumps(content))
         return Declarations(Sources([file]))
 
     async with JsonTextClient(node.url, patience=IMPATIENT, transport=transport) as client:

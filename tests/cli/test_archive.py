@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 from raftq import AsyncClient, NewMessage
-from raftq.api.archive import routes, schemas
-from raftq.api.http import request_schemas
+from raftq.api.archive import routes
 from raftq.client.connection.api_request import ApiRequest
 from raftq.queues.commands import Expire
+from raftq.queues.views.view import View
 from tests.cli.archive_helpers import archived  # noqa: F401 - fixtures
 from tests.cli.conftest import Raftq
 
@@ -128,20 +128,6 @@ async def test_an_end_includes_the_whole_second_that_it_names(raftq: Raftq) -> N
 
 
 @pytest.mark.usefixtures("archived")
-@pytest.mark.parametrize("requests", [1, 2])
-async def test_a_replay_that_release_0_5_began_with_the_same_command_is_recognized(raftq: Raftq, requests: int) -> None:
-    """That release sent the start of the named second. Its replay is interrupted, or has finished."""
-    until = await _finish_time(raftq)
-    async with AsyncClient(raftq.node.url) as client:
-        for _ in range(requests):
-            step = {"until_ms": int(until.timestamp()) * 1000, "messages_per_second": 1}
-            await client._post("/v1/queues/mails/archive/replay", step, dict[str, Any])
-    ended = await raftq("archive", "replay", "mails", "--until", f"{until:%Y-%m-%d %H:%M:%SZ}", "--yes")
-    assert (ended.code, "An earlier run has fixed the range" in ended.error) == (0, True)
-    assert (await raftq("stats", "mails", "--json")).json["ready"] == 2
-
-
-@pytest.mark.usefixtures("archived")
 async def test_a_replay_until_now_shows_its_length_and_runs_once(raftq: Raftq) -> None:
     command = ("archive", "replay", "mails", "--since", "23h ago", "--until", "now", "--yes")
     assert (await raftq(*command)).out.endswith(" (23 h)\n")
@@ -181,7 +167,7 @@ async def test_a_replay_says_that_a_purge_was_too_large_for_the_archive(raftq: R
 
 @pytest.mark.usefixtures("archived")
 async def test_forget_waits_for_a_sweep_that_outlasts_a_request(raftq: Raftq, monkeypatch: pytest.MonkeyPatch) -> None:
-    def take_a_step(view, real=routes._is_erasing):
+    def take_a_step(view, real=View.is_erasing):
         states.append(real(view))
         raftq.node.replica.apply(Expire(1))
         return states[-1]
@@ -192,17 +178,10 @@ async def test_forget_waits_for_a_sweep_that_outlasts_a_request(raftq: Raftq, mo
         await client.ack("mails", [message.receipt for message in await client.lease("mails", max=1)])
     monkeypatch.setattr(routes, "_SHORT_SWEEP_SECONDS", 0)
     monkeypatch.setattr(routes, "_SWEEP_SECONDS_MAX", 0)
-    monkeypatch.setattr(routes, "_is_erasing", take_a_step)
+    monkeypatch.setattr(View, "is_erasing", take_a_step)
     monkeypatch.setattr("raftq.client.operations.archive._ERASURE_POLL_SECONDS", 0)
     assert (await raftq("archive", "forget", "mails", "--yes")).code == 0
     assert (states[:2], states[-1]) == ([True, True], False)
-
-
-@pytest.mark.usefixtures("archived")
-async def test_forget_works_with_a_node_that_does_not_know_wait(raftq: Raftq, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(schemas, "FORGET", request_schemas.EMPTY)
-    monkeypatch.setattr(request_schemas.EmptyRequest, "wait", True, raising=False)
-    assert (await raftq("archive", "forget", "mails", "--yes")).code == 0
 
 
 @pytest.mark.usefixtures("archived")

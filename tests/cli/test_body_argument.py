@@ -18,7 +18,10 @@ async def bodies(raftq: Raftq) -> list[object]:
         (b"two\nlines\n\n", "two\nlines\n"),
         (b"data", "data"),
         ("grüße\n".encode("utf-16"), "grüße"),
+        ("grüße\r\n".encode("utf-8-sig"), "grüße"),
         (b"\xff\x00\n", "/wAK"),
+        (b"Zo\xeb", "Wm/r"),
+        (b"\xff\xfe\x00\xd8  ", "//4A2CAg"),
     ],
 )
 async def test_a_hyphen_is_standard_input(raftq: Raftq, stdin: bytes, body: str) -> None:
@@ -27,18 +30,20 @@ async def test_a_hyphen_is_standard_input(raftq: Raftq, stdin: bytes, body: str)
 
 
 async def test_standard_input_may_be_json(raftq: Raftq) -> None:
-    for text in (b'{"n": 1.50}\n', '\ufeff{"n": 1.50}'.encode(), '{"n": 1.50}'.encode("utf-16-le")):
+    for text in (b'{"n": 1.50}\n', '\ufeff{"n": 1.50}'.encode(), '{"n": 1.50}'.encode("utf-16")):
         assert (await raftq("enqueue", "jobs", "-", "--body-json", stdin=text)).code == 0
     assert await bodies(raftq) == [{"n": 1.5}] * 3
     refused = await raftq("enqueue", "jobs", "-", "--body-json", stdin=b'{"n": 1,}')
     assert (refused.code, "trailing comma" in refused.error) == (Exit.USAGE, True)
+    refused = await raftq("enqueue", "jobs", "-", "--body-json", stdin='{"n": 1}'.encode("utf-16-le"))
+    assert (refused.code, "Encode the text as UTF-8" in refused.error) == (Exit.USAGE, True)
     refused = await raftq("enqueue", "jobs", "-", "--body-json", stdin=b"1\n2\n")
     assert (refused.code, "for a message per line, use raftq write" in refused.error) == (Exit.USAGE, True)
 
 
-async def test_text_in_another_encoding_than_utf_8_causes_a_warning(raftq: Raftq) -> None:
-    assert "the body is bytes and not text" in (await raftq("enqueue", "jobs", "-", stdin=b"M\xfcller\n")).error
-    assert (await raftq("enqueue", "jobs", "-", stdin=b"\xff\x00\n")).error == ""
+@pytest.mark.parametrize("stdin", [b"M\xfcller\n", "Miller\n".encode("utf-16-le"), b"\xff\x00\n"])
+async def test_standard_input_that_is_not_text_causes_a_warning(raftq: Raftq, stdin: bytes) -> None:
+    assert "workers get bytes" in (await raftq("enqueue", "jobs", "-", stdin=stdin)).error
 
 
 async def test_topics_and_schedules_take_standard_input(raftq: Raftq) -> None:

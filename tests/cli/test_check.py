@@ -433,17 +433,13 @@ async def test_a_validator_can_neither_print_a_value_nor_end_the_check_with_succ
     assert (await raftq("check", "release:worker")).code == 2
 
 
-async def test_retries_without_a_dead_letter_queue_are_a_warning(
-    raftq: Raftq, client: AsyncClient, release: Any
-) -> None:
+async def test_retries_need_no_dead_letter_queue(raftq: Raftq, client: AsyncClient, release: Any) -> None:
     await client.define_queue("set", {"dead_letter_queue": "dead"})
     await client.define_queue("limited", {"max_failures": 5})
     for queue in "set", "limited", "new":
         handle(release.worker, queue, retries=3)
     handle(release.worker, "own", retries=3, dead_letter_queue="dead")
-    limited, new = findings(await raftq("check", "release:worker", "--json"))
-    assert "discarded after 5 failures" in limited[1]
-    assert "retried forever" in new[1]
+    assert findings(await raftq("check", "release:worker", "--json")) == []
 
 
 async def test_a_check_that_cannot_run_does_not_pass(raftq: Raftq, release: Any, node: Node) -> None:

@@ -13,10 +13,8 @@ import pytest
 
 from raftq.api.trackers.member_reports import MemberReport
 from raftq.cli.cluster import cluster_members
-from raftq.cli.cluster.restart_safety import check_restarts
 from raftq.cli.common import copy_progress
-from raftq.client.connection.http.transport import AiohttpTransport
-from raftq.client.models import Cluster, ClusterNode, Restart, Restarts
+from raftq.client.models import Cluster, ClusterNode
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.folder_lock import FolderLock
 from raftq.node.local.cluster_file import ClusterFile
@@ -38,6 +36,16 @@ async def test_the_nodes_are_shown_without_a_subcommand(raftq: Raftq) -> None:
     assert (await raftq("cluster", "--json")).json["leader"] == "n1"
 
 
+async def test_the_machine_version_is_shown_with_the_members_that_hold_it_back(raftq: Raftq) -> None:
+    replica = raftq.node.replica
+    held_back = msgspec.structs.replace(replica.status(), machine_version=25, upgrade_waits_for=["n2", "n3"])
+    replica.status = lambda: held_back
+
+    lines = (await raftq("cluster")).out.splitlines()
+    [line] = [line for line in lines if line.startswith("machine version 25: ")]
+    assert line.endswith("upgrade and start n2, n3")
+
+
 async def test_scripts_wait_until_a_node_can_be_restarted(raftq: Raftq) -> None:
     raftq.node.replica.members = [peer("n2"), peer("n3", 5.0)]
     ended = await raftq("cluster", "can-restart", "n2")
@@ -49,24 +57,6 @@ async def test_scripts_wait_until_a_node_can_be_restarted(raftq: Raftq) -> None:
     raftq.node.replica.members = [peer("n2"), peer("n3")]
     assert await raftq("cluster", "can-restart", "n2") == (0, "n2 can be restarted\n", "")
     assert (await raftq("cluster", "can-restart", "n9")).code == Exit.REFUSED
-
-
-async def test_restarts_are_checked_by_the_leader_because_an_older_follower_lacks_the_route(
-    raftq: Raftq, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    send = AiohttpTransport.send
-    follower = "http://follower.invalid"
-    asked = []
-
-    async def record(transport, exchange):
-        asked.append(exchange.url)
-        return await send(transport, exchange._replace(url=exchange.url.replace(follower, raftq.node.url)))
-
-    monkeypatch.setattr(AiohttpTransport, "send", record)
-    raftq.node.replica.members = [peer("n2"), peer("n3")]
-    ended = await raftq("cluster", "can-restart", "n2", "--url", f"{raftq.node.url},{follower}")
-    assert ended.code == 0
-    assert [url for url in asked if url.endswith("/restarts")] == [f"{raftq.node.url}/v1/cluster/restarts"]
 
 
 async def test_the_nodes_are_shown_as_the_leader_sees_them(raftq: Raftq, node: Node) -> None:
@@ -269,6 +259,20 @@ async def test_a_backup_replaces_no_device_or_pipe(raftq: Raftq) -> None:
 
 
 @pytest.mark.usefixtures("valid_backups")
+async def test_a_backup_keeps_the_group_of_the_file_that_it_replaces(raftq: Raftq) -> None:
+    groups = [65534] if os.geteuid() == 0 else [group for group in os.getgroups() if group != os.getegid()]
+    if not groups:
+        pytest.skip("needs a second group")
+    file = raftq.folder / "shared"
+    file.touch(0o640)
+    os.chown(file, -1, groups[0])
+
+    assert (await raftq("backup", "shared")).code == 0
+    assert file.stat().st_size
+    assert file.stat().st_gid == groups[0]
+
+
+@pytest.mark.usefixtures("valid_backups")
 async def test_a_backup_keeps_the_mode_of_the_file_that_it_replaces(raftq: Raftq) -> None:
     (raftq.folder / "b").touch(mode=0o600)
     assert (await raftq("backup", "b")).code == 0
@@ -423,65 +427,6 @@ async def test_the_wait_for_a_node_without_progress_ends(monkeypatch: pytest.Mon
     ):
         await cluster_members._JoinProgress("n4", None).follow(Client())  # type: ignore[arg-type]
     assert caught.value.code is Exit.NOT_READY
-
-
-@pytest.mark.parametrize(
-    ("third", "reason"),
-    [
-        (ClusterNode(id="n3", api_url="", reachable=True, applied_index=5_000), ""),
-        (ClusterNode(id="n3", api_url="", applied_index=5_000), "n3 does not answer, and 2 of 3 must work"),
-        (ClusterNode(id="n3", api_url="", reachable=True), "n3 is 5,000 entries behind, and 2 of 3 must work"),
-    ],
-)
-def test_restarts_are_judged_without_the_help_of_an_older_leader(third, reason, monkeypatch) -> None:
-    monkeypatch.setattr("raftq.cli.cluster.restart_safety._POLL_SECONDS", 0)
-    others = [
-        ClusterNode(id=node, api_url="", reachable=True, applied_index=5_000, version="0.3.0") for node in ("n1", "n2")
-    ]
-    found = check_restarts(lambda: Cluster(cluster_id="c1", leader="n1", nodes=[*others, third]), pytest.fail)
-    assert [(one.safe, one.reason) for one in found] == [(not reason, reason)] * 2 + [(True, "")]
-
-
-@pytest.mark.parametrize(("entries_per_poll", "is_safe"), [(1, False), (30, True)])
-def test_an_older_leader_is_believed_only_if_the_missing_entries_arrive_soon(entries_per_poll, is_safe, monkeypatch):
-    monkeypatch.setattr("raftq.cli.cluster.restart_safety._POLL_SECONDS", 0)
-    applied = {"n1": 100, "n2": 100, "n3": 50}
-
-    def read_cluster():
-        applied.update({node: index + entries_per_poll for node, index in applied.items()})
-        same = {"api_url": "", "reachable": True, "version": "0.8.0"}
-        nodes = [ClusterNode(id=node, applied_index=index, **same) for node, index in applied.items()]
-        return Cluster(cluster_id="c1", leader="n1", nodes=nodes)
-
-    all_safe = Restarts(nodes=[Restart(node=node, safe=True, reason="") for node in applied])
-    assert [one.safe for one in check_restarts(read_cluster, lambda: all_safe)] == [is_safe, is_safe, True]
-
-
-def test_a_lag_still_counts_if_an_older_leader_steps_down_during_the_check(monkeypatch) -> None:
-    monkeypatch.setattr("raftq.cli.cluster.restart_safety._POLL_SECONDS", 0)
-
-    def view(leader, **applied):
-        same = {"api_url": "", "reachable": True, "version": "0.8.0"}
-        nodes = [ClusterNode(id=node, applied_index=applied.get(node), **same) for node in ("n1", "n2", "n3")]
-        return Cluster(cluster_id="c1", leader=leader, nodes=nodes)
-
-    views = iter([view("n1", n1=100, n2=100, n3=50)])
-    all_safe = Restarts(nodes=[Restart(node=node, safe=True, reason="") for node in ("n1", "n2", "n3")])
-    found = check_restarts(lambda: next(views, view("n2", n1=100)), lambda: all_safe)
-    assert [one.safe for one in found] == [False, False, True]
-
-
-def test_no_restart_is_safe_if_only_a_follower_of_an_older_leader_has_answered() -> None:
-    nodes = [ClusterNode(id=node, api_url="", reachable=True, version="0.3.0") for node in ("n1", "n2", "n3")]
-    found = check_restarts(lambda: Cluster(cluster_id="c1", leader="n1", nodes=nodes), pytest.fail)
-    assert [one.safe for one in found] == [False] * 3
-
-
-async def test_an_older_node_is_not_shown_as_stopping_null(raftq: Raftq) -> None:
-    """Released clients cannot decode that. Today's client can, because nodes of 0.4.0 send it."""
-    raftq.node.replica.members = [peer("n2", stopping=None)]
-    assert [node["stopping"] for node in (await raftq("cluster", "--json")).json["nodes"]] == [False, False]
-    assert msgspec.convert({"id": "n2", "api_url": "", "stopping": None}, ClusterNode).stopping is None
 
 
 async def test_the_lag_of_a_standby_is_shown(raftq: Raftq) -> None:

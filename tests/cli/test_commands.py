@@ -45,7 +45,7 @@ print(*sorted(name for name in sys.modules if name.startswith(("raftq.", "aiohtt
 """
     said = subprocess.run([sys.executable, "-P", "-c", code], capture_output=True, text=True, check=True)
     ours = "raftq.cli raftq.cli.commands raftq.cli.main raftq.common raftq.common.terminals"
-    ours += " raftq.moved_modules raftq.node raftq.node.exit_codes"
+    ours += " raftq.node raftq.node.exit_codes"
     assert said.stdout.splitlines()[-1] == ours
 
 

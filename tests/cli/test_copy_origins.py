@@ -15,7 +15,7 @@ from raftq.api.repairs import copy_identities, queue_copy
 from raftq.api.repairs.runs import RunStore
 from raftq.cli.backups.identified_pages import IdentifiedPages
 from raftq.cli.backups.restore_queue import open_backup
-from raftq.client.errors import NotFound, Refused
+from raftq.client.errors import Refused
 from raftq.node.exit_codes import Exit
 from raftq.node.offline import restore
 from raftq.queues import commands, message_format, versions
@@ -217,54 +217,32 @@ async def test_a_backup_of_another_cluster_replaces_nothing_and_gives_way_to_not
 
 
 @BEFORE_ORIGINS
-async def test_a_restore_that_began_before_the_upgrade_is_continued(scene):
+async def test_a_restore_that_began_before_the_upgrade_is_continued(scene, monkeypatch):
     await scene.enqueue(NewMessage(body=1), NewMessage(body=2, replace_key="price"))
     await scene.lose()
     await scene.enqueue(NewMessage(body=3, replace_key="price"))
-    await scene.restore("--add")
-    scene.apply(SetVersion(versions.COPY_ORIGINS))
+    enqueue_copies = AsyncClient.enqueue_copies
+
+    async def enqueue_first(client, queue, copies, **options):
+        """The old release has left the replaced message out of its command."""
+        return await enqueue_copies(client, queue, copies[:1], **options)
+
+    with monkeypatch.context() as patch:
+        as_command_of_0_10(patch)
+        patch.setattr(AsyncClient, "enqueue_copies", enqueue_first)
+        await scene.restore("--add")
+    scene.apply(SetVersion(versions.VERSION_MAX))
     assert ((await scene.run("--add", "--json")).json["restored_before"], scene.bodies()) == (1, [b"3", b"1"])
 
 
-@BEFORE_ORIGINS
-async def test_a_copy_with_an_identity_is_refused_before_the_upgrade(serve):
-    client = await serve()
-    await client.enqueue(1)
-    reply = await client("POST", "/v1/queues/jobs/copies", {"messages": [{"body": 1, "identity": "a" * 48}]})
-    assert (reply.status, reply.json["reason"]) == (409, "version")
-
-
-@pytest.mark.parametrize("tool", ["undo", "replay"])
-async def test_an_undo_or_a_replay_waits_for_the_upgrade_of_all_nodes(site, monkeypatch, tool):
-    await site.send()
-    await site.cause_need_for("undo of a purge")
-    monkeypatch.setattr(commands.EnqueueCopies, "since", versions.VERSION_MAX + 1)
-    index = site.replica.index
-    reply = await site.cluster.client("POST", f"/v1/queues/jobs/archive/{tool}", {})
-    assert (reply.status, "upgrade the older nodes" in reply.json["detail"], site.replica.index) == (409, True, index)
-
-
-async def test_a_released_command_gets_no_new_field_because_it_would_refuse_it(scene):
-    await scene.enqueue(NewMessage(body=1, dedup_id="a", dedup_until="done"))
-    target = await scene.client.begin_restore("jobs", "restore-a-1")
-    [result] = await scene.client.enqueue_copies("jobs", [{"body": 2, "dedup_id": "a", "dedup_until": "done"}])
-    assert (target.keys(), result.keys()) == ({"partitions", "suffix", "continues", "warnings"}, {"outcome", "id"})
-
-
-@pytest.mark.parametrize("release", ["0.9.0", "0.10.0"])
-async def test_an_older_command_does_not_double_a_restore_with_identities(scene, monkeypatch, release):
+async def test_an_older_command_does_not_double_a_restore_with_identities(scene, monkeypatch):
     await scene.enqueue(NewMessage(body=1))
     await scene.lose()
     await scene.restore()
 
-    async def skip(*_, **__):
-        raise NotFound(404, {})
-
     as_command_of_0_10(monkeypatch)
-    if release == "0.9.0":
-        monkeypatch.setattr(AsyncClient, "begin_restore", skip)
     ended = await scene.run("--add")
-    assert (ended.code, "newer than 0.10.0" in ended.error, scene.bodies()) == (Exit.REFUSED, True, [b"1"])
+    assert (ended.code, "would add them twice" in ended.error, scene.bodies()) == (Exit.REFUSED, True, [b"1"])
 
 
 @pytest.mark.parametrize("folder", [each for each in MADE if (each / "backup.raftq").exists()], ids=lambda f: f.name)
@@ -402,6 +380,12 @@ def before_upgrade(monkeypatch):
     monkeypatch.setattr("tests.api.archive.conftest.VERSION_MAX", versions.COPY_ORIGINS - 1)
 
 
+async def restore_as_0_10(site, *options):
+    with pytest.MonkeyPatch.context() as patch:
+        as_command_of_0_10(patch)
+        await site.repair("restore", *options)
+
+
 @pytest.mark.usefixtures("before_upgrade")
 @pytest.mark.parametrize("has_run", [False, True])
 async def test_a_job_that_an_older_release_has_restored_does_not_replace_its_signalled_version(site, has_run):
@@ -411,11 +395,11 @@ async def test_a_job_that_an_older_release_has_restored_does_not_replace_its_sig
     await site.client.delete_queue("jobs")
     site.replica.clock_ms += 120_000
     site.cluster.expire()
-    await site.repair("restore")
+    await restore_as_0_10(site)
     if has_run:
         [message] = await site.client.lease("jobs")
         await site.client.ack("jobs", [message.receipt])
-    site.cluster.apply(SetVersion(versions.COPY_ORIGINS))
+    site.cluster.apply(SetVersion(versions.VERSION_MAX))
     assert "even if a newer one exists" in (await site.repair("undo of a deletion")).error
     assert "yes" in [message.signal for message in await site.client.lease("jobs", max=10)]
 
@@ -424,8 +408,8 @@ async def test_a_job_that_an_older_release_has_restored_does_not_replace_its_sig
 async def test_a_restore_by_an_older_release_before_the_purge_lets_a_newer_message_win(site):
     await site.send(replace_key="price")
     await site.cause_need_for("restore")
-    await site.repair("restore")
-    site.cluster.apply(SetVersion(versions.COPY_ORIGINS))
+    await restore_as_0_10(site)
+    site.cluster.apply(SetVersion(versions.VERSION_MAX))
     await site.cause_need_for("undo of a purge")
     site.replica.clock_ms += 1000
     await site.client.enqueue("jobs", [NewMessage(body=2, replace_key="price")])
@@ -440,8 +424,8 @@ async def test_an_older_releases_copy_in_another_queue_does_not_replace_a_messag
     site.replica.clock_ms += 1000
     await site.client.enqueue("jobs", [NewMessage(body=2, replace_key="price")])
     site.replica.clock_ms += 1000
-    await site.raftq("restore", BACKUP, "--queue", "jobs", "--as", "other")
-    site.cluster.apply(SetVersion(versions.COPY_ORIGINS))
+    await restore_as_0_10(site, "--as", "other")
+    site.cluster.apply(SetVersion(versions.VERSION_MAX))
     await site.cause_need_for("undo of a purge")
     await site.repair("undo of a purge", "--to", "other")
     assert [message.body for message in await site.client.lease("other", max=10)] == [1, 2]
@@ -456,7 +440,7 @@ async def test_a_message_that_gives_way_to_an_older_releases_copy_is_reported_as
     await site.cause_need_for(tool)
     site.replica.clock_ms += 1000
     assert (await site.raftq("move", "other", "--to", "jobs")).code == 0
-    site.cluster.apply(SetVersion(versions.COPY_ORIGINS))
+    site.cluster.apply(SetVersion(versions.VERSION_MAX))
     ended = await site.repair(tool)
     assert bodies(site) == [2]
     assert "Missing: 1 message (superseded" in ended.out

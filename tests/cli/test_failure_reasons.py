@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 
 from raftq import Worker
-from raftq.api.request.context import RequestContext
 from raftq.cli.messages import commands, failure_reasons
 from raftq.client.client import AsyncClient
 from raftq.client.errors import Unavailable
@@ -238,15 +237,6 @@ async def test_deleting_a_group_leaves_groups_with_similar_keys(raftq: Raftq, se
     for queue in ("crm.0", "crm.1") if settings else ("crm",):
         left += (await raftq("messages", "peek", queue, "--json")).json["messages"]
     assert sorted(message["group"] for message in left) == ["customer-107"] * 2 + ["customer-12"] * 2
-
-
-async def test_a_node_without_the_group_filter_deletes_nothing(raftq: Raftq, monkeypatch: pytest.MonkeyPatch) -> None:
-    parse = RequestContext.parse_query
-    monkeypatch.setattr(RequestContext, "parse_query", lambda ctx, names, schema: parse(ctx, names - {"group"}, schema))
-    ended = await raftq("messages", "delete", "dead", "--group=a", "--yes")
-    assert ended.code == Exit.REFUSED
-    assert "Filtering by group needs raftq 0.6.0: upgrade every node" in ended.error
-    assert len(await ready(raftq, "dead")) == 4
 
 
 async def test_the_groups_of_a_fair_queue_show_only_what_is_counted(raftq: Raftq) -> None:

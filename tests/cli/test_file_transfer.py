@@ -14,6 +14,7 @@ from tests.cli.conftest import Raftq
 from tests.client.fake_nodes import without_delays
 
 CONTENT = b"one\n\n" + "zwölf\r\n".encode() + b"\xff\x00\n" + b"x" * 2_000_000 + b"\nthe end"
+WARNING = "raftq: in is not UTF-8, so workers get bytes and no text: if it is text, save it as UTF-8\n"
 
 
 @pytest.fixture
@@ -24,7 +25,7 @@ def source(raftq: Raftq) -> Path:
 
 
 async def test_a_file_goes_through_a_queue(raftq: Raftq, source: Path) -> None:
-    assert await raftq("write", "jobs", "in") == (0, "wrote 6 lines of in into jobs, 1 of them blank\n", "")
+    assert await raftq("write", "jobs", "in") == (0, "wrote 6 lines of in into jobs, 1 of them blank\n", WARNING)
     assert await raftq("read", "jobs", "out", "--until-empty", "0") == (0, "out has 6 lines of jobs\n", "")
     assert (raftq.folder / "out").read_bytes() == CONTENT
     again = await raftq("write", "jobs", "in")
@@ -45,7 +46,7 @@ async def test_a_file_goes_through_a_queue_of_another_namespace(raftq: Raftq, so
     assert await raftq("write", "jobs", "in", "--namespace", "billing") == (
         0,
         "wrote 6 lines of in into jobs, 1 of them blank\n",
-        "",
+        WARNING,
     )
     raftq.environment["RAFTQ_NAMESPACE"] = "billing"
     assert await raftq("read", "jobs", "out", "--until-empty", "0") == (0, "out has 6 lines of jobs\n", "")
@@ -111,7 +112,7 @@ async def test_a_signal_ends_a_write_as_unfinished(raftq: Raftq, source: Path) -
     _, error = await process.communicate()
     assert (process.returncode, without_delays(error.decode())) == (
         Exit.UNFINISHED,
-        "raftq: stopped after 4 lines of in: run the same command again, it resumes where it stopped\n",
+        f"{WARNING}raftq: stopped after 4 lines of in: run the same command again, it resumes where it stopped\n",
     )
     assert (await raftq("write", "jobs", "in")).code == 0
 
@@ -264,15 +265,28 @@ async def test_the_advice_of_an_interrupted_again_writes_each_line_once_more(raf
     assert (await raftq("stats", "jobs", "--json")).json["ready"] == 20
 
 
-@pytest.mark.parametrize("kind", ["plain", "chain", "dead chain", "part"])
-async def test_json_lines_of_messages_in_a_workflow_are_warned_of_once(raftq: Raftq, kind: str) -> None:
+@pytest.mark.parametrize("kind", ["chain", "dead chain", "part"])
+async def test_json_lines_stop_at_a_message_in_a_workflow_unless_its_ack_is_allowed(raftq: Raftq, kind: str) -> None:
     async with AsyncClient(raftq.node.url) as client:
         await client.define_queue("jobs", {"dead_letter_queue": "dead"})
         await client.batch("import").create()
         then = [NextMessage(queue="next", body=1)] if "chain" in kind else []
-        await client.enqueue("jobs", [NewMessage(body=1, then=then, batch="import" if kind == "part" else None)] * 2)
+        in_workflow = NewMessage(body=2, then=then, batch="import" if kind == "part" else None)
+        await client.enqueue("jobs", [NewMessage(body=1), in_workflow, NewMessage(body=3)])
         if kind == "dead chain":
-            await client.reject("jobs", [message.receipt for message in await client.lease("jobs", max=2)])
+            await client.reject("jobs", [message.receipt for message in await client.lease("jobs", max=3)])
     queue = "dead" if kind == "dead chain" else "jobs"
-    ended = await raftq("read", queue, "out", "--until-empty", "0", "--json-lines", "--batch", "1")
-    assert (ended.out, ended.error.count("raftq move")) == (f"out has 2 lines of {queue}\n", int(kind != "plain"))
+    command = "read", queue, "out", "--until-empty", "0", "--json-lines"
+
+    stopped = await raftq(*command)
+    assert (stopped.code, "use `raftq move`, or add --ack-workflows" in stopped.error) == (Exit.FILE_REFUSED, True)
+    assert (await raftq("stats", queue, "--json")).json["ready"] == 2
+    assert (await raftq("stats", "next")).code != 0
+
+    assert (await raftq(*command, "--ack-workflows")).out == f"out has 3 lines of {queue}\n"
+
+
+async def test_plain_lines_are_the_jobs_of_their_messages_and_continue_a_chain(raftq: Raftq) -> None:
+    async with AsyncClient(raftq.node.url) as client:
+        await client.enqueue("jobs", [NewMessage(body=1, then=NextMessage(queue="jobs", body=2))])
+    assert (await raftq("read", "jobs", "out", "--until-empty", "0")).out == "out has 2 lines of jobs\n"

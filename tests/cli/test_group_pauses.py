@@ -50,7 +50,8 @@ async def test_the_refusal_to_change_the_limit_prints_commands_that_move_the_mes
     assert refused.code == Exit.REFUSED
     for command in re.findall("`raftq ([^`]*)`", refused.error):
         assert (ended := await raftq(*shlex.split(command))).code == 0, (command, ended)
-    assert await show(new) == before | {"name": new, "max_leased_per_group": 4 if limit == "4" else None}
+    changed = {"name": new, "max_leased_per_group": 4 if limit == "4" else None}
+    assert await show(new) == before | changed | {"dead_letters_to": before["dead_letter_queue"] or f"{new}.dead"}
     assert (await raftq("stats", "--json", "--", new)).json["ready"] == 2
 
 

@@ -106,12 +106,6 @@ async def test_a_filter_finds_the_newest_dead_job_behind_other_dead_letters(raft
     assert [job["error"] for job in listed["jobs"]] == ["new"]
 
 
-async def test_a_list_of_dead_jobs_that_an_older_node_began_omits_none(client: AsyncClient) -> None:
-    await client.reject("jobs", await leased(client, 4))
-    page = await client.list_jobs("dead", cursor="dead:0-3")
-    assert [job.preview for job in page.jobs] == ["2", "3"]
-
-
 async def test_each_earlier_id_of_a_redriven_job_leads_to_its_own_end(raftq: Raftq, client: AsyncClient) -> None:
     await client.reject("jobs", await leased(client, 3), reason="no template")
     letters = (await client.peek("dead")).messages

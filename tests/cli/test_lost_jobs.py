@@ -11,9 +11,8 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from raftq import NewMessage
-from raftq.api.http.request_schemas import Schema
-from raftq.api.repairs import queue_copy, restore_pages, restores
+from raftq import AsyncClient, NewMessage
+from raftq.api.repairs import queue_copy, restore_pages
 from raftq.cli.backups import identified_pages
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.queues import message_format, versions
@@ -28,30 +27,27 @@ from tests.cli.restore_queue_helpers import BACKUP
 pytestmark = pytest.mark.sweep
 
 
-class RestoreRequestWithoutRepair(msgspec.Struct, forbid_unknown_fields=True):
-    id: str
-    again: bool = False
-    stage: str | None = None
-    source_cluster: str = ""
-    source_folders: list[str] = []
-    # These are not fields.
-    sends_repair = False
-    created = None
-    find = ()
-
-
-class RestoreRequestWithoutLookup(RestoreRequestWithoutRepair):
-    sends_repair: bool = False
-
-
-@pytest.fixture(params=["upgraded", "partly upgraded", "0.11.0", "0.10.0"])
-def nodes(request, monkeypatch):
-    if request.param != "upgraded":
-        monkeypatch.setattr("tests.api.archive.conftest.VERSION_MAX", versions.NARROW_REPAIRS - 1)
-    if request.param == "0.11.0":
-        monkeypatch.setattr(restores, "RESTORE", Schema(RestoreRequestWithoutRepair))
-    if request.param == "0.10.0":
+@pytest.fixture(params=["identified", "positional"])
+def pages(request, monkeypatch):
+    if request.param == "positional":
         as_command_of_0_10(monkeypatch)
+
+
+@pytest.fixture
+def before_narrow_repairs(monkeypatch):
+    monkeypatch.setattr("tests.api.archive.conftest.VERSION_MAX", versions.NARROW_REPAIRS - 1)
+
+
+def as_command_of_0_11(monkeypatch):
+    """Store copies as that release did: with identities, but without the kind of repair and its fields."""
+    enqueue_copies = AsyncClient.enqueue_copies
+    later_fields = "dedup_expires_at_ms", "original_id", "original_enqueued_at_ms"
+
+    async def enqueue_unmarked(client, queue, copies, **options):
+        copies = [{name: value for name, value in copy.items() if name not in later_fields} for copy in copies]
+        return await enqueue_copies(client, queue, copies, **options | {"repair": None})
+
+    monkeypatch.setattr(AsyncClient, "enqueue_copies", enqueue_unmarked)
 
 
 def bodies(site, queue="jobs"):
@@ -80,7 +76,7 @@ async def repair_into_other(site, tool):
     return ended
 
 
-@pytest.mark.usefixtures("nodes")
+@pytest.mark.usefixtures("pages")
 async def test_a_restore_does_not_drop_a_lost_job_as_a_duplicate_of_itself(site):
     await send(site, 1, dedup_id="a")
     site.back_up()
@@ -134,23 +130,22 @@ async def test_other_repairs_skip_a_repetition_that_has_finished(site, tool):
     assert ((await site.repair(tool, "--json")).json["left_out"]["duplicate"]["count"], bodies(site)) == (1, [])
 
 
-@pytest.mark.usefixtures("nodes")
-@pytest.mark.parametrize("nodes", ["partly upgraded"], indirect=True)
+@pytest.mark.usefixtures("before_narrow_repairs")
 async def test_a_restore_brings_back_what_an_unmarked_one_has_dropped_and_doubles_nothing(site, monkeypatch):
     await send(site, 1, dedup_id="a")
     await send(site, 2)
     site.back_up()
     await reject(site)
     with monkeypatch.context() as patch:
-        patch.setattr("raftq.cli.backups.queue_copy.QueueCopier._fields", lambda _self, pages, item: pages.fields(item))
+        as_command_of_0_11(patch)
         await restore(site)
     assert bodies(site) == [2]
-    site.cluster.apply(SetVersion(versions.NARROW_REPAIRS))
+    site.cluster.apply(SetVersion(versions.VERSION_MAX))
     await restore(site)
     assert bodies(site) == [2, 1]
 
 
-@pytest.mark.usefixtures("nodes")
+@pytest.mark.usefixtures("pages")
 async def test_a_restore_into_another_queue_removes_no_message_of_a_producer(site):
     await send(site, 1, "other", replace_key="price")
     site.replica.later(1)
@@ -215,7 +210,7 @@ async def test_a_repair_into_an_existing_queue_counts_the_dropped_ids_and_warns_
     assert [copy.replace_key for copy in site.copy("other").messages] == ["price", None]
 
 
-@pytest.mark.parametrize("meanwhile", ["nothing", "recreated", "older nodes"])
+@pytest.mark.parametrize("meanwhile", ["nothing", "recreated"])
 async def test_a_resumed_restore_keeps_ids_only_in_the_queue_that_it_has_created(site, monkeypatch, meanwhile):
     await send(site, 1, dedup_id="order-1")
     await send(site, 2, dedup_id="report", dedup_until="done")
@@ -231,8 +226,6 @@ async def test_a_resumed_restore_keeps_ids_only_in_the_queue_that_it_has_created
         await site.client.delete_queue("other")
         site.cluster.expire()
         await site.client.define_queue("other", {})
-    elif meanwhile == "older nodes":
-        monkeypatch.setattr(restores, "RESTORE", Schema(RestoreRequestWithoutLookup))
 
     await restore(site, "--as", "other")
     expected = ["order-1", "report"] if meanwhile == "nothing" else [None, None]
@@ -291,15 +284,6 @@ async def test_a_restore_names_a_lost_copy_and_the_command_that_gets_it(site):
     assert bodies(site) == [1, 2, 0, 1, 2]
 
 
-async def test_a_restore_says_if_older_nodes_cannot_look_for_the_copies(site, monkeypatch):
-    await lose_an_undone_job(site)
-    monkeypatch.setattr(restores, "RESTORE", Schema(RestoreRequestWithoutLookup))
-    output = (await site.repair("restore")).out
-    assert "Missing: 3 messages" in output
-    assert "unknown whether still there" in output
-    assert "still has" not in output
-
-
 async def test_a_restore_counts_copies_that_replace_each_other(site):
     await site.client.define_queue("jobs", {"partitions": 4})
     for body in range(4):
@@ -311,13 +295,11 @@ async def test_a_restore_counts_copies_that_replace_each_other(site):
     assert (result["messages"], result["left_out"]["replaced"]["count"], bodies(site)) == (1, 3, [3])
 
 
-@pytest.mark.usefixtures("nodes")
-@pytest.mark.parametrize(("nodes", "status"), [("upgraded", 200), ("partly upgraded", 409)], indirect=["nodes"])
-async def test_a_marked_request_needs_its_source_and_the_upgrade_of_all_nodes(site, status):
+async def test_a_marked_request_needs_its_source(site):
     await send(site, 1)
     request = {"messages": [{"body": 1}], "repair": "restore"}
     assert (await site.cluster.client("POST", "/v1/queues/jobs/copies", request)).status == 422
-    assert (await site.cluster.client("POST", "/v1/queues/jobs/copies", request | {"source": "jobs"})).status == status
+    assert (await site.cluster.client("POST", "/v1/queues/jobs/copies", request | {"source": "jobs"})).status == 200
 
 
 async def purge_values(site, *values):
@@ -344,12 +326,11 @@ async def test_the_newest_value_runs_last_beside_a_message_that_no_copy_may_repl
     assert bodies(site, target) == [1, 4]
 
 
-@pytest.mark.usefixtures("nodes")
-@pytest.mark.parametrize("nodes", ["partly upgraded"], indirect=True)
+@pytest.mark.usefixtures("before_narrow_repairs")
 async def test_the_newest_value_runs_last_beside_a_copy_from_before_the_upgrade(site):
     *later, first = await purge_values(site, 1, 2, 3)
     await site.repair("undo of a purge", first)
-    site.cluster.apply(SetVersion(versions.NARROW_REPAIRS))
+    site.cluster.apply(SetVersion(versions.VERSION_MAX))
     for purge in later:
         await site.repair("undo of a purge", purge)
     assert bodies(site) == [1, 3]
@@ -414,7 +395,7 @@ async def test_a_restore_that_has_added_only_to_its_last_page_is_an_earlier_run(
     assert "add --again" in (await site.repair("restore")).error
 
 
-@pytest.mark.usefixtures("nodes")
+@pytest.mark.usefixtures("pages")
 @pytest.mark.parametrize("event", ["deleted one", "rejected all", "purged"])
 async def test_a_restore_warns_only_if_it_may_double_originals(site, event):
     ids = [await site.send() for _ in range(2)]

@@ -96,7 +96,7 @@ async def test_a_move_succeeds_with_a_token_that_cannot_list(raftq: Raftq, monke
     async def refuse(*_arguments: Any, **_options: Any) -> None:
         raise Forbidden(403, {})
 
-    for listing in ("queues", "schedules", "topics"):
+    for listing in ("_queues_in_detail", "schedules", "topics"):
         monkeypatch.setattr(AsyncClient, listing, refuse)
     ended = await raftq("move", "jobs", "--to", "fresh")
     assert (ended.code, ended.out.count("This token cannot list")) == (0, 3), ended

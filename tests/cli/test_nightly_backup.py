@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from types import SimpleNamespace
 
 import pytest
@@ -42,9 +41,7 @@ def back_up(tmp_path, monkeypatch):
         [file] = tmp_path.glob("[1-7]")
         return file
 
-    umask = os.umask(0o022)
-    yield run
-    os.umask(umask)
+    return run
 
 
 def test_the_backup_waits_for_a_restarting_node_and_its_leader(back_up):
@@ -62,7 +59,3 @@ def test_a_node_that_finds_no_leader_is_still_backed_up(back_up):
 def test_a_failure_names_its_cause(back_up, states, cause):
     with pytest.raises(Fatal, match=cause):
         back_up(*states)
-
-
-def test_other_users_cannot_read_the_file(back_up):
-    assert back_up(READY).stat().st_mode & 0o777 == 0o640

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from raftq.api.http import problems
-from raftq.api.routes.messages import copies
 from raftq.queues import versions
+from raftq.replication.commands import SetVersion
 from tests.api.archive.conftest import cluster  # noqa: F401 - a fixture
 from tests.api.conftest import serve  # noqa: F401 - a fixture
 from tests.cli.repairs_helpers import TOOLS, site  # noqa: F401 - fixtures
@@ -40,25 +39,17 @@ async def test_a_timely_signal_follows_an_overdue_job_into_a_partition_of_anothe
     assert [message.signal for message in await site.client.lease("new.1")] == ["paid"]
 
 
-@pytest.mark.machine_version(versions.DELIVERED_SIGNALS - 1)
+@pytest.fixture
+def before_signal_times(monkeypatch):
+    monkeypatch.setattr("tests.api.archive.conftest.VERSION_MAX", versions.DELIVERED_SIGNALS - 1)
+
+
+@pytest.mark.usefixtures("before_signal_times")
 async def test_a_signal_without_a_time_does_not_count_as_timely(site) -> None:
     await site.send(wait_for="a", delay_seconds=60)
     await site.cause_need_for("restore")
     site.replica.clock_ms += 61_000
     await site.client.signal("jobs", "a", "late")
-    await site.repair("restore")
-    assert [message.signal for message in await site.client.lease("jobs")] == [None]
-
-
-async def test_a_node_that_knows_no_time_of_a_timeout_restores_an_overdue_job(site, monkeypatch) -> None:
-    def refuse_field(_ctx: object, message: copies.CopiedMessage) -> bool:
-        if message.timeout_at_ms:
-            raise problems.invalid("messages[0].timeout_at_ms", "unknown field")
-        return False
-
-    monkeypatch.setattr(copies, "_has_timely_signal", refuse_field)
-    await site.send(wait_for="a", delay_seconds=60)
-    await site.cause_need_for("restore")
-    site.replica.clock_ms += 61_000
+    site.cluster.apply(SetVersion(versions.VERSION_MAX))
     await site.repair("restore")
     assert [message.signal for message in await site.client.lease("jobs")] == [None]

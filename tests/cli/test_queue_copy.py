@@ -22,9 +22,7 @@ from raftq.node.exit_codes import Exit
 from raftq.node.offline.restore import verify_backup
 from raftq.queues import message_format
 from raftq.queues.commands import (
-    VERSION_MAX,
     CancelBatch,
-    CopiedProgress,
     DefineQueue,
     DefineQueueWithMetadata,
     Enqueue,
@@ -143,15 +141,16 @@ async def test_messages_have_every_field_again(scene: Scene) -> None:
     assert {kind.__name__ for kind in MessageOption.__subclasses__()} == options, "give a message the new option"
 
 
-async def test_the_ack_of_a_restored_dead_letter_does_not_continue_its_chain(scene: Scene) -> None:
+async def test_a_restored_dead_letter_keeps_its_origin_and_its_chain(scene: Scene) -> None:
     client = scene.client
     await client.define_queue("charges", {"dead_letter_queue": "jobs"})
     await client.enqueue("charges", [NewMessage(body=1, then=NextMessage(queue="ship", body=1))])
     await client.reject("charges", [one.receipt for one in await client.lease("charges")])
-    before = next(scene.copy().messages).message.data
+    before = next(scene.copy().messages)
     await scene.lose()
-    assert await scene.restore() == {"chain": 1}
-    assert [(one.then, one.message.data) for one in scene.copy().messages] == [([], before)]
+    assert await scene.restore() == {}
+    [after] = scene.copy().messages
+    assert ([step.queue for step in after.then], after.message.data) == (["default/ship"], before.message.data)
 
 
 async def test_the_queue_has_its_settings_notes_and_subscriptions_again(scene: Scene) -> None:
@@ -394,11 +393,11 @@ async def test_a_refused_message_is_named_and_does_not_stop_the_others(scene: Sc
     assert scene.bodies() == [b"1", b"3"]
 
 
-def lose_route(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Answer like a node of 0.5.0, which has no route for copies."""
+def forbid_copies(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Respond as to a token that may only enqueue."""
 
     async def refuse(*_arguments: Any, **_options: Any) -> None:
-        raise Refused(404, {})
+        raise Refused(403, {})
 
     as_command_of_0_10(monkeypatch)
     monkeypatch.setattr(AsyncClient, "enqueue_copies", refuse)
@@ -418,7 +417,7 @@ async def test_a_restore_that_0_5_0_has_begun_gets_only_its_large_sqs_message_ad
         return await enqueue(client, *arguments, **options)
 
     with monkeypatch.context() as patch:
-        lose_route(patch)
+        forbid_copies(patch)
         patch.setattr(AsyncClient, "enqueue", record)
         assert (await scene.run()).code == Exit.REFUSED
     page, number = f"restore-{verify_backup(Path(BACKUP)).digest}-1-0", scene.copy().info.number
@@ -427,13 +426,13 @@ async def test_a_restore_that_0_5_0_has_begun_gets_only_its_large_sqs_message_ad
     assert [one.message.data for one in scene.copy().messages] == [stored[0], stored[2], large]
 
 
-async def test_older_nodes_get_ordinary_messages_that_replace_nothing(
+async def test_a_token_that_may_only_enqueue_sends_ordinary_messages_that_replace_nothing(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await scene.enqueue(NewMessage(body=1, replace_key="key", attributes={"a": 1}))
     await scene.lose()
     await scene.enqueue(NewMessage(body=2, replace_key="key"))
-    lose_route(monkeypatch)
+    forbid_copies(monkeypatch)
     assert (await scene.restore("--add"), scene.bodies()) == ({"replace_key": 1}, [b"2", b"1"])
 
 
@@ -499,8 +498,8 @@ async def test_parts_that_a_cancellation_has_not_reached_are_not_restored(scene:
     assert (await scene.restore(), scene.bodies()) == ({"cancelled": 1}, [b"2"])
 
 
-@pytest.mark.parametrize("limit", ["none", "size of a request", "older cluster"])
-async def test_a_restored_job_keeps_its_checkpoints_or_the_loss_is_reported(scene, monkeypatch, limit):
+@pytest.mark.parametrize("limit", ["none", "size of a request"])
+async def test_a_restored_job_keeps_its_checkpoints(scene, monkeypatch, limit):
     await scene.enqueue(NewMessage(body=1), NewMessage(body=2, priority=5, expires_seconds=600), NewMessage(body=3))
     for message in await scene.client.lease("jobs", max=2):
         await scene.client.extend("jobs", [message.receipt], progress={"raftq_checkpoints": {"é": message.body}})
@@ -508,10 +507,8 @@ async def test_a_restored_job_keeps_its_checkpoints_or_the_loss_is_reported(scen
     await scene.lose()
     if limit == "size of a request":
         monkeypatch.setattr(copies, "REQUEST_PROGRESS_BYTES_MAX", 40)
-    elif limit == "older cluster":
-        monkeypatch.setattr(CopiedProgress, "since", VERSION_MAX + 1)
     found = (await scene.restore()).get("progress"), [copy.progress for copy in scene.copy().messages]
-    assert found == ((2, [b""] * 3) if limit == "older cluster" else (None, before))
+    assert found == (None, before)
 
 
 @pytest.mark.parametrize("may_read", [True, False])

@@ -11,7 +11,7 @@ import pytest
 
 from raftq import __version__
 from raftq.client.client import AsyncClient
-from raftq.client.errors import NotFound, Unavailable
+from raftq.client.errors import Unavailable
 from raftq.node.exit_codes import Exit
 from raftq.queues.commands import (
     DeleteQueue,
@@ -30,7 +30,8 @@ async def test_a_queue_is_created_and_changed(raftq: Raftq) -> None:
     assert other["backoff"] == {"initial_seconds": 0.5, "factor": 2.0, "max_seconds": 300.0}
     again = await raftq("queues", "create", "jobs")
     assert (again.code, "raftq queues set" in again.error) == (Exit.REFUSED, True)
-    assert (await raftq("queues", "create", "jobs", "--if-missing", "--json")).json == made.json
+    existing = await raftq("queues", "create", "jobs", "--if-missing", "--json")
+    assert existing.json == made.json | {"dead_letters_to": "jobs.dead"}
     changed = await raftq("queues", "set", "jobs", "--lease-seconds", "9s", "--backoff", "default", "--json")
     assert changed.json == made.json | {"lease_seconds": 9.0, "backoff": None}
     assert "lease_seconds         9.0\n" in (await raftq("queues", "show", "jobs")).out
@@ -272,20 +273,6 @@ async def test_a_paused_schedule_stays_paused_when_it_is_set_again(raftq: Raftq)
     assert (await raftq(*definition)).json["paused"]
     assert (await raftq("schedules", "resume", "pulse")).out.startswith("pulse is not paused; next tick: 2")
     assert not (await raftq(*definition)).json["paused"]
-
-
-@pytest.mark.parametrize("action", ["pause", "resume"])
-async def test_a_node_that_cannot_pause_schedules_is_called_too_old(
-    raftq: Raftq, monkeypatch: pytest.MonkeyPatch, action: str
-) -> None:
-    assert "There is no schedule pulse" in (await raftq("schedules", action, "pulse")).error
-
-    async def no_route(*_: object) -> None:
-        raise NotFound(404, {"type": "https://raftq.dev/problems/not-found"})
-
-    monkeypatch.setattr(AsyncClient, f"{action}_schedule", no_route)
-    ended = await raftq("schedules", action, "pulse")
-    assert (ended.code, "needs raftq 0.5.0: upgrade every node" in ended.error) == (Exit.REFUSED, True)
 
 
 async def test_a_redrive_of_a_partitioned_queue_asks_for_a_partition(raftq: Raftq) -> None:

@@ -11,7 +11,6 @@ import msgspec
 import pytest
 
 from raftq import NewMessage
-from raftq.api.repairs import undo_reports
 from tests.api.archive.conftest import cluster  # noqa: F401 - a fixture
 from tests.api.conftest import serve  # noqa: F401 - a fixture
 from tests.cli.repairs_helpers import site  # noqa: F401 - a fixture
@@ -121,17 +120,6 @@ async def test_the_prompt_of_a_purge_promises_no_undo_for_dead_letters_without_b
         await site.client.delete_queue("jobs")
     prompts = [(await site.raftq("queues", "purge", queue)).error for queue in ("jobs.dead", "mails.dead", "mails")]
     assert ["cannot bring back dead letters" in prompt for prompt in prompts] == [True, False, False]
-
-
-async def test_an_undo_names_the_previous_purge_even_if_the_nodes_do_not(site, monkeypatch):
-    monkeypatch.setattr(undo_reports, "_other_purge_warnings", lambda _step: iter(()))
-    for _ in range(2):
-        await site.send()
-        await site.cause_need_for("undo of a purge")
-    for _ in range(2):
-        [command] = re.findall("To undo it: (.*)", (await site.repair("undo of a purge")).error)
-    await run_printed(site, command, "--yes")
-    assert ((await site.repair("undo of a purge")).error, site.copy("jobs").info.ready) == ("", 2)
 
 
 async def test_a_finished_undo_names_an_earlier_purge_whose_undo_is_unfinished(site):

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from raftq import NewMessage, NextMessage
 from tests.api.archive.conftest import cluster  # noqa: F401 - a fixture
 from tests.api.conftest import serve  # noqa: F401 - a fixture
-from tests.cli.repairs_helpers import site  # noqa: F401 - a fixture
+from tests.cli.repairs_helpers import previous_rules, site  # noqa: F401 - fixtures
 
 TOOLS = ["undo of a purge", "undo of a deletion", "restore"]
 REFUND = NextMessage(queue="steps", body="refund", when="failed")
@@ -98,19 +98,43 @@ async def test_the_copies_of_any_chains_send_as_many_steps_as_their_originals(si
     assert await finish(site, "steps") == of_originals != []
 
 
-async def test_a_copy_under_another_name_counts_the_error_callbacks_that_its_deletion_sends(site):
+@pytest.mark.parametrize("tool", TOOLS)
+@pytest.mark.parametrize(("fails", "sent"), [(False, ["ship"]), (True, ["refund"])])
+async def test_a_step_returns_with_its_whole_chain_and_has_sent_no_callback(site, tool, fails, sent):
     await site.send(then=[step("ship"), REFUND])
-    await site.send(then=[step("ship", then=[REFUND, step("unlock", when="always", then=[REFUND])])])
-    await site.send()
+    await site.cause_need_for(tool)
+    assert await finish(site, "steps") == []
+
+    await site.repair(tool)
+    [message] = await site.client.lease("jobs")
+    await (site.client.reject if fails else site.client.ack)("jobs", [message.receipt])
+    assert await finish(site, "steps") == sent
+
+
+async def test_a_job_that_was_cancelled_before_the_purge_sends_its_callback_and_does_not_return(site):
+    job = await site.send(then=[step("ship"), REFUND])
+    await site.client.lease("jobs")
+    await site.client.cancel_message("jobs", job)
+    await site.cause_need_for("undo of a purge")
+
+    await site.repair("undo of a purge", "--with-parts")
+    assert (await finish(site, "jobs"), await finish(site, "steps")) == ([], ["refund"])
+
+
+async def test_a_copy_under_another_name_sends_its_callback_if_it_fails_but_not_if_its_queue_is_deleted(site):
+    for _ in range(3):
+        await site.send(then=[step("ship"), REFUND])
     site.back_up()
 
     error = (await site.repair("restore", "--as", "copy")).error
-    assert "have 3 error callbacks. Deleting or purging copy" in error
     assert "that name jobs still go there" in error
+    assert "callback" not in error
 
+    [message] = await site.client.lease("copy")
+    await site.client.reject("copy", [message.receipt])
     await site.client.delete_queue("copy")
     site.cluster.expire()
-    assert sorted(await finish(site, "steps")) == ["refund", "refund", "unlock"]
+    assert await finish(site, "steps") == ["refund"]
 
 
 async def test_a_restore_under_the_old_name_or_without_chains_warns_of_no_steps(site):
@@ -134,13 +158,66 @@ async def test_a_repair_into_another_queue_says_that_later_steps_keep_the_old_na
     assert await finish(site, "jobs") == ["ship"]
 
 
-@pytest.mark.parametrize("then", [[], [step("ship")]])
-async def test_an_undo_warns_if_dead_letters_return_without_their_next_steps(site, then):
+async def send_dead_letter(site, then):
+    """Make `jobs` the dead-letter queue of `orders`, with one dead letter."""
     await site.client.define_queue("orders", {"dead_letter_queue": "jobs"})
     await site.send("orders", then=then)
     [message] = await site.client.lease("orders")
     await site.client.reject("orders", [message.receipt])
+
+
+async def redrive(site):
+    await site.client.redrive("jobs")
+    site.cluster.expire()
+
+
+@pytest.mark.parametrize("tool", [*TOOLS, "restore --stranded"])
+async def test_the_chain_of_a_restored_dead_letter_continues_after_its_redrive(site, tool):
+    await send_dead_letter(site, [step("ship", then=[step("mail")])])
+    await site.cause_need_for(tool)
+
+    ended = await site.repair(tool)
+    assert "chains of dead letters" not in ended.out
+    assert await finish(site, "steps") == []
+
+    await redrive(site)
+    assert (await finish(site, "orders"), await finish(site, "steps")) == ([1], ["ship", "mail"])
+
+
+@pytest.mark.parametrize("tool", TOOLS)
+async def test_the_ack_of_a_restored_dead_letter_continues_no_chain(site, tool):
+    await send_dead_letter(site, [step("ship")])
+    await site.cause_need_for(tool)
+
+    await site.repair(tool)
+    assert (await finish(site, "jobs"), await finish(site, "steps")) == ([1], [])
+
+
+@pytest.mark.parametrize("tool", TOOLS)
+async def test_a_chain_that_has_sent_its_callback_stays_ended_when_its_dead_letter_returns(site, tool):
+    await send_dead_letter(site, [step("ship"), REFUND])
+    await site.cause_need_for(tool)
+
+    await site.repair(tool)
+    await redrive(site)
+    assert (await finish(site, "orders"), await finish(site, "steps")) == ([1], ["refund"])
+
+
+@pytest.mark.usefixtures("previous_rules")
+@pytest.mark.parametrize("then", [[], [step("ship")]])
+async def test_before_the_upgrade_an_undo_warns_that_dead_letters_return_without_their_next_steps(site, then):
+    await send_dead_letter(site, then)
     await site.cause_need_for("undo of a purge")
 
     error = (await site.repair("undo of a purge")).error
     assert ("Warning: 1 dead letter is back without its next steps" in error) == bool(then)
+    assert (await finish(site, "jobs"), await finish(site, "steps")) == ([1], [])
+
+
+@pytest.mark.usefixtures("previous_rules")
+async def test_before_the_upgrade_a_restore_reports_the_lost_chain_of_a_dead_letter(site):
+    await send_dead_letter(site, [step("ship")])
+    await site.cause_need_for("restore")
+
+    assert (await site.repair("restore", "--json")).json["left_out"]["chain"]["count"] == 1
+    assert (await finish(site, "jobs"), await finish(site, "steps")) == ([1], [])

@@ -19,7 +19,7 @@ from raftq.queues.features.queue_export import MessageCopy, QueueCopy
 from raftq.queues.message_format import extension_of
 from tests.api.archive.conftest import Cluster, cluster  # noqa: F401 - a fixture
 from tests.api.conftest import serve  # noqa: F401 - a fixture
-from tests.cli.repairs_helpers import TOOLS, Site, site  # noqa: F401 - fixtures
+from tests.cli.repairs_helpers import BACKUP, TOOLS, Site, site  # noqa: F401 - fixtures
 
 pytestmark = pytest.mark.sweep
 
@@ -146,7 +146,7 @@ KINDS = {
 #: The tables that follow from other tables, hold the progress of the cluster's own work, or belong to no queue.
 INTERNAL_TABLES = (
     b"anzgrKIxdws\xb8\xb9\xba\xbb\xd5\xbd\xc8mejE123457\xca\xcb\xccCAUyY8TtM\x84\x88\x93\xde\xda\xd8\xd9\xdb"
-    b"\xe3\xe5\xe6\xe7\xf0\xf1\xf2\xf3\xf5\xf6\xf7\x85"
+    b"\xe3\xe5\xe6\xe7\xf0\xf1\xf2\xf3\xf5\xf6\xf7\xf8\x85\xa0"
 )
 
 
@@ -172,3 +172,16 @@ async def test_a_repair_carries_each_kind_of_state_or_reports_it(site: Site, nam
     ended = await site.repair(tool)
     if ended.code or read(TOOLS[tool][1]) != before:
         assert any(text in (ended.out + ended.error).lower() for text in kind.reports), ended
+
+
+@pytest.mark.parametrize("words", ["queues undelete jobs.dead --yes", f"restore {BACKUP} --queue jobs.dead"])
+async def test_a_new_copy_of_implicit_dead_letters_reports_the_retention_that_it_lacks(site: Site, words: str) -> None:
+    await site.client.define_queue("jobs", {"retention_seconds": 600})
+    await site.client.reject("jobs", await site.lease())
+    site.back_up()
+    await site.client.delete_queue("jobs.dead")
+    site.cluster.expire()
+
+    ended = await site.raftq(*words.split())
+    assert (ended.code, "it was 600 seconds" in ended.out + ended.error) == (0, True), ended
+    assert (await site.client.stats("jobs.dead"))["ready"] == 1

@@ -36,9 +36,6 @@ async def lost(scene):
 @pytest.mark.parametrize(
     ("method", "status", "left_out"),
     [
-        ("pause", 409, {"pause_end": 1}),
-        ("pause", 422, {"pause_end": 1}),
-        ("initialize_notes", 404, {"note": ["they need version 0.5.0 on the nodes"]}),
         ("subscribe", 403, {"subscription": ["sales: not here"]}),
         ("copy_signals", 403, {"signal": ["not here"]}),
     ],

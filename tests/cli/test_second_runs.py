@@ -11,7 +11,7 @@ import pytest
 from raftq import AsyncClient, NewMessage
 from raftq.api.repairs import queue_copy
 from raftq.api.repairs.runs import RunStore
-from raftq.client.errors import Forbidden, NotFound
+from raftq.client.errors import Forbidden
 from raftq.node.exit_codes import Exit
 from tests.api.archive.conftest import cluster  # noqa: F401 - a fixture
 from tests.api.conftest import serve  # noqa: F401 - a fixture
@@ -52,19 +52,13 @@ async def test_a_repeated_restore_adds_nothing_if_the_only_message_with_options_
     await add_nothing(scene, 1)
 
 
-@pytest.mark.parametrize("by_released_nodes", [False, True])
-async def test_a_replacement_is_no_purge_for_a_token_without_read(scene, monkeypatch, by_released_nodes):
+async def test_a_replacement_is_no_purge_for_a_token_without_read(scene, monkeypatch):
     await scene.enqueue(NewMessage(body=1), NewMessage(body=2))
     await scene.lose()
     monkeypatch.setattr(AsyncClient, "peek", refusing(Forbidden(403, {})))
-    with monkeypatch.context() as patch:
-        if by_released_nodes:
-            patch.setattr(AsyncClient, "begin_restore", refusing(NotFound(404, {})))
-        await scene.restore()
-        for _ in range(2):
-            await scene.enqueue(NewMessage(body=0, replace_key="prices"))
-        if by_released_nodes:
-            assert (await scene.run("--add")).code == Exit.REFUSED
+    await scene.restore()
+    for _ in range(2):
+        await scene.enqueue(NewMessage(body=0, replace_key="prices"))
     await add_nothing(scene, 2)
 
 

@@ -6,10 +6,12 @@ from __future__ import annotations
 
 import itertools
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
 from raftq.cli.setup import agent, nightly_backup
+from raftq.cli.setup.backup_deployment import BackupDeployment
 from raftq.node.exit_codes import Fatal
 from tests.cli.setup_deploy_helpers import contents, new, sites  # noqa: F401 - fixtures
 
@@ -23,19 +25,12 @@ def installed(sites):
 
 
 def use_admin_token(sites):
-    """Deploy as release 0.6.0 did, with a token that the operator has created."""
-    sites.backups.supported = False
+    """Leave the machines as release 0.6.0 did, with a token that the operator has created."""
     FILE.write_text(token := sites.backups.create("backup", "admin"))
-    assert "does not notice a missed backup yet" in sites.setup("deploy orders")
+    with mock.patch.multiple(BackupDeployment, run=mock.DEFAULT, will_replace_token=lambda _: False):
+        sites.setup("deploy orders")
     assert installed(sites) == {token}
-    sites.backups.supported = True
     return token
-
-
-def test_a_first_deployment_waits_for_the_machine_version(new):
-    new.backups.version_delay = 1
-    new.setup("deploy orders --nightly-backups")
-    assert installed(new) == set(new.backups.tokens)
 
 
 def test_the_operators_token_is_replaced_but_not_revoked(sites):

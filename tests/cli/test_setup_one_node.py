@@ -60,9 +60,9 @@ def test_a_restore_keeps_the_old_data_and_the_nightly_backups(single):
     assert "active" in machine.timer_states
 
 
-@pytest.mark.parametrize(("version", "is_stopped"), [("", False), ("0.9.1", False), ("", True)])
-def test_no_node_is_added_if_one_is_older_than_all_members(single, version, is_stopped):
-    single.installed_versions["10.0.0.3"] = version
+@pytest.mark.parametrize("is_stopped", [False, True])
+def test_no_node_is_added_if_one_is_older_than_all_members(single, is_stopped):
+    single.installed_versions["10.0.0.3"] = "0.9.1"
     if is_stopped:
         single[HOST].states.discard("active")
     single.setup("add orders n2=10.0.0.2 n3=10.0.0.3")
@@ -73,7 +73,7 @@ def test_no_node_is_added_if_one_is_older_than_all_members(single, version, is_s
 
 
 def test_an_old_node_is_added_while_a_member_still_runs_its_release(single):
-    single.running_versions[HOST], single.installed_versions["10.0.0.3"] = "0.9.0", ""
+    single.running_versions[HOST] = single.installed_versions["10.0.0.3"] = "0.9.0"
     follow(single, "Grow to three nodes")
     assert list(single.members["orders"]) == ["n1", "n2", "n3"]
     single.running_versions = {"10.0.0.3": "0.9.0"}

@@ -62,3 +62,27 @@ async def test_an_unknown_id_fails_like_an_unknown_message_and_names_the_outbox(
     shown = await raftq("messages", "show", *queue, OWN)
     assert shown.code == (await raftq("messages", "show", "jobs", "1-0-99")).code != 0
     assert "outbox" in shown.error
+
+
+@pytest.mark.parametrize("queue", [(), ("jobs",)])
+async def test_a_uuid_in_upper_case_finds_its_job_unless_another_has_exactly_that_id(raftq, queue):
+    lower = await send(raftq)
+    assert (await raftq("messages", "show", *queue, OWN.upper(), "--json")).json["id"] == lower
+
+    upper = await send(raftq, name=OWN.upper())
+    assert (await raftq("messages", "show", *queue, OWN.upper(), "--json")).json["id"] == upper
+
+
+async def test_other_external_ids_are_case_sensitive(raftq):
+    await send(raftq, name="row:7")
+    assert (await raftq("messages", "show", "jobs", "ROW:7")).code != 0
+
+
+async def test_the_list_names_the_queue_to_which_a_job_has_moved(raftq):
+    moved, _ = await send(raftq), await send(raftq, "shop.ship")
+    async with AsyncClient(raftq.node.url) as client:
+        await client.define_queue("other")
+        await client.redrive_messages("jobs", [moved], to="other")
+
+    rows = [" ".join(line.split()[1:]) for line in (await raftq("messages", "show", OWN)).out.splitlines()[1:]]
+    assert sorted(rows) == ["jobs shop.charge ready in other", "jobs shop.ship ready"]

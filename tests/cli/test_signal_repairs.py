@@ -4,17 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
-import msgspec
 import pytest
 
-from raftq import AsyncClient
-from raftq.api.http.request_schemas import Schema
-from raftq.api.routes.messages import copies
 from raftq.cli.common.left_out import left_out_lines
 from raftq.node.exit_codes import Exit
 from raftq.queues import message_format, versions
 from raftq.queues.features import queue_moves, signal_copies, signals
-from raftq.replication.commands import SetVersion, Void
+from raftq.replication.commands import Void
 from tests.api.archive.conftest import cluster  # noqa: F401 - a fixture
 from tests.api.conftest import serve  # noqa: F401 - a fixture
 from tests.cli.queue_copy_helpers import as_command_of_0_10, scene  # noqa: F401 - a fixture
@@ -219,34 +215,6 @@ async def test_the_archive_keeps_signals_only_with_bodies_and_erases_them(site, 
     assert (await site.cluster.client("POST", "/v1/queues/jobs/archive/forget", {})).status == 200
     await site.cluster.flush()
     assert b"value of a" not in site.cluster.members[0].content()
-
-
-@pytest.mark.machine_version(versions.SIGNAL_COPIES - 1)
-async def test_a_cluster_with_older_nodes_reports_the_signals_and_copies_them_after_its_upgrade(scene, raftq) -> None:
-    client: AsyncClient = scene.client
-    await client.signal("jobs", "a")
-    scene.back_up()
-    assert await scene.restore("--as", "restored") == {"signal": ["they need version 0.9.0 on every node"]}
-    assert "signals stay in jobs" in (await raftq("move", "jobs", "--to", "new")).out
-    assert await client.signals("new") == []
-    scene.apply(SetVersion(versions.SIGNAL_COPIES))
-    assert "copied 1 stored signal\n" in (await raftq("move", "jobs", "--to", "new")).out
-
-
-class CopyRequestWithoutSource(msgspec.Struct, forbid_unknown_fields=True):
-    messages: list[copies.CopiedMessage]
-    request_id: str | None = None
-    request_seconds: float | None = None
-    source = repair = None  # not fields
-
-
-async def test_a_node_that_knows_no_source_of_copies_restores_waiting_jobs(site, monkeypatch) -> None:
-    as_command_of_0_10(monkeypatch)
-    monkeypatch.setattr(copies, "COPY", Schema(CopyRequestWithoutSource))
-    await wait_for(site, "a")
-    await site.cause_need_for("restore")
-    await site.repair("restore")
-    assert await site.client.signal("jobs", "a") == "delivered"
 
 
 @pytest.mark.parametrize(("timeout", "keep"), [(60, 3600), (3600, 60)], ids=["wait ended", "signal expired"])

@@ -216,8 +216,8 @@ async def test_a_dead_letter_is_left_out_only_if_its_job_is_safe_here(scene, raf
     await client.purge_queue("dead")
     if event == "discarded":
         await client.change_queue("jobs", {"dead_letter_queue": None})
-        await scene.enqueue(NewMessage(body="at both sites"))
-        await reject_all(client)
+        await scene.enqueue(NewMessage(body="at both sites", expires_seconds=1))
+        raftq.node.replica.later(2)
         await client.change_queue("jobs", {"dead_letter_queue": "dead"})
     elif event == "deleted":
         await client.delete_queue("jobs")
@@ -340,6 +340,29 @@ async def test_a_later_run_copies_a_dead_letter_whose_job_is_no_longer_safe(scen
         ended = await raftq("restore", str(BACKUP), "--stranded", "--json")
         assert [message.body for message in (await scene.client.peek("rejects")).messages] == ["stranded", "both"]
         assert (ended.code, ended.json["queues"]["rejects"]) == (0, added)
+
+
+@pytest.mark.parametrize(("expires_seconds", "copied"), [(None, []), (5, ["both"])])
+async def test_a_queue_without_the_setting_keeps_only_failed_jobs_safe(
+    scene,  # noqa: F811
+    raftq,
+    lose_standby,
+    expires_seconds,
+    copied,
+) -> None:
+    client = scene.client
+    await client.define_queue("jobs", {"dead_letter_queue": "jobs.dead"})
+    await scene.enqueue(NewMessage(body="both", expires_seconds=expires_seconds))
+    lose_standby()
+    raftq.node.replica.later(5)
+    if expires_seconds is None:
+        await reject_all(client)
+    scene.back_up()
+    await client.purge_queue("jobs.dead")
+    await client.change_queue("jobs", {"dead_letter_queue": None})
+
+    assert (await raftq("restore", str(BACKUP), "--stranded")).code == 0
+    assert [message.body for message in (await client.peek("jobs.dead")).messages] == copied
 
 
 async def test_each_dead_letter_arrives_once_whichever_queues_are_safe_in_each_run(scene, raftq, lose_standby) -> None:  # noqa: F811

@@ -116,13 +116,6 @@ async def test_a_wrong_mute_says_what_to_write(raftq: Raftq) -> None:
     assert (await raftq("why", "none")).code == Exit.REFUSED
 
 
-async def test_an_older_node_is_named(raftq: Raftq, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It has no such route."""
-    monkeypatch.setattr(why_stuck, "queue_name", lambda _: "jobs/none")
-    ended = await raftq("why", "jobs")
-    assert (ended.code, "`raftq why` needs raftq 0.3.0" in ended.error) == (Exit.REFUSED, True)
-
-
 @pytest.mark.parametrize("kind", TEMPLATES)
 def test_the_commands_that_help_exist(kind: CauseType) -> None:
     for words in re.findall(r"`raftq ([^`]+)`", TEMPLATES[kind].help):

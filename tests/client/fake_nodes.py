@@ -142,18 +142,6 @@ def carried_acks(exchange: Exchange) -> list[str]:
     return msgspec.msgpack.decode(exchange.body or b"").get("ack", []) if exchange.url.endswith("/lease") else []
 
 
-def unknown_ack_field() -> Response:
-    """Return the response of release 0.7.0 to a lease request with `ack`."""
-    document = {
-        "type": "https://raftq.dev/problems/invalid",
-        "detail": "ack: there is no such field: there are max, lease_seconds, wait_seconds, request_id",
-        "applied": "no",
-        "field": "ack",
-        "reason": "unknown_field",
-    }
-    return Response(422, {"Content-Type": "application/problem+json"}, msgspec.json.encode(document))
-
-
 def without_delays(errors: str) -> str:
     """Remove what a busy machine causes: asyncio's debug messages about callbacks over 0.1 s, and the client's warnings
     about requests over 2 s."""

@@ -23,7 +23,7 @@ PAIRS: list[tuple[Any, Any, set[str]]] = [
     (models.MoveStep, shown.MoveStep, set()),
     (models.NewMessage, request_schemas.MessageRequest, {"eta"}),
     (models.NextMessage, request_schemas.FollowUpRequest, {"eta"}),
-    (settings.QueueSettings, request_schemas.QueueRequest, {"pause"}),
+    (settings.QueueSettings, request_schemas.QueueRequest, {"pause", "dead_letters_to", "inherited_retention_seconds"}),
     (settings.Condition, request_schemas.Condition, set()),
     (transactions.Enqueue, request_schemas.EnqueueOperation, {"auto_create"}),
     # A leased message has its own type, which adds the deadline.
@@ -106,7 +106,11 @@ PAIRS: list[tuple[Any, Any, set[str]]] = [
     (models.Grant, shown.GrantInfo, set()),
     (models.Token, shown.TokenInfo, set()),
     (models.MadeToken, shown.CreateTokenResponse, set()),
-    (settings.QueueState, shown.Queue, set()),
+    (
+        settings.QueueState,
+        shown.Queue,
+        {"dead_letters_to", "inherited_retention_seconds"},
+    ),  # programs build settings from a state
     (settings.PauseState, shown.Pause, set()),
     (stats.Stats, shown.QueueStats, {"queues"}),
     (stats.Stats, shown.AllStats, {"name", "paused"}),

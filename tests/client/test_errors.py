@@ -28,15 +28,6 @@ async def test_advice_is_a_call_of_python(client):
         assert str(pickle.loads(pickle.dumps(caught.value))) == str(caught.value)
 
 
-def test_an_older_node_that_refuses_max_leased_is_named_as_the_cause():
-    error = Refused(422, {"detail": "max_leased: there is no such field: did you mean max_leased_per_group?"})
-    assert str(error) == "max_leased needs raftq 0.5.0: upgrade every node"
-
-
-def test_an_older_node_that_refuses_a_timed_pause_is_named_as_the_cause():
-    assert "needs raftq 0.5.0" in str(Refused(422, {"detail": "seconds: there is no such field"}))
-
-
 @pytest.fixture
 async def stranger(request):
     """Return the URL of a web server that is not raftq, and gives the same answer to every request."""

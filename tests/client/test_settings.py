@@ -20,9 +20,10 @@ def fields(kind: type[msgspec.Struct]) -> set[str]:
 
 
 def test_settings_have_the_fields_of_the_api() -> None:
-    assert fields(QueueSettings) == fields(QueueRequest) - {"pause"}
-    assert typing.get_type_hints(QueueChanges).keys() == fields(QueueRequest) - {"partitions", "pause"}
-    assert typing.get_type_hints(QueueState).keys() == fields(QueueRequest) | {"name"}
+    writable = fields(QueueRequest) - {"dead_letters_to", "inherited_retention_seconds"}
+    assert fields(QueueSettings) == writable - {"pause"}
+    assert typing.get_type_hints(QueueChanges).keys() == writable - {"partitions", "pause"}
+    assert typing.get_type_hints(QueueState).keys() == writable | {"name"}
 
 
 async def test_the_defaults_of_a_queue_are_those_of_a_node(client: AsyncClient) -> None:

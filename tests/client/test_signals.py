@@ -12,9 +12,8 @@ from typing import Any
 
 import pytest
 
-from raftq import AsyncClient, Client, Refused, Rejected, SyncDelivery, Worker
+from raftq import Client, Refused, Rejected, SyncDelivery, Worker
 from raftq.testing import Recorder
-from tests.client.fake_nodes import running
 
 PAGE = Path(__file__).parents[2] / "docs/writing-jobs/signals.md"
 
@@ -119,13 +118,6 @@ def test_a_handler_that_cannot_see_the_outcome_still_runs_with_warnings(is_bulk:
         recorder.work(worker)
     assert paid == [1, 2, 3]
     assert re.findall("It now (.*),", caplog.text) == ["ignores a signal's value", "runs after a timeout"]
-
-
-async def test_a_node_without_signals_is_reported_as_too_old(monkeypatch) -> None:
-    monkeypatch.setattr("raftq.client.operations.signals.queue_path", lambda *_: "/v1/unknown-route")
-    async with running() as node, AsyncClient(node.url) as client:
-        with pytest.raises(Refused, match=r"Using signals needs raftq 0\.8\.0: upgrade"):
-            await client.signal("refunds", "a")
 
 
 def test_the_recorder_repeats_the_first_outcome_and_runs_a_message_with_its_value() -> None:

@@ -21,7 +21,6 @@ from raftq import Client, NotFound
 from raftq.node.local.local_cluster import LocalCluster
 from raftq.node.local.polling import wait_until
 from raftq.testing import Server
-from tests.client.fake_nodes import unknown_ack_field
 
 pytestmark = pytest.mark.extended
 
@@ -152,20 +151,14 @@ def test_it_finishes_a_lease_request_that_is_in_flight_at_sigterm(
         assert (invited(), invites.stats()["totals"]["acked"]) == (["ada"], 1)
 
 
-@pytest.mark.parametrize("is_older_node", [False, True])
-def test_it_acks_with_its_next_lease_unless_the_node_has_refused_that(
-    start: Worker, raftq_server: Server, is_older_node: bool
-) -> None:
+def test_it_acks_with_its_next_lease(start: Worker, raftq_server: Server) -> None:
     requests = []
 
     class Recording(Busy):
         def do_POST(self) -> None:
             has_ack = "ack" in json.loads(self.rfile.read(int(self.headers["Content-Length"])))
             requests.append("both" if has_ack else self.path.rpartition("/")[2])
-            if has_ack and is_older_node:
-                self._answer(422, "Content-Type", "application/problem+json", unknown_ack_field().body)
-            else:
-                self._answer(307, "Location", raftq_server.url + self.path)
+            self._answer(307, "Location", raftq_server.url + self.path)
 
     with Client(raftq_server.url) as client, ThreadingHTTPServer(("127.0.0.1", 0), Recording) as node:
         invites = client.queue("invites")
@@ -177,7 +170,7 @@ def test_it_acks_with_its_next_lease_unless_the_node_has_refused_that(
             wait_until(lambda: invites.stats()["totals"]["acked"] == 3, SECONDS, "the acks")
         finally:
             node.shutdown()
-    expected = ["lease", "both", *(["ack", "lease", "ack", "lease", "ack"] if is_older_node else ["both", "both"])]
+    expected = ["lease", "both", "both", "both"]
     assert [each for each in requests if each != "extend"][: len(expected)] == expected
 
 

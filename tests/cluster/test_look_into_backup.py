@@ -1,7 +1,5 @@
-"""The advice of `raftq restore` for a mere look into a backup, with real nodes."""
+"""A mere look into a backup, under another queue name, with real nodes."""
 
-import shlex
-import shutil
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -40,15 +38,11 @@ def test_a_look_into_a_backup_sends_no_error_callback_to_the_live_cluster(tmp_pa
         assert run("backup", "nightly.raftq")[0] == 0
         live.ack("orders", [message.receipt for message in live.lease("orders")])
 
-        _, said = run("restore", "nightly.raftq", "--queue", "orders", "--as", "copy")
-        advice = said.partition("separate cluster: raftq ")[2].partition("\n")[0]
-        assert advice == "restore nightly.raftq --data FOLDER --nodes 1 --port 7801"
-        assert run(*shlex.split(advice.replace("7801", free_port())))[0] == 0
+        assert run("restore", "nightly.raftq", "--queue", "orders", "--as", "copy")[0] == 0
+        assert [message.body for message in live.peek("copy").messages] == [7]
+        live.delete_queue("copy")
 
-        with running("FOLDER") as other_url, Client(other_url) as separate:
-            assert [message.body for message in separate.peek("orders").messages] == [7]
-            separate.delete_queue("orders")
-            assert [message.body for message in separate.lease("refunds", wait_seconds=60)] == [7]
-        shutil.rmtree("FOLDER")
-
-        assert {queue["name"] for queue in live.queues() if live.stats(queue["name"])["ready"]} == {"copy"}
+        # The callback of a later failure arrives after any that the deletion would have sent.
+        live.queue("orders").enqueue(8, then=[NextMessage(queue="refunds", body=8, when="failed")])
+        live.reject("orders", [message.receipt for message in live.lease("orders")])
+        assert [message.body for message in live.lease("refunds", max=10, wait_seconds=60)] == [8]

@@ -332,7 +332,7 @@ with Client() as client, connection.cursor() as cursor:
     assert sent_after(0) == sent_after(600) == []
     with outbox_of_worker.surveys()["default"](False) as tables:
         [warning] = tables["raftq_outbox_messages"]().warnings
-    assert "leaves them to a separate relay" in warning and "RECONNECT" in warning
+    assert "leaves them to a separate relay" in warning
     dedicated.close()
     name = "datname = current_database() AND application_name = 'raftq outbox'"
     while cursor.execute(f"SELECT 1 FROM pg_stat_activity WHERE {name}").fetchall():

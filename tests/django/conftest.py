@@ -46,6 +46,7 @@ def _empty_outbox(_database: None) -> Iterator[None]:
 @pytest.fixture
 def client(raftq_server: Server, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client]:
     monkeypatch.setenv("RAFTQ_URL", raftq_server.url)
+    raftq_server.clear("office")  # the namespace of the backend `reports`
     with Client(raftq_server.url) as client:
         yield client
 

@@ -23,6 +23,7 @@ from tests.django import tasks
 def _forget_worker() -> Iterator[None]:
     """The module caches the worker of the project."""
     with mock.patch.dict(vars(raftq.django)):
+        vars(raftq.django).pop("worker", None)  # of a test in another file
         yield
 
 

@@ -31,11 +31,27 @@ def test_every_route_is_described_outside_the_table_of_scopes() -> None:
 
 @pytest.mark.slow
 def test_the_commands_settle_a_message(raftq_server: Server) -> None:
-    commands = "\n".join(block.text.replace("\\\n", "").strip() for block in BLOCKS if block.language == "sh")
-    enqueue, lease, ack, ack_and_lease = re.sub(r"http://127.0.0.1:770\d", raftq_server.url, commands).splitlines()
+    enqueue, lease, ack, ack_and_lease = (line for line in commands_for(raftq_server) if "/q/" not in line)
     assert [one["status"] for one in last_response(enqueue, lease, ack)["results"]] == ["done"]
     response = last_response(enqueue, enqueue, lease, ack_and_lease)
     assert ([one["status"] for one in response["acked"]], len(response["messages"])) == (["done"], 1)
+
+
+@pytest.mark.slow
+def test_the_simplified_commands_settle_a_message(raftq_server: Server) -> None:
+    enqueue, take, ack = (line for line in commands_for(raftq_server) if "/q/" in line)
+    output_of(enqueue)
+    [receipt] = re.findall(r"Raftq-Receipt: (\S+)", output_of(take))
+    assert output_of(ack.replace("RECEIPT", receipt)) == "done\n"
+
+
+def commands_for(server: Server) -> list[str]:
+    commands = "\n".join(block.text.replace("\\\n", "").strip() for block in BLOCKS if block.language == "sh")
+    return re.sub(r"http://127.0.0.1:770\d", server.url, commands).splitlines()
+
+
+def output_of(line: str) -> str:
+    return subprocess.run(["bash", "-c", f"{line}\n"], capture_output=True, check=True, text=True).stdout
 
 
 def last_response(*lines: str) -> Any:
@@ -43,6 +59,5 @@ def last_response(*lines: str) -> Any:
     for line in lines:
         if answer.get("messages"):
             line = line.replace("RECEIPT", answer["messages"][0].get("receipt", ""))
-        ended = subprocess.run(["bash", "-c", f"{line}\n"], capture_output=True, check=True)
-        answer = json.loads(ended.stdout)
+        answer = json.loads(output_of(line))
     return answer

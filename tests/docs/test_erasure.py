@@ -66,5 +66,5 @@ def test_the_procedure_erases_one_persons_messages_and_keeps_other_waiting_messa
 
         wait_until(is_gone_from_backups, 60, "a backup without the group key")
         assert client.job(QUEUE, done.id).result == ADDRESS
-        assert ADDRESS in client.job(QUEUE, failed.id).reason
+        assert ADDRESS not in repr(client.job(QUEUE, failed.id))  # its dead letter was deleted
         assert queue.enqueue("again", dedup_id="0").duplicate

@@ -130,6 +130,7 @@ def test_a_chat_shows_its_text_while_it_is_written_and_can_be_cancelled(provider
 
     assert requests.get(f"{chats}/1-0-99/events", timeout=90).status_code == 404
     assert requests.post(f"{chats}/1-0-99/cancel", timeout=90).status_code == 202
+    assert requests.post(f"{chats}/mistyped/cancel", timeout=90).status_code == 404
 
     [commands] = [block.text for block in BLOCKS if block.language == "sh"]
     provider.pieces.put("The end")

@@ -154,34 +154,34 @@ def test_another_way_is_noticed(text: str, advice: str) -> None:
     assert list(deviations(text, "def send(): ...")) == [(1, advice)]
 
 
-def handlers_without_dead_letter_queue(text: str) -> list[int]:
-    """Return their lines. Every handler retries, and without a dead-letter queue it never stops."""
+def handlers_without_limit(text: str) -> list[int]:
+    """Return their lines. Every handler retries, and without `retries` or `dead_letter_queue` it never stops."""
     lacking = [
         (ast.unparse(call.func).rpartition(".")[2], call.lineno)
         for call, _ in calls(ast.parse(text))
-        if "dead_letter_queue" not in {each.arg for each in call.keywords}
+        if {"retries", "dead_letter_queue"}.isdisjoint(each.arg for each in call.keywords)
     ]
     if "Worker" not in dict(lacking):
         return []
     return [line for name, line in lacking if name in ("handler", "bulk_handler")]
 
 
-def test_every_handler_of_an_example_has_a_dead_letter_queue() -> None:
+def test_every_handler_of_an_example_has_a_limit() -> None:
     sources = [(page, text) for page, examples in EXAMPLES.items() for text in modules_of(examples).values()]
     sources += [(file, file.read_text(encoding="utf-8")) for file in ROOT.glob("examples/**/*.py")]
     found = [
         f"{file.relative_to(ROOT)}:{line}"
         for file, text in sources
         if "def test_" not in text or "retries" in text  # a test's worker only stands in for the application's
-        for line in handlers_without_dead_letter_queue(text)
+        for line in handlers_without_limit(text)
     ]
     assert found == []
 
 
 @pytest.mark.parametrize(
     ("worker", "handler", "lines"),
-    [("", "", [2]), ("retries=3", "", [2]), ("dead_letter_queue='d'", "", []), ("", "dead_letter_queue='d'", [])],
+    [("", "", [2]), ("retries=3", "", []), ("dead_letter_queue='d'", "", []), ("", "dead_letter_queue='d'", [])],
 )
-def test_a_missing_dead_letter_queue_is_noticed(worker: str, handler: str, lines: list[int]) -> None:
+def test_a_missing_limit_is_noticed(worker: str, handler: str, lines: list[int]) -> None:
     text = f"worker = Worker({worker})\n@worker.handler('q', {handler})\ndef send(): ..."
-    assert handlers_without_dead_letter_queue(text) == lines
+    assert handlers_without_limit(text) == lines

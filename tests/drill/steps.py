@@ -41,9 +41,11 @@ class Step(ManualBlock):
 
 class KubernetesStep(ManualBlock):
     CREATE_SECRET = "operating/kubernetes.md", "raftq secret new"
-    START = "operating/kubernetes.md", "kubectl create configmap"
+    START = "operating/kubernetes.md", "RAFTQ_JOIN=true"
     CONNECT = "operating/kubernetes.md", "kubectl port-forward"
     CREATE_CERTIFICATES = "operating/kubernetes.md", "raftq tls dev"
+    RUN_WORKERS = "operating/kubernetes.md", "deployment/jobs-worker"
+    TURN_ON_TLS = "operating/kubernetes.md", "restart-pods.sh &&"
     UPGRADE_ONE = "operating/kubernetes.md", "partition 2"
     UPGRADE_ALL = "operating/kubernetes.md", "partition 0 &&"
     ROLL_BACK = "operating/kubernetes.md", "restart-pods.sh raftq-2"

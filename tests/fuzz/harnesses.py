@@ -124,7 +124,7 @@ def definitions(data: bytes) -> None:
         made = schedules._checked_schedule(call, _ended(call.decode(request_schemas.SCHEDULE)), None)
         cron.next_after(made, 1_800_000_000_000)
 
-    _told(lambda: topics.filter_text(call, _ended(call.decode(request_schemas.SUBSCRIPTION)).filter or {}))
+    _told(lambda: topics.filter_text(_ended(call.decode(request_schemas.SUBSCRIPTION)).filter or {}))
     _told(schedule)
 
 
@@ -159,7 +159,7 @@ def target(data: bytes) -> None:
         for parameter in call.parameters:
             _told(lambda parameter=parameter: identifiers.queue_key(parameter))
             identifiers.parse_message_id(parameter)
-            _told(lambda parameter=parameter: identifiers.parse_receipts([parameter], VERSION_MAX))
+            _told(lambda parameter=parameter: identifiers.parse_receipts([parameter]))
     headers = ("Accept", "Content-Type", "Raftq-Forward", "Raftq-Namespace")
     request = SimpleNamespace(headers={name: header for name in headers if header})
     _told(lambda: routing.plan_request(request, ROUTES[0], []))

@@ -209,7 +209,7 @@ def _texts() -> Iterator[Attack]:
     yield Attack("odd text, back as it was", "twins of NFC and NFD", _twins, frozenset({"201"}))
     for coding in ("utf-16", "utf-16-le", "utf-32", "cp037", "utf-8-sig"):
         body = '{"body":"é"}'.encode(coding)
-        may = REFUSED if coding == "cp037" else frozenset({"201"})
+        may = frozenset({"201"}) if coding in ("utf-16", "utf-8-sig") else REFUSED
         yield _each("documents in other codings", coding, f"{_QUEUE}/messages", [body], may)
 
 

@@ -14,7 +14,7 @@ _MESSAGES = "/v1/queues/proxied/messages"
 def attacks() -> Iterator[Attack]:
     proxied = {
         "Connection names Authorization": "Connection: Authorization\r\nAuthorization: Bearer x",
-        "Connection names what the node adds": "Connection: Raftq-Forwarded, Content-Length, Host",
+        "Connection names what the node adds": "Connection: Content-Length, Host",
         "Connection names the namespace": "Connection: Raftq-Namespace\r\nRaftq-Namespace: default",
         "Connection names all": "Connection: *",
         "Keep-Alive": "Keep-Alive: timeout=999999, max=999999",
@@ -37,10 +37,6 @@ def attacks() -> Iterator[Attack]:
             _MESSAGES, "Raftq-Forward: proxy", lines.encode("utf-8", "surrogateescape"), method="POST", body=_BODY
         )
         yield sent("headers to a follower that proxies", name, data, {"201"})
-    for name, value in {"a node": "n1", "itself": "n2", "nothing": "", "many": "n1, n2, n3"}.items():
-        # The request claims that another node passed it on. No node may pass it on again, so it cannot go in circles.
-        data = request(_MESSAGES, "Raftq-Forward: proxy", f"Raftq-Forwarded: {name}", method="POST", body=_BODY)
-        yield sent("Raftq-Forwarded from a client", f"{name}: {value!r}", data, {"201", "503"})
     for value in ("redirect", "PROXY", "proxy, proxy", "http://evil.example/", "\u0130", "1"):
         data = request(_MESSAGES, f"Raftq-Forward: {value}", method="POST", body=_BODY)
         yield sent("Raftq-Forward of other values", repr(value), data, REFUSED)
@@ -55,7 +51,7 @@ def attacks() -> Iterator[Attack]:
 def _redirected(target: Target) -> list[str]:
     """Location must be one line with the leader's URL, whatever hosts the client names."""
     found = []
-    hosts = ("evil.example", "evil.example:80@x", "[::1]", "x\tevil.example", "")
+    hosts = ("evil.test", "evil.example:80@x.test", "[::1]", "x\tevil.test", "")  # a public name would get 403
     paths = (
         "/v1/queues/a/lease",
         "/v1/queues/%0d%0aX:%20y/lease",

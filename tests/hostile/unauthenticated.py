@@ -27,7 +27,7 @@ _STRANGE = {
     "a token in a cookie": (f"Cookie: token={token_format.text(token_format.new())}",),
     "bytes that are no text": (b"Authorization: Bearer rq_\xff\xfe_\xc0\xaf",),
     "a long one": ("Authorization: Bearer rq_" + "a" * 4000,),
-    "forwarded, as by a node": ("Raftq-Forwarded: n1", "X-Forwarded-For: 127.0.0.1"),
+    "forwarded, as by a proxy": ("X-Forwarded-For: 127.0.0.1",),
 }
 
 

@@ -126,7 +126,7 @@ def test_a_chain_across_namespaces_is_refused_before_it_is_stored(db):
     assert db.execute("SELECT * FROM raftq_outbox_messages").fetchall() == []
 
 
-def test_a_row_has_only_the_keys_and_the_suffix_that_older_relays_know(db):
+def test_a_row_has_its_marks_in_an_id_that_fits_a_dedup_id(db):
     with Recorder() as recorder:
         outbox.enqueue(db, handler(namespace="n" * 128, codec=Reversed()), "a")
     [(key, message)] = db.execute("SELECT id, message FROM raftq_outbox_messages")

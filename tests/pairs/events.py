@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from unittest import mock
 
 import pytest
-import tomli_w
+import tomlkit
 
 from raftq import DeadLetter, Grant, Message, NewMessage, Refused
 from raftq.cli.check.scan import check_workers
@@ -195,27 +195,20 @@ def delete_with_id(scenario: Scenario, queue: str) -> None:
 
 def undo_and_retry_deletion(scenario: Scenario, queue: str) -> None:
     undo(scenario, queue)
-    before = _stable_contents(scenario)
+    before = scenario.contents()
     delete_with_id(scenario, queue)
-    assert _stable_contents(scenario) == before, "the retry of the deletion has changed the queues"
-
-
-def _stable_contents(scenario: Scenario) -> dict[str, int]:
-    """Leave out the queue of error callbacks: after a purge or a deletion, the node fills it in the background."""
-    if scenario.rows["option"] != "error callback" or not scenario.rows["event"].startswith(("purge", "delete")):
-        return scenario.contents()
-    return {name: depth for name, depth in scenario.contents().items() if not name.endswith(f"/{scenario.after_queue}")}
+    assert scenario.contents() == before, "the retry of the deletion has changed the queues"
 
 
 def undo(scenario: Scenario, queue: str) -> None:
-    before, spare = _stable_contents(scenario), scenario.spare_queue
+    before, spare = scenario.contents(), scenario.spare_queue
     try:
         scenario.count(queue, lambda: scenario.admin.undelete_queue(queue, with_parts=True).enqueued)
     except Refused as error:
         # A program has created the queue again, and the old order or partitions cannot be added to it.
         if "--to" not in str(error) or not scenario.has_fixed_settings:
             raise
-        assert _stable_contents(scenario) == before, "the refused undo has changed the queues"
+        assert scenario.contents() == before, "the refused undo has changed the queues"
         scenario.count(spare, lambda: scenario.admin.undelete_queue(queue, to=spare, with_parts=True).enqueued)
         move(scenario, queue, spare)
         delete(scenario, queue)
@@ -282,7 +275,7 @@ def _change_through_file(scenario: Scenario) -> None:
     for value in "1GB", "default":
         for settings in unlimited:
             settings["max_bytes"] = value
-        file.write_text(tomli_w.dumps(content))
+        file.write_text(tomlkit.dumps(content))
         assert len(scenario.command("apply", str(file), "--yes")["changes"]) == len(unlimited)
 
 
@@ -292,7 +285,7 @@ def send_late(scenario: Scenario, queue: str) -> None:
 
 def check(scenario: Scenario, queue: str) -> None:
     """`raftq check` must read every waiting message, find no fault in them, and change nothing."""
-    worker, before = scenario.worker, _stable_contents(scenario)
+    worker, before = scenario.worker, scenario.contents()
     if scenario.rows["send"].startswith("Django task"):
         from tests.pairs import django_project
 
@@ -305,7 +298,7 @@ def check(scenario: Scenario, queue: str) -> None:
         faults.remove(undeclared)
     assert not faults, faults
     assert report.checked.get("waiting", 0) + report.checked.get("failed", 0) == scenario.depth(scenario.queue)
-    assert _stable_contents(scenario) == before, "the check has changed the queues"
+    assert scenario.contents() == before, "the check has changed the queues"
 
 
 def cancel_batch(scenario: Scenario, queue: str) -> None:

@@ -81,6 +81,13 @@ INEXPRESSIBLE = [
     "handler=SQS consumer, codec=both|handler only",
     "handler=SQS consumer, failure=lone attempt|pause|pause of a group|release with a reason",
     "handler=SQS consumer, lifespan=*",
+    # A plain take has no codec, no worker and no tasks either.
+    "handler=plain take, codec=both|handler only",
+    "handler=plain take, kinds=task|named task",
+    "handler=plain take, lifespan=*",
+    "handler=plain take, checkpoint=*",
+    "handler=plain take, send=declared schedule",
+    "handler=plain take, failure=retry_on|another release|lone attempt",
     # A Django task has only a priority and `run_after`. One backend sends and runs it, without a codec.
     f"{_TASKS}, option=attributes|delay|expiry|dedup id|unique job|replace key|follow-up|batch part|JSON text",
     f"{_TASKS}, option=error callback",
@@ -90,7 +97,7 @@ INEXPRESSIBLE = [
     f"{_TASKS}, lifespan=*",
     f"{_TASKS}, codec=both|handler only",
     f"{_TASKS}, access=sender elsewhere",
-    f"{_TASKS}, handler=bulk|Recorder|SQS consumer",
+    f"{_TASKS}, handler=bulk|Recorder|SQS consumer|plain take",
     "send=Django task, codec=sender only",
     # Celery has a priority and a delay, and its own worker, which can only ack, requeue or reject a task.
     "send=Celery task, option=attributes|expiry|dedup id|unique job|replace key|follow-up|error callback",
@@ -119,9 +126,8 @@ DOCUMENTED_LOSSES = [
     # These queues need an undo into a new queue, and then a move.
     "option=dedup id|unique job, event=delete + undo, meanwhile=producer, "
     "queue=ordered|partitioned|ordered partitions|SQS FIFO",
-    # A chain stops if its dead letter is acked or removed.
-    "option=follow-up, failure=event hits dead letters, event=ack + replay|purge + undo|delete + undo",
-    "option=follow-up, failure=event hits dead letters, event=purge + restore|delete + restore",
+    # A chain stops if its dead letter is acked.
+    "option=follow-up, failure=event hits dead letters, event=ack + replay",
     # The subscription is deleted with its queue, and the publish reports that no queue has got the message.
     "send=topic|SNS, event=delete + undo|delete + restore, meanwhile=producer",
     # SQS does not create a queue by sending to it.

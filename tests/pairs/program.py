@@ -141,6 +141,7 @@ HANDLER: dict[str, dict[str, Any]] = {
     "bulk": {"size": 4},
     "Recorder": {},
     "SQS consumer": {},
+    "plain take": {},
 }
 KINDS: dict[str, dict[str, Any]] = {"one": {}, "two": {"kind": "job"}, "task": {}, "named task": {}}
 
@@ -201,6 +202,14 @@ class Program:
         """Whether the scenario calls `job.watch`, which needs a queue that keeps results."""
         keeps_results = self.rows["queue"] == "results" or self.rows["handler"] == "Recorder"
         return keeps_results and self.rows["meanwhile"] == "cancelled job"
+
+    @property
+    def dead_letter_setting(self) -> str | None:
+        """The `dead_letter_queue`. A fair queue has none, unless tasks or the scenario's steps would set one."""
+        rows = self.rows
+        has_tasks = self.is_task or "task" in rows["send"]
+        is_set_later = rows["meanwhile"] == "raised limit" or rows["event"] == "delete + restore"
+        return None if rows["queue"] == "fair" and not has_tasks and not is_set_later else self.dead
 
     @property
     def is_task(self) -> bool:
@@ -346,7 +355,7 @@ class Program:
 
         job.__annotations__["body"] = async_job.__annotations__["body"] = self.body_type
         first.__annotations__["return"] = self.body_type
-        options = {"dead_letter_queue": self.dead, "backoff_seconds": 0.01, "concurrency": 2}
+        options = {"dead_letter_queue": self.dead_letter_setting, "backoff_seconds": 0.01, "concurrency": 2}
         options |= HANDLER[self.rows["handler"]]
         if self.rows["failure"] == "retry_on":
             options["retry_on"] = ValueError

@@ -118,12 +118,11 @@ def _check_unset_fields(scenario: Scenario, call: dict[str, Any]) -> None:
 
 
 def _check_error_callbacks(scenario: Scenario) -> None:
-    """Each rejected job is named once. The callbacks after a purge or a deletion name no job."""
-    named = {tuple(failed) for failed in scenario.calls("error") if failed is not None}
-    were_copies = scenario.rows["failure"] in ("redrive", "retry_on", "edit") and scenario.rows["event"].endswith(
-        ("replay", "undo")
-    )
-    ids = [] if were_copies else scenario.rejected_ids  # a replay or an undo does not copy error callbacks
+    """Each rejected job is named once. A purge or a deletion sends no callback."""
+    named = {failed and tuple(failed) for failed in scenario.calls("error")}
+    is_replay = scenario.rows["event"].endswith("replay")
+    were_replayed = is_replay and scenario.rows["failure"] in ("redrive", "retry_on", "edit")
+    ids = [] if were_replayed else scenario.rejected_ids  # a replay does not copy error callbacks
     expect(
         "failed jobs",
         named,

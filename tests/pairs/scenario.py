@@ -28,7 +28,7 @@ from raftq.client.sync import SyncConsumer, SyncDelivery
 from raftq.node.local.polling import wait_until
 from raftq.outbox.schema import TABLE
 from raftq.testing import Recorder
-from tests.pairs import celery_tasks, services, sqs_consumer
+from tests.pairs import celery_tasks, services, sqs_consumer, take_consumer
 from tests.pairs.events import EVENT, FAILURE, LATE, MEANWHILE, nothing, raise_limit
 from tests.pairs.program import ACCESS, NEVER_SECONDS, PROGRAM_VARIABLE, SECRET, Program
 from tests.pairs.sending import SEND, json_text
@@ -101,7 +101,7 @@ class Scenario(Program):
     # The course of a scenario.
 
     def set_up(self) -> None:
-        settings = QUEUE[self.rows["queue"]] | {"dead_letter_queue": self.dead}
+        settings = QUEUE[self.rows["queue"]] | {"dead_letter_queue": self.dead_letter_setting}
         settings.setdefault("dedup_window_seconds", NEVER_SECONDS)
         if self.rows["queue"] == "SQS FIFO":
             attributes = {"FifoQueue": "true", "ContentBasedDeduplication": "true"}
@@ -210,6 +210,9 @@ class Scenario(Program):
             celery_tasks.drain(self)
         elif self.rows["handler"] == "SQS consumer" and mode != "reject":
             sqs_consumer.drain(self)
+            self.run_worker(self.worker, self.after_queue)
+        elif self.rows["handler"] == "plain take" and mode == "succeed":
+            take_consumer.drain(self)
             self.run_worker(self.worker, self.after_queue)
         else:
             self.run_worker(self.worker)

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 def _follow_up(scenario: Scenario, number: int) -> dict[str, Any]:
-    if scenario.rows["handler"] == "SQS consumer":  # SQS has no results
+    if scenario.rows["handler"] in ("SQS consumer", "plain take"):  # their acks have no results
         return {"then": scenario.after.message(SECRET)}
     return {"then": scenario.after.with_result()}
 
@@ -44,7 +44,7 @@ GROUP: dict[str, Callable[[int], dict[str, Any]]] = {
     "none": lambda n: {},
     "two": lambda n: {"group": ["ada", "b/o+b"][n % 2]},
 }
-#: The settings of the queue. Each also gets a `dead_letter_queue`.
+#: The settings of the queue. For its `dead_letter_queue`, see `dead_letter_setting` in program.py.
 QUEUE: dict[str, dict[str, Any]] = {
     "plain": {},
     "fair": {"fair": True},

@@ -40,7 +40,9 @@ def test_every_message_option_has_a_row() -> None:
 
 def test_every_queue_setting_has_a_row() -> None:
     tested = {name for settings in QUEUE.values() for name in settings} | {"dead_letter_queue"}
-    missing = set(QueueRequest.__struct_fields__) - tested - {"pause"}  # `pause` is accepted, but has no effect
+    missing = (
+        set(QueueRequest.__struct_fields__) - tested - {"pause", "dead_letters_to", "inherited_retention_seconds"}
+    )  # these have no effect
     assert not missing, "add a row to QUEUE in tests/pairs/tables.py"
 
 

@@ -67,7 +67,8 @@ def test_a_dead_letter_queue_implies_a_limit_of_failures() -> None:
     assert QueueSettings(dead_letter_queue=DEAD, max_failures=3).failures_max() == 3
 
 
-def test_without_a_dead_letter_queue_a_message_is_discarded(driver: Driver) -> None:
+@pytest.mark.machine_version(versions.IMPLICIT_DEAD_LETTERS - 1)
+def test_an_older_version_discards_a_failed_message_without_a_dead_letter_queue(driver: Driver) -> None:
     define(driver, max_failures=1)
     driver.enqueue(b"a", b"b")
     driver.settle(driver.lease(1), 0, kind=Nack)

@@ -394,41 +394,6 @@ tests:
       - {eval_time: 22m, alertname: RaftqDeadLetters, exp_alerts: []}
       - {eval_time: 35m, alertname: RaftqDeadLetters, exp_alerts: []}
 
-  - name: RaftqMessagesDiscarded fires for the very first message, and for later ones
-    interval: 1m
-    input_series:
-      - {series: 'raftq_queue_messages_discarded_total{job="raftq", instance="n1"}', values: "0 0 1x20 4x5"}
-      - {series: 'raftq_queue_messages_discarded_total{job="raftq", instance="n2"}', values: "0 0 1x20 4x5"}
-    alert_rule_test:
-      - {eval_time: 1m, alertname: RaftqMessagesDiscarded, exp_alerts: []}
-      - eval_time: 2m
-        alertname: RaftqMessagesDiscarded
-        exp_alerts:
-          - exp_labels: {severity: warning, job: raftq}
-            exp_annotations:
-              runbook_url: docs/runbooks.md#raftqmessagesdiscarded
-              summary: Messages were discarded (1 in 15 minutes).
-              description: "Their queue has no dead-letter queue, or they were dead letters that outlived its retention. The runbook shows how to find the queue, and how to replay them."
-      - {eval_time: 20m, alertname: RaftqMessagesDiscarded, exp_alerts: []}
-      - eval_time: 24m
-        alertname: RaftqMessagesDiscarded
-        exp_alerts:
-          - exp_labels: {severity: warning, job: raftq}
-            exp_annotations:
-              runbook_url: docs/runbooks.md#raftqmessagesdiscarded
-              summary: Messages were discarded (3 in 15 minutes).
-              description: "Their queue has no dead-letter queue, or they were dead letters that outlived its retention. The runbook shows how to find the queue, and how to replay them."
-
-  - name: RaftqMessagesDiscarded ignores old messages, a restart and a new node
-    interval: 1m
-    input_series:
-      - {series: 'raftq_queue_messages_discarded_total{job="raftq", instance="n1"}', values: "9x19 7 9x20"}
-      - {series: 'raftq_queue_messages_discarded_total{job="raftq", instance="n2"}', values: "_x20 0 9x20"}
-    alert_rule_test:
-      - {eval_time: 1m, alertname: RaftqMessagesDiscarded, exp_alerts: []}
-      - {eval_time: 22m, alertname: RaftqMessagesDiscarded, exp_alerts: []}
-      - {eval_time: 35m, alertname: RaftqMessagesDiscarded, exp_alerts: []}
-
   - name: RaftqMessagesDiscarded ignores Celery's heartbeats, and fires for a job among them
     interval: 1m
     input_series:
@@ -444,7 +409,7 @@ tests:
             exp_annotations:
               runbook_url: docs/runbooks.md#raftqmessagesdiscarded
               summary: Messages were discarded (1 in 15 minutes).
-              description: "Their queue has no dead-letter queue, or they were dead letters that outlived its retention. The runbook shows how to find the queue, and how to replay them."
+              description: "They expired in a queue without `dead_letter_queue`, or they were dead letters that outlived their retention. The runbook shows how to find the queue, and how to replay them."
 
   - name: Many jobs fail
     interval: 30s

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import json
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -54,3 +57,18 @@ def test_the_settings_file_supplies_what_the_environment_lacks(tmp_path: Path) -
     file = tmp_path / "raftq.toml"
     file.write_text('api_listen = "127.0.0.1:1"\napi_tls_cert = "n1.crt"')
     assert endpoint(tmp_path, "raftq node", environ=f"{IMAGE} RAFTQ_CONFIG={file}") == ("::", 7701, True)
+
+
+@pytest.mark.parametrize(("encoding", "newline"), [("utf-8", "\r"), ("utf-8-sig", "\r\n"), ("utf-16", "\r\n")])
+def test_the_images_interpreter_reads_each_settings_file_that_a_node_reads(
+    tmp_path: Path, encoding: str, newline: str
+) -> None:
+    file = tmp_path / "raftq.toml"
+    file.write_text('# Zoë\napi_listen\xa0= "127.0.0.1:7799"\n', encoding, newline=newline)
+    dockerfile = (Path(healthcheck.__file__).parents[1] / "Dockerfile").read_text()
+    [command] = [line.partition(" CMD ")[2] for line in dockerfile.splitlines() if line.startswith("HEALTHCHECK")]
+    _, *flags, _ = json.loads(command)
+
+    find_endpoint = f"runpy.run_path({healthcheck.__file__!r})['find_endpoint']"
+    program = f"import runpy; print({find_endpoint}(['node', '--config', {str(file)!r}], {{}}))"
+    assert subprocess.check_output([sys.executable, *flags, "-c", program], text=True) == "('127.0.0.1', 7799, False)\n"

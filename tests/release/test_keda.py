@@ -38,7 +38,8 @@ def test_a_paused_queue_adds_no_workers_and_keeps_those_with_leases(raftq_server
     assert {trigger["metricType"] for trigger in triggers} == {"AverageValue"}, "`fallback` needs it"
 
     def read(metadata: dict[str, str]) -> int:
-        response = http_probe.request("GET", metadata["url"].replace("http://raftq.default.svc:7701", raftq_server.url))
+        url = metadata["url"].replace("https://raftq.default.svc:7701", raftq_server.url)
+        response = http_probe.request("GET", url)
         return int(subprocess.check_output([tmp_path / "get", json.dumps(response.json()), metadata["valueLocation"]]))
 
     with Client() as client:

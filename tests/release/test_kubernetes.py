@@ -26,7 +26,7 @@ from tests.drill.steps import KubernetesStep as Step
 
 FOLDER = ROOT / "deploy" / "kubernetes"
 COMMANDS = [block.text for block in of(ROOT / "docs/operating/kubernetes.md")]
-START = Step.CREATE_SECRET.script + Step.START.script
+START = Step.CREATE_SECRET.script + Step.CREATE_CERTIFICATES.script + Step.START.script
 #: Copies the files of a Secret into the folder `cluster`, and prints what is applied from standard input.
 STAND_INS = """
 docker() { :; }
@@ -35,6 +35,7 @@ kubectl() {
   for given; do
     file=${given#--from-file=}
     if [[ $given == - ]]; then cat
+    elif [[ $given == *metadata.namespace* ]]; then echo default
     elif [[ -f $file ]]; then cp "$file" ~/cluster
     fi
   done
@@ -179,6 +180,52 @@ def test_the_settings_of_the_cluster_name_what_the_manifest_has(objects):
     assert f"{image['newName']}:{image['newTag']} " in START
 
 
+def test_the_shipped_manifests_encrypt_all_traffic_with_files_that_the_steps_create(container, tmp_path):
+    settings = yaml.safe_load((FOLDER / "kustomization.yaml").read_text())
+    assert {"path": "https.yaml"} in settings["patches"]
+
+    (tmp_path / "cluster").mkdir()
+    run(tmp_path, Step.CREATE_CERTIFICATES.script)
+    config = config_of(patched(container), "raftq-2")
+    files = [config.api_tls_cert, config.api_tls_key, config.peer_tls_cert, config.peer_tls_key, config.peer_tls_ca]
+    assert all((tmp_path / Path(file).relative_to("/")).exists() for file in files)
+    assert config.public_url.startswith("https://")
+
+
+@pytest.mark.parametrize("file", ["workers/kubernetes.yaml", "keda/relay.yaml"])
+def test_the_example_programs_use_https_and_mount_the_ca(file):
+    pod = yaml.safe_load((ROOT / "deploy" / file).read_text())["spec"]["template"]["spec"]
+    [program] = pod["containers"]
+    [mount] = program["volumeMounts"]
+    [volume] = pod["volumes"]
+    environment = {one["name"]: one.get("value") for one in program["env"]}
+
+    assert environment["RAFTQ_URL"].startswith("https://raftq")
+    assert (environment["RAFTQ_CA"], mount["name"]) == (f"{mount['mountPath']}/ca.crt", volume["name"])
+    assert f"create configmap {volume['configMap']['name']} --from-file=ca.crt" in START
+
+
+@pytest.mark.parametrize(
+    ("runs_with_tls", "gets_tls", "advice"),
+    [(False, False, ""), (True, True, ""), (False, True, "set `patches: []`"), (True, False, "add https.yaml")],
+)
+def test_an_upgrade_stops_before_it_turns_tls_on_or_off(tmp_path, runs_with_tls, gets_tls, advice):
+    manifests = {False: FOLDER / "raftq.yaml", True: FOLDER / "https.yaml"}
+    kubectl = tmp_path / "kubectl"
+    kubectl.write_text(
+        f"#!/bin/sh\ncase $1 in get) cat '{manifests[runs_with_tls]}';; kustomize) cat '{manifests[gets_tls]}';;"
+        " *) echo $1;; esac"
+    )
+    kubectl.chmod(0o755)
+    script = f"raftq() {{ :; }}\n{Step.UPGRADE_ONE.script}"
+    environment = {"HOME": str(tmp_path), "PATH": f"{tmp_path}:{os.environ['PATH']}"}
+
+    ended = subprocess.run(["bash", "-c", script], cwd=ROOT, env=environment, capture_output=True, text=True)
+
+    assert advice in ended.stderr
+    assert ("apply" in ended.stdout) == (ended.returncode == 0) == (not advice)
+
+
 def test_prometheus_finds_the_nodes_and_the_alerts_their_jobs(tmp_path):
     monitor = yaml.safe_load((FOLDER / "monitoring.yaml").read_text())["spec"]
     services = [one for one in yaml.safe_load_all((FOLDER / "raftq.yaml").read_text()) if one["kind"] == "Service"]
@@ -207,7 +254,6 @@ def test_three_nodes_with_these_settings_serve_any_client_at_any_node(container,
     ca = None
     if scheme == "https":
         container = patched(container)
-        run(tmp_path, Step.CREATE_CERTIFICATES.script)
         ca = tmp_path / "raftq-keys" / "tls" / "ca.crt"
         assert not (tmp_path / "cluster" / "ca.key").exists()
     access = Credentials(token, ca)
@@ -234,6 +280,6 @@ def test_three_nodes_with_these_settings_serve_any_client_at_any_node(container,
         for url in urls:
             answer_of("PUT", f"{url}/v1/queues/jobs", None, access)
             assert answer_of("GET", f"{url}/v1/queues/jobs/stats", None, access).json()["ready"] == 1
-        given = {"RAFTQ_URL": urls[1]} | ({"RAFTQ_CA": str(ca)} if ca else {})
-        assert "raftq-2" in run(tmp_path, Step.CONNECT.script, typed=f"{token}\n", **given)
+        connect = Step.CONNECT.script.replace("https://localhost:7701", urls[1])
+        assert "raftq-2" in run(tmp_path, connect, typed=f"{token}\n")
         assert (tmp_path / "raftq-keys" / "shop.token").read_text().startswith("rq_")

@@ -64,3 +64,10 @@ def test_an_audit_that_lacks_packages_does_not_report_success() -> None:
         1,
         "known vulnerabilities:\nc 1: CVE-1, fixed in 2",
     )
+
+
+def test_no_application_gets_python_dotenv_through_raftq() -> None:
+    """Once that package is installed, Flask loads `.env` by itself, and the module of django-dotenv is hidden."""
+    extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
+    optional = [*extras["celery"], *extras["postgresql"], *extras["reload"]]
+    assert not [name for name in (*locked(), *optional) if "dotenv" in name.lower()]

@@ -1,6 +1,6 @@
 """What the client's models can decode: `python -P tests/released/client_models.py` prints a line for each field.
 
-`client_models.txt` has the lines of all released commits together. A release only adds lines.
+`client_models.txt` has the lines of the last release.
 """
 
 from __future__ import annotations

@@ -5,26 +5,33 @@
 
 from __future__ import annotations
 
-import sys
+import pkgutil
 from collections.abc import Iterator
+from importlib import import_module
 from typing import Any, get_args
 
 import msgspec
 
-from raftq.queues import commands, keys, replicated_machine, versions  # noqa: F401 - imports every feature
+from raftq import queues
+from raftq.queues import commands, keys, versions
 from raftq.queues.command_base import Reply
 from raftq.queues.features import tokens
 from raftq.queues.features.queue_options import OPTIONS
 from raftq.queues.message_format import Extension
 
-RULES = {name: value for name, value in vars(versions).items() if type(value) is int and name != "VERSION_MAX"}
+#: Importing them also registers the options and tables of every feature.
+_MODULES = [import_module(found.name) for found in pkgutil.walk_packages(queues.__path__, "raftq.queues.")]
+RULES = {
+    name: value for name, value in vars(versions).items() if type(value) is int and not name.startswith("VERSION_")
+}
 
 
 def _structs() -> Iterator[Any]:
-    for name, module in list(sys.modules.items()):
-        if name.startswith("raftq.queues."):
-            kinds = [kind for kind in vars(module).values() if isinstance(kind, type) and kind.__module__ == name]
-            yield from (kind for kind in kinds if issubclass(kind, msgspec.Struct))
+    for module in _MODULES:
+        kinds = [
+            kind for kind in vars(module).values() if isinstance(kind, type) and kind.__module__ == module.__name__
+        ]
+        yield from (kind for kind in kinds if issubclass(kind, msgspec.Struct))
 
 
 def _shape(kind: Any) -> str:

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from packaging.version import Version
 
-from raftq.queues.versions import VERSION_MAX
+from raftq.queues.versions import RELEASES, VERSION_MAX
 from tests.released import client_models, machine_rules, openapi_names, surface
 from tests.released.oracle import comparison
 from tests.storage.formats import real_archive, real_cluster, real_node
@@ -62,9 +62,8 @@ def _collect_lists() -> dict[str, list[str]]:
     }
 
 
-def _extend_list(file: Path, lines: Iterable[str]) -> None:
-    merged = {*file.read_text(encoding="utf-8").splitlines(), *lines}
-    file.write_text("\n".join(sorted(merged)) + "\n", encoding="utf-8")
+def _write_list(file: Path, lines: Iterable[str]) -> None:
+    file.write_text("\n".join(sorted(set(lines))) + "\n", encoding="utf-8")
 
 
 def _record_nodes(version: str) -> None:
@@ -86,6 +85,12 @@ def _edit(file: Path, pattern: str, replacement: str) -> None:
     file.write_text(text, encoding="utf-8")
 
 
+def _delete_frames(version: str) -> None:
+    suffix = version.replace(".", "_")
+    for name in (f"{version}{recordings.SUFFIX}", f"wire_{suffix}.py", f"peer_messages_{suffix}.py"):
+        (FRAMES / name).unlink()
+
+
 def _copy_frame_decoder(version: str) -> None:
     suffix = version.replace(".", "_")
     wire = FRAMES / f"wire_{suffix}.py"
@@ -98,6 +103,7 @@ def _register_release(version: str) -> None:
     commit = git("rev-parse", "--short=8", "HEAD")
     table = r"^(RELEASES\b[^}]*)"
     _edit(Path("queues/versions.py"), table, rf'\1    "{version}": {VERSION_MAX},\n')
+    _edit(Path("queues/versions.py"), r"^VERSION_MIN: Final = \d+$", f"VERSION_MIN: Final = {VERSION_MAX}")
     _edit(LISTS / "upgrade_helpers.py", table, rf'\1    "{version}": "{commit}",\n')
     _edit(CHANGELOG, r"^(Released on [\d-]+)\.$", rf"\1, as commit {commit}.")
 
@@ -117,8 +123,9 @@ def main(next_version: str) -> None:
     _record_nodes(version)
 
     for name, lines in lists.items():
-        _extend_list(LISTS / name, lines)
+        _write_list(LISTS / name, lines)
     comparison.empty_list()
+    _delete_frames(max(RELEASES, key=Version))
     _copy_frame_decoder(version)
     _register_release(version)
     _begin_version(version, next_version)

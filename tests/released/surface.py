@@ -1,6 +1,6 @@
 """Everything that programs, scripts and settings can name: `python -m tests.released.surface` prints a line for each.
 
-`surface.txt` has the lines of all releases. A release only adds lines.
+`surface.txt` has the lines of the last release.
 """
 
 from __future__ import annotations

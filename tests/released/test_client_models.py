@@ -1,4 +1,4 @@
-"""Released clients can decode every value that a response of today's nodes may have."""
+"""Clients of the last release can decode every value that a response of today's nodes may have."""
 
 from __future__ import annotations
 
@@ -34,8 +34,6 @@ RESPONSES: dict[str, Any] = {model.__name__: response for model, response, _ in 
 NOT_RESPONSES = {"BackedUp", "Backoff", "Condition", "NewMessage", "NextMessage", "QueueSettings", "Schedule"}
 NOT_RESPONSES |= {"ArchiveCompleteness", "Halt", "Producer", "Recovery", "Restart", "RunProgress"}
 NOT_RESPONSES |= {"AttemptLog", "MessageHold", "NextStep"}
-#: The response repeats the filter of the request, and released clients fail on its `$body`. Its form is released, too.
-KNOWN = {"Redrive": {".filter{}": {"object"}}}
 
 
 @pytest.mark.parametrize("model", sorted({model for model, *_ in LINES} - NOT_RESPONSES))
@@ -49,4 +47,4 @@ def test_a_released_model_can_decode_every_response(model: str) -> None:
         refused = {kind for kind in values - {*accepted} if not (kind[0] == "=" and "str" in accepted)}
         if refused := refused & {"absent"} if "any" in accepted else refused:
             unreadable[path] = refused
-    assert unreadable == KNOWN.get(model, {})
+    assert unreadable == {}

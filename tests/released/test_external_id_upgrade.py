@@ -1,4 +1,4 @@
-"""External ids on three nodes: an upgrade from the last release without them, a failover, a snapshot, and repairs."""
+"""External ids on three nodes: an upgrade from the previous release, a failover, a snapshot, and repairs."""
 
 # ruff: noqa: F811 - imported fixtures
 
@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 
-from raftq import Client, NotFound, Refused, Worker, outbox
+from raftq import Client, NotFound, Worker, outbox
 from raftq.common.free_ports import free_port_range
 from raftq.node.local.local_cluster import PEER_PORT_OFFSET
 from raftq.node.local.polling import wait_until
@@ -49,13 +49,11 @@ def declare(urls: list[str], queue: str = "exports"):
 
 
 def answer(export, name: object, wait_seconds: float = 0) -> object:
-    """Return the result of the job with this external id, or why there is none."""
+    """Return the result of the job with this external id, or "unknown"."""
     try:
         return export.job_by_external_id(name, wait_seconds=wait_seconds).result(wait_seconds=60)
     except NotFound:
         return "unknown"
-    except Refused as error:
-        return error.fields["reason"]
 
 
 @contextmanager
@@ -86,13 +84,8 @@ def upgrade_and_fail_over(export, nodes: Nodes, new: Installation) -> list[int]:
     ended = threading.Event()
 
     def wait_for_named_jobs() -> None:
-        row_min = len(answers) + 5
-
-        def is_known() -> bool:
-            row = len(answers)
-            return row >= row_min and answers[row] == -row
-
-        wait_until(lambda: loading.done() or is_known(), 120, "jobs that are known by their ids")
+        count_min = len(answers) + 5
+        wait_until(lambda: loading.done() or len(answers) >= count_min, 120, "jobs that are known by their ids")
 
     with ThreadPoolExecutor() as threads:
         loading = threads.submit(load, export, ended, answers)
@@ -113,12 +106,8 @@ def upgrade_and_fail_over(export, nodes: Nodes, new: Installation) -> list[int]:
             ended.set()
         loading.result()
 
-    known = [row for row in answers if answers[row] == -row]
-    assert answers[1] == "version"
-    assert known == list(range(known[0], len(answers) + 1))
-    assert {answers[row] for row in range(1, known[0])} <= {"version", "unknown"}
-    assert answer(export, 1) == "unknown"
-    return known
+    assert answers == {row: -row for row in answers}
+    return list(answers)
 
 
 def send_snapshot(client: Client, export, nodes: Nodes, new: Installation) -> None:
@@ -155,7 +144,6 @@ def repair(client: Client, urls: list[str], new: Installation) -> None:
         assert client.job("reused", export.job_by_external_id("again").id).body == {"row": 3}
 
 
-@pytest.mark.parametrize("old", ["0.15.0"], indirect=True)
 def test_external_ids_survive_the_life_of_a_cluster(old: Installation, tmp_path: Path, up) -> None:
     new = Installation(ROOT, tmp_path / "new")
     with closing(Nodes(tmp_path, ["--archive-seconds=3600"])) as nodes:

@@ -40,9 +40,15 @@ def test_the_table_has_every_release_with_its_recorded_version() -> None:
     assert max(int(line.split()[-1]) for line in RELEASED if line.startswith("rule ")) == NEWEST_RELEASED
 
 
-def test_every_rule_of_the_table_is_used() -> None:
+def test_the_floor_is_the_machine_version_of_the_previous_release() -> None:
+    assert versions.VERSION_MIN == NEWEST_RELEASED
+
+
+def test_every_rule_of_the_next_release_is_used() -> None:
+    """A released rule that only the API has asked for stays in the table, as a record of its version."""
     used = {name for text in sources().values() for name in re.findall(r"\bversions\.([A-Z_]+)", text)}
-    assert machine_rules.RULES.keys() - used == set()
+    new = {name for name, version in machine_rules.RULES.items() if version > NEWEST_RELEASED}
+    assert new - used == set()
 
 
 def test_no_machine_version_is_written_outside_the_table() -> None:

@@ -1,6 +1,6 @@
 """Generated clients take the names of their methods and types from the OpenAPI document.
 
-`openapi_names.txt` has the operation ids and schemas of all releases. A release only adds lines.
+`openapi_names.txt` has the operation ids and schemas of the last release.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ from contextlib import closing
 import pytest
 
 from raftq import Client, Unauthorized
-from tests.released.upgrade_helpers import NEWEST, NODES, ROOT, Installation, Nodes, old  # noqa: F401 - a fixture
+from tests.released.upgrade_helpers import NODES, ROOT, Installation, Nodes, old  # noqa: F401 - a fixture
 
 pytestmark = pytest.mark.extended
 
@@ -45,7 +45,6 @@ asyncio.run(main("{queue}"))
 """
 
 
-@pytest.mark.parametrize("old", [NEWEST], indirect=True)
 def test_tokens_and_streams_work_throughout_an_upgrade(old: Installation, tmp_path) -> None:
     new = Installation(ROOT, tmp_path / "new")
     first, secret = tmp_path / "first.json", tmp_path / "secret"

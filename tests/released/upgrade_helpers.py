@@ -38,7 +38,6 @@ RELEASES = {
     "0.16.0": "df1b2c84",
 }
 NEWEST = max(RELEASES, key=Version)
-TESTED = list(RELEASES) if os.environ.get("UPGRADE_TESTS") == "all" else ["0.3.0", NEWEST]
 NODES = ("n1", "n2", "n3")
 
 
@@ -113,6 +112,15 @@ class Nodes:
         """Return the alarms of all processes that have run."""
         return [alarm for log in self._folder.glob("n?-*.log") for alarm in find_alarms(log.read_bytes())]
 
+    def wait_for_machine_version(self, version: int, node: str = "n1") -> None:
+        def has_version() -> bool:
+            return bool(ask("GET", f"{self.urls[node]}/v1/cluster").json()["machine_version"] == version)
+
+        wait_until(has_version, 120, f"machine version {version}")
+
+    def log(self, node: str) -> str:
+        return self._running[node][1].read_text()
+
     def leader(self) -> str:
         """Wait until all running nodes name the same one of them."""
         named: set[Any] = set()
@@ -137,11 +145,16 @@ def export_release(version: str, source: Path) -> Path:
     return source
 
 
-@pytest.fixture(params=TESTED)
-def old(request: pytest.FixtureRequest, tmp_path: Path) -> Installation:
-    installation = Installation(export_release(request.param, tmp_path / "source"), tmp_path / "old")
-    assert request.param in installation.run("raftq --version", "")
+def install(version: str, folder: Path) -> Installation:
+    installation = Installation(export_release(version, folder / f"source-{version}"), folder / f"raftq-{version}")
+    assert version in installation.run("raftq --version", "")
     return installation
+
+
+@pytest.fixture
+def old(request: pytest.FixtureRequest, tmp_path: Path) -> Installation:
+    """The previous release, unless the test names another one as an indirect parameter."""
+    return install(getattr(request, "param", NEWEST), tmp_path)
 
 
 @pytest.fixture

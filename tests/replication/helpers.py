@@ -46,12 +46,13 @@ def names(batch: list[bytes]) -> list[str]:
 
 
 FRAMES = recordings.unpacked(Path(__file__).parent / "frames")
-WIRES = [import_module(f"tests.replication.frames.wire_{release.replace('.', '_')}") for release in versions.RELEASES]
+PREVIOUS = list(versions.RELEASES)[-1]
+PREVIOUS_WIRE = import_module(f"tests.replication.frames.wire_{PREVIOUS.replace('.', '_')}")
 
 
 def released(name: str) -> bytes:
-    """Return the frame `RELEASE/KIND`. A kind alone names a frame of 0.1.0."""
-    return (FRAMES / (name if "/" in name else f"0.1.0/{name}")).read_bytes()
+    """Return the frame `RECORDING/KIND`. A kind alone names a frame of the recording `base`."""
+    return (FRAMES / (name if "/" in name else f"base/{name}")).read_bytes()
 
 
 def payload(name: str) -> memoryview:

@@ -148,7 +148,7 @@ class Replicas:
         """Whether the leader has switched the machine version, and has noted the folders of the connected voters."""
         members, applied = leader._members, leader._raft.memberships.base.members
         unnoted = [node for node, member in applied.items() if member.voter and member.uuid is None]
-        has_switched = leader._applier.machine.version >= (members.machine_version() or 0)
+        has_switched = leader._applier.machine.version >= members.machine_version()
         return has_switched and not any(map(members.uuid_of, unnoted))
 
 

@@ -120,14 +120,6 @@ def test_the_leader_knows_which_disks_are_near_their_reserve() -> None:
     assert leader.disks.near_reserve == {}
 
 
-def test_a_released_node_says_only_that_its_disk_is_low() -> None:
-    scene = Scene(free=10_000)
-    scene.disks.on_report("n2", {"low": True})
-    assert scene.refusal() == "n2 has less free disk than its reserve"
-    scene.disks.on_report("n2", {"low": False})
-    assert scene.refusal() is None
-
-
 def test_a_released_node_understands_what_a_full_disk_tells() -> None:
     message = Scene(free=1).disks.report()
     assert message["low"] is True

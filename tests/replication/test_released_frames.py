@@ -1,8 +1,8 @@
-"""Nodes of the released versions and of today understand each other.
+"""Nodes of the previous release and of today understand each other.
 
-`frames/` has an archive for each release, with one frame per file.
-`wire_*.py` decode frames as nodes of these commits do. These files never change. A later version may add fields to a
-frame, but not remove any.
+`frames/` has two archives, with one frame per file. `make golden` replaces that of the previous release. `base` has the
+frames that this recording lacks, such as votes. Its `hello` is that of 0.1.0, which a node must read in order to refuse
+it. `wire_*.py` decodes frames as the previous release does. A later version may add fields, but not remove any.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from raftq.api.monitoring.secret_status import NodeSecrets
 from raftq.api.trackers.consumer_records import Consumer
 from raftq.api.trackers.member_reports import MemberReport
 from raftq.api.trackers.producer_records import Producer
-from raftq.queues import commands, replies, versions
+from raftq.queues import commands, replies
 from raftq.queues.archive.queries import Query, Result, Span
 from raftq.queues.views.view import Delivery
 from raftq.replication import entries
@@ -38,27 +38,26 @@ from raftq.replication.raft import membership
 from raftq.replication.raft.journal import CONFIGURATION, REGULAR
 from raftq.replication.replica import Halt
 from raftq.replication.verification_results import Verification
-from tests.replication.helpers import FRAMES, WIRES, payload, released, said
+from tests.replication.helpers import FRAMES, PREVIOUS, PREVIOUS_WIRE, payload, released, said
 from tests.storage.formats import views
 
 pytestmark = pytest.mark.sweep
 
-#: The prefix of each release's frames, in the order of `WIRES`. Those of 0.1.0 have none.
-FOLDERS = ["", *list(versions.RELEASES)[1:]]
-OPENINGS = ["hello", "hello-answer", "hello-bulk", "refusal", *(f"{folder}/hello-work" for folder in FOLDERS[1:])]
-OPENINGS += [file.relative_to(FRAMES).as_posix() for file in sorted(FRAMES.glob("*/*-reseed*"))]
 #: Frames without a suffix, except for the proofs and seals.
-_FILES = [file for release in versions.RELEASES for file in (FRAMES / release).iterdir()]
-_NAMES = {file.relative_to(FRAMES).as_posix().removeprefix("0.1.0/") for file in _FILES if not file.suffix}
-MESSAGES = sorted(name for name in _NAMES - {*OPENINGS} if not name.startswith("secret-"))
+_NAMES = sorted(
+    file.relative_to(FRAMES).as_posix()
+    for file in FRAMES.glob("*/*")
+    if not file.suffix and not file.name.startswith("secret-")
+)
+OPENINGS = [name for name in _NAMES if name.partition("/")[2].startswith(("hello", "refusal"))]
+MESSAGES = [name for name in _NAMES if name not in OPENINGS]
 
 
 @pytest.mark.parametrize("name", OPENINGS)
 def test_openings_have_the_released_format(name: str) -> None:
     today = wire.frame(wire.opening(payload(name)))[wire.PREFIX_BYTES :]
     assert msgspec.msgpack.decode(today).items() >= said(name).items()
-    for old_wire in WIRES[FOLDERS.index(name.rpartition("/")[0]) :]:
-        old_wire.opening(memoryview(today))
+    PREVIOUS_WIRE.opening(memoryview(today))
 
 
 def test_the_protocol_number_is_the_released_one() -> None:
@@ -73,8 +72,8 @@ def test_messages_have_the_released_format(kind: str) -> None:
 
 def test_log_entries_have_the_released_format() -> None:
     (_, regular), (_, configuration) = said("append")["entries"]
-    [(_, gathered)] = said("0.2.0/append")["entries"]
-    (_, void), *_ = said("0.5.0/append-void")["entries"]
+    [(_, gathered)] = said("append-gathered")["entries"]
+    (_, void), *_ = said(f"{PREVIOUS}/append-void")["entries"]
     for entry, count in ((regular, 1), (gathered, 6), (void, 1)):
         clocks, encoded = entries.decode(entry, 1)
         assert len(encoded) == count
@@ -89,87 +88,43 @@ def test_commands_of_followers_have_the_released_format(name: str) -> None:
 
 
 def test_outcomes_for_followers_have_the_released_format() -> None:
-    names = ("0.2.0/outcomes-replies", *(name for name in MESSAGES if name.endswith("/outcomes")))
+    names = ("outcomes-replies", *(name for name in MESSAGES if name.endswith("/outcomes")))
     for *_, reply, messages in (outcome for name in names for outcome in said(name)["replies"]):
         assert msgspec.msgpack.encode(msgspec.msgpack.decode(reply, type=replies.ANY)) == reply
         assert msgspec.msgpack.encode(msgspec.msgpack.decode(messages, type=list[Delivery] | None)) == messages
-    [(_, kind, text)] = said("0.2.0/outcomes-refused")["refused"]
-    refusals = [tuple(said(name)["error"]) for name in ("0.2.0/result-add", "0.5.0/error-void")]
+    [(_, kind, text)] = said("outcomes-refused")["refused"]
+    refusals = [tuple(said(name)["error"]) for name in ("result-add", f"{PREVIOUS}/error-void")]
     for error in ((kind, text), *refusals):
         assert error_codec.encode_error(error_codec.decode_error(*error)) == error
 
 
 ANSWERS = {
-    "0.2.0/result-node": NodeInfo,
-    "0.2.0/result-consumers": list[Consumer],
-    "0.3.0/result-activity": list[Action],
-    "0.3.0/result-all-consumers": dict[str, list[Consumer]],
-    "0.3.0/result-asked": NodeActivity,
-    "0.3.0/result-cause-places": list[CauseLabels],
-    "0.3.0/result-causes": list[Finding],
-    "0.3.0/result-node": NodeInfo,
-    "0.3.0/result-pauses": dict[str, Action],
-    "0.4.0/result-producers": list[tuple[Producer, int]],
-    "0.4.0/result-restarts": list[Restart],
-    "0.4.0/result-worst-causes": list[Cause],
-    "0.5.0/call-archive-query": Query,
-    "0.5.0/result-archive-coverage": dict[int, list[Span]],
-    "0.5.0/result-archive-query": Result,
-    "0.5.0/result-cause-places-0_5": list[CauseLabels],
-    "0.5.0/result-causes-0_5": list[Finding],
-    "0.5.0/result-current-causes-0_5": list[PastCause],
-    "0.5.0/result-secrets": NodeSecrets,
-    "0.5.0/result-worst-causes-0_5": list[Cause],
-    "0.5.0/halt": Halt,
-    "0.5.0/verified": Verification,
-    "0.6.0/call-archive-query": Query,
-    "0.6.0/result-archive-query": Result,
-    "0.6.0/result-cause-places-0_6": list[CauseLabels],
-    "0.6.0/result-causes-0_6": list[Finding],
-    "0.6.0/result-current-causes-0_6": list[PastCause],
-    "0.6.0/result-member-report": MemberReport,
-    "0.6.0/halt": Halt,
-    "0.6.0/verified": Verification,
-    "0.7.0/call-archive-query": Query,
-    "0.7.0/result-archive-query": Result,
-    "0.7.0/result-cause-places-0_7": list[CauseLabels],
-    "0.7.0/result-causes-0_7": list[Finding],
-    "0.7.0/result-current-causes-0_7": list[PastCause],
-    "0.7.0/result-member-report": MemberReport,
-    "0.7.0/halt": Halt,
-    "0.7.0/verified": Verification,
-    "0.8.0/call-archive-query": Query,
-    "0.8.0/result-archive-query": Result,
-    "0.8.0/result-cause-places-0_8": list[CauseLabels],
-    "0.8.0/result-causes-0_8": list[Finding],
-    "0.8.0/result-current-causes-0_8": list[PastCause],
-    "0.8.0/result-member-report": MemberReport,
-    "0.8.0/halt": Halt,
-    "0.8.0/verified": Verification,
-    "0.9.0/call-archive-query": Query,
-    "0.9.0/result-archive-query": Result,
-    "0.9.0/result-cause-places-0_9": list[CauseLabels],
-    "0.9.0/result-causes-0_9": list[Finding],
-    "0.9.0/result-current-causes-0_9": list[PastCause],
-    "0.9.0/result-member-report": MemberReport,
-    "0.9.0/halt": Halt,
-    "0.9.0/verified": Verification,
+    "base/result-node": NodeInfo,
+    "base/result-consumers": list[Consumer],
+    "base/result-activity": list[Action],
+    "base/result-all-consumers": dict[str, list[Consumer]],
+    "base/result-asked": NodeActivity,
+    "base/result-pauses": dict[str, Action],
+    "base/result-producers": list[tuple[Producer, int]],
+    "base/result-restarts": list[Restart],
 }
-#: Frames of every release from 0.10.0 on. A pattern ends with the release that last added a type of cause.
-_RECURRING_ANSWERS = {
+#: The star in a pattern stands for the release that last added a type of cause.
+_PREVIOUS_ANSWERS = {
     "call-archive-query": Query,
+    "result-archive-coverage": dict[int, list[Span]],
     "result-archive-query": Result,
     "result-cause-places-*": list[CauseLabels],
     "result-causes-*": list[Finding],
     "result-current-causes-*": list[PastCause],
+    "result-worst-causes-*": list[Cause],
     "result-member-report": MemberReport,
+    "result-secrets": NodeSecrets,
     "halt": Halt,
     "verified": Verification,
 }
-for _folder in FOLDERS[FOLDERS.index("0.10.0") :]:
-    for _pattern, _kind in _RECURRING_ANSWERS.items():
-        [_file] = (FRAMES / _folder).glob(_pattern)
-        ANSWERS[f"{_folder}/{_file.name}"] = _kind
+for _pattern, _kind in _PREVIOUS_ANSWERS.items():
+    [_file] = (FRAMES / PREVIOUS).glob(_pattern)
+    ANSWERS[f"{PREVIOUS}/{_file.name}"] = _kind
 #: Frames whose encoded value is not in the field `data`.
 FIELDS = {"halt": "halt", "verified": "result"}
 

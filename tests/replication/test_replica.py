@@ -16,7 +16,7 @@ import structlog.testing
 from raftq.queues import commands, message_format
 from raftq.queues.commands import VERSION_MAX, Enqueue, EnqueuePart
 from raftq.queues.features import clock_entries
-from raftq.replication import health_checks, raft_replica
+from raftq.replication import raft_replica
 from raftq.replication.applier import Applier
 from raftq.replication.commands import UnknownCommand
 from raftq.replication.members.peer_roster import Roster
@@ -74,23 +74,6 @@ async def test_the_first_read_of_a_new_cluster_sees_the_newest_rules(
         assert not read.done()
         monkeypatch.undo()
         assert (await read).version == VERSION_MAX
-
-
-async def test_the_cluster_has_the_newest_rules_as_soon_as_the_last_node_is_there(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(health_checks, "_CHECK_SECONDS", 3600)
-    cluster = Replicas(tmp_path)
-    try:
-        for name in ("n1", "n2"):
-            await cluster.start(name)
-        leader = await cluster.leader()
-        assert leader.stale().version == 1
-        await cluster.start("n3")
-        await until(lambda: leader.stale().version == VERSION_MAX)
-    finally:
-        for name in list(cluster.running):
-            await cluster.kill(name)
 
 
 async def test_a_leader_deposed_at_once_proposes_the_newest_rules_when_it_leads_again(
@@ -209,8 +192,8 @@ async def test_a_clean_stop_keeps_the_time_that_a_quiet_leader_has_led(tmp_path:
             await cluster.stop(name)
         for name in names:
             await cluster.start(name)
-        view = await (await cluster.leader()).read()
-        assert view.lease_ms >= leased_ms + 3_600_000
+        # On a busy machine, the first leader after the restart may be deposed before it serves a read.
+        await until(lambda: all(node.stale().lease_ms >= leased_ms + 3_600_000 for node in cluster.running.values()))
 
 
 async def test_stopping_followers_still_acknowledge_the_time_of_a_leader_that_stops_too(tmp_path: Path, monkeypatch):
@@ -679,7 +662,7 @@ async def test_a_transfer_to_a_disconnected_node_is_refused_at_once(tmp_path: Pa
         await leader.propose(enqueue(b"1"))
 
 
-async def test_a_node_that_is_killed_was_not_stopped_unless_its_version_does_not_say_that(tmp_path: Path) -> None:
+async def test_a_killed_node_of_the_previous_release_was_not_stopped(tmp_path: Path) -> None:
     async with replicas(tmp_path, machine_version=VERSION_MAX - 1) as cluster:
         older = await cluster.leader()
         gone, upgraded = (name for name, replica in cluster.running.items() if replica is not older)
@@ -688,10 +671,8 @@ async def test_a_node_that_is_killed_was_not_stopped_unless_its_version_does_not
         await until(lambda: newer._peers.reachable(gone) and older._peers.reachable(gone))
         await cluster.kill(gone)
         await until(lambda: not newer._peers.reachable(gone))
-        stopping = {
-            replica: peer.stopping for replica in (older, newer) for peer in replica.status().peers if peer.id == gone
-        }
-        assert stopping == {older: False, newer: None}
+        stopping = [peer.stopping for replica in (older, newer) for peer in replica.status().peers if peer.id == gone]
+        assert stopping == [False, False]
 
 
 async def test_a_new_folder_does_not_inherit_the_shutdown_of_the_old_one(tmp_path: Path) -> None:

@@ -35,6 +35,8 @@ from tests.storage.replay import entries_of, replay
 LOGS = [*MADE, *sorted(FORMATS.glob("*/closed"))]
 #: Fields and options that no command has: the state machine sets them in messages that it keeps for later.
 ONLY_KEPT = {"InBatch.is_reserved", "InBatch.part", "FailureMessageAhead"}
+#: `DeadStep` inherits these fields, and a valid command has none of them: the copy of a dead letter is no part.
+ONLY_KEPT |= {"DeadStep.batch", "DeadStep.is_reserved", "DeadStep.part"}
 
 
 class Old:

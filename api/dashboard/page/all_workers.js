@@ -9,7 +9,7 @@ import { queueLink, runningJobsLink } from "./links.js";
 import { may } from "./permissions.js";
 import { storeFilter, urlOf } from "./routing.js";
 import { Table } from "./table.js";
-import { isLive, mayHang, startedAgo, workerState, workerSummary } from "./worker_state.js";
+import { mayHang, startedAgo, workerState, workerSummary } from "./worker_state.js";
 
 const POLL_MS = 5000;
 /** The second poll comes sooner than the others, because rates need two samples. */
@@ -47,7 +47,7 @@ const mayEnd = (worker) => worker.holds > 0 && Date.now() - worker.holds_since_m
 const rank = (worker) => {
   if (worker.silent) return 0;
   if (mayHang(worker, worker.queue)) return 1;
-  return isLive(worker) ? 2 : 3;
+  return worker.live ? 2 : 3;
 };
 
 const state = (worker) => workerState(worker, worker.queue);
@@ -84,7 +84,7 @@ export const allWorkers = ({ filter: initial }) => {
         name: "worker",
         label: "Worker",
         value: (worker) => `${rank(worker)} ${worker.worker}`,
-        cell: (worker) => [h("strong", { class: isLive(worker) || worker.silent ? null : "quiet", title: worker.worker }, worker.worker), h("span", { class: "note narrow" }, worker.app_version && `${worker.app_version} · `, state(worker))],
+        cell: (worker) => [h("strong", { class: worker.live || worker.silent ? null : "quiet", title: worker.worker }, worker.worker), h("span", { class: "note narrow" }, worker.app_version && `${worker.app_version} · `, state(worker))],
       },
       { name: "app", label: "App version", kind: "app-version", value: (worker) => versionSortKey(worker.app_version), cell: (worker) => h("span", { title: worker.app_version }, worker.app_version ?? "–") },
       { name: "started", label: "Started", number: true, kind: "started minor", value: (worker) => worker.started_at_ms, cell: startedAgo },

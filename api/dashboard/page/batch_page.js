@@ -17,7 +17,6 @@ const COLUMNS = { Message: "", Queue: "", State: "", Failures: "number" };
 const partState = (part) => {
   if (part.dead_letter) return h("span", { class: "problem" }, "dead letter");
   if (part.worker) return `leased by ${part.worker} for ${age(part.leased_at_ms)}`;
-  if (!part.holds) return part.state; // the leader has an older version
   return inLocalTime(part.holds.map((hold) => hold.text).join(", and ")) || "waits for a worker";
 };
 

@@ -14,14 +14,14 @@ const WORKER_CAUSES = new Set(["silent-worker", "long-lease", "blocked-group"]);
 /** Type of a hold that stops a part, however many workers run -> the batch's state in words. Limits and delays are normal progress. */
 const STOPPING_HOLDS = { quarantine: "quarantine", paused: "paused", "paused-group": "paused group" };
 
-const stoppingHold = (part) => part.holds?.find((hold) => hold.type in STOPPING_HOLDS);
+const stoppingHold = (part) => part.holds.find((hold) => hold.type in STOPPING_HOLDS);
 
 export const isWaiting = (batch) => batch.left > 0 && !batch.ended_at_ms;
 
-/** `cancelled_by` is "" if the node required no token, and absent on an older node. */
+/** `cancelled_by` is "" if the node required no token, and null if the batch was not cancelled. */
 export const isCancelled = (batch) => typeof batch.cancelled_by === "string";
 
-/** Return the first parts that the batch waits for, or null if the node is busy or too old. */
+/** Return the first parts that the batch waits for, or null if the node is busy. */
 export const pendingParts = (batch) => get(path`v1/batches/${batch.name}/pending`).catch(() => null);
 
 /** Return the URL that lists the batch's dead letters in a queue. */

@@ -3,7 +3,7 @@
 import { count } from "./format.js";
 import { get, path } from "./http.js";
 import { live } from "./live_state.js";
-import { may } from "./permissions.js";
+import { may, maySee } from "./permissions.js";
 import { isPermanent } from "./polling.js";
 
 const POLL_MS = 3000;
@@ -11,8 +11,17 @@ const POLL_MS = 3000;
 /** Return the number of messages in a queue of the live state, which may be missing. */
 export const messageCount = (queue) => (queue ? queue.ready + queue.leased + queue.delayed : 0);
 
+/** Return the name of the queue that gets the dead letters of a queue, given its settings or its live state. That queue may not exist yet. */
+export const deadLetterQueueOf = (queue) => queue.dead_letter_queue ?? queue.dead_letters_to ?? null;
+
+/** Return the number of messages in a dead-letter queue, or null if the token cannot see it, or the queue has partitions. */
+export const deadLetterTotal = (name) => {
+  if (live.queues.has(name)) return messageCount(live.queues.get(name));
+  return live.complete && maySee(name) && !live.queues.has(`${name}.0`) ? 0 : null;
+};
+
 /** Return the names of the queues whose dead letters go to `name`. */
-export const deadLetterSources = (name) => [...live.queues.values()].filter((stats) => stats.dead_letter_queue === name).map((stats) => stats.name);
+export const deadLetterSources = (name) => [...live.queues.values()].filter((stats) => deadLetterQueueOf(stats) === name).map((stats) => stats.name);
 
 /** Return a count, with a mark if it is an estimate. A sample cannot show that a queue has no dead letters. */
 export const formatEstimate = (number, isEstimated) => {
@@ -49,7 +58,7 @@ export const deadLetterCounts = (onChange) => {
     },
     /** Return `{origins, estimated}` of a dead-letter queue, or null if that is unknown. */
     of(name) {
-      if (live.queues.has(name) && !messageCount(live.queues.get(name))) return { origins: {}, estimated: false };
+      if (deadLetterTotal(name) === 0) return { origins: {}, estimated: false };
       return known.get(name)?.counts ?? null;
     },
   };

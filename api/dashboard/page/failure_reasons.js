@@ -1,5 +1,6 @@
 // The Reasons tab of a queue: each failure reason with its count and its queues of origin, a link to its messages, and bulk actions on them.
 
+import { deadLetterQueueOf } from "./dead_letter_counts.js";
 import { h, simpleTable } from "./dom.js";
 import { count, time } from "./format.js";
 import { get, path } from "./http.js";
@@ -75,13 +76,13 @@ export const reasons = (queue, { origin = "" }) => {
     if (!may("read", dlq)) return h("p", { class: "quiet" }, `The token may not read its dead letters, which are in ${dlq}.`);
 
     if (!deadTables.has(dlq)) deadTables.set(dlq, reasonTable(dlq, () => tab, { origin: queue }));
-    const table = await deadTables.get(dlq)().catch((error) => h("p", { class: "problem" }, error.message));
+    const table = await deadTables.get(dlq)().catch((error) => error.status !== 404 && h("p", { class: "problem" }, error.message)); // the first dead letter creates the queue
     return table && h("section", { "data-key": "dead" }, h("h2", {}, "Its dead letters, in ", h("a", { href: withFilter(urlOf("queues", dlq), { origin: queue }) }, dlq)), table);
   };
   const tab = polled(async () => {
     const settings = await get(path`v1/queues/${queue}`);
     const partitionsNote = h("p", { class: "quiet" }, "The reasons of its retries are on the pages of its partitions.");
-    const [own, dead] = await Promise.all([settings.partitions ? partitionsNote : readOwn(), !origin && readDead(settings.dead_letter_queue)]);
+    const [own, dead] = await Promise.all([settings.partitions ? partitionsNote : readOwn(), !origin && readDead(deadLetterQueueOf(settings))]);
     const scope = origin && h("p", {}, `Only the dead letters of ${origin}. `, h("a", { href: urlOf("queues", queue, "reasons") }, "Show all"));
     const none = !own && !dead && h("p", { class: "quiet" }, "No message here has failed with a reason.");
     return [scope, h("div", {}, own), dead, none];

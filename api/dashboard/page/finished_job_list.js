@@ -20,10 +20,7 @@ export const NO_RIGHTS = "This token may not see finished jobs: it needs the sco
 /** Return a page of the queue's finished jobs, newest first. Empty parameters are omitted. */
 export const readFinished = (queue, parameters) => {
   const query = new URLSearchParams(Object.entries(parameters).filter(([, value]) => value));
-  return get(`${path`v1/queues/${queue}/archive/messages`}?${query}`).catch((error) => {
-    if (error.status !== 404) throw error;
-    return { enabled: false, messages: [], cursor: null }; // the leader has an older version, without an archive
-  });
+  return get(`${path`v1/queues/${queue}/archive/messages`}?${query}`);
 };
 
 /** Return the finished job with this id. The search may take many requests, and stops when `isWanted` returns false. */

@@ -1,6 +1,7 @@
 // Rate and backlog charts for one queue or for all. They join the node's history of up to a day with one point per second from the live events.
 
 import { chart } from "./chart.js";
+import { deadLetterQueueOf } from "./dead_letter_counts.js";
 import { h, render } from "./dom.js";
 import { get, namespace, path } from "./http.js";
 import { live } from "./live_state.js";
@@ -93,7 +94,7 @@ const readHistory = (url, range) => get(`${url}?range=${range}`);
 
 /** Return the statistics of the queues that are the dead-letter queue of another, and have had messages. The fullest comes first. */
 const deadLetterQueues = () => {
-  const names = new Set([...live.queues.values()].map((queue) => queue.dead_letter_queue));
+  const names = new Set([...live.queues.values()].map(deadLetterQueueOf));
   const isUsed = (queue) => queue?.ready > 0 || queue?.totals.enqueued > 0;
   return [...names].map((name) => live.queues.get(name)).filter(isUsed).sort((a, b) => b.ready - a.ready);
 };

@@ -1,5 +1,6 @@
 // The numbers of jobs on the tabs of the Jobs view.
 
+import { deadLetterQueueOf } from "./dead_letter_counts.js";
 import { compactCount } from "./format.js";
 import { get } from "./http.js";
 import { live } from "./live_state.js";
@@ -16,13 +17,23 @@ export const countText = (number, isComplete) => `${compactCount(number)}${isCom
 /** Return state -> text, for the states that the counters of all queues give. */
 export const liveCounts = () => {
   const queues = [...live.queues.values()];
-  const deadLetterQueues = new Set(queues.map((queue) => queue.dead_letter_queue));
+  const deadLetterQueues = new Set(queues.map(deadLetterQueueOf));
   const sums = { running: 0, ready: 0, dead: 0 };
   for (const queue of queues.filter(({ name }) => may("read", name))) {
     sums.running += queue.leased;
     sums[deadLetterQueues.has(queue.name) ? "dead" : "ready"] += queue.ready;
   }
   return Object.fromEntries(Object.entries(sums).map(([state, number]) => [state, compactCount(number)]));
+};
+
+/** Mark the number of dead jobs as incomplete if the token may not read the dead letters of a queue that it covers. An empty `name` covers all queues. */
+export const deadCountText = (text, name) => {
+  const queues = [...live.queues.values()];
+  const deadLetterQueues = new Set(queues.map(deadLetterQueueOf));
+  const isCovered = (queue) => (!name || queue.name === name) && may("read", queue.name) && !deadLetterQueues.has(queue.name);
+  const hasHidden = queues.filter(isCovered).map(deadLetterQueueOf).some((dlq) => dlq && !may("read", dlq));
+  if (!text || !hasHidden) return text;
+  return text === "0" ? "–" : text.replace(/\+?$/, "+");
 };
 
 const countListed = async (query) => {

@@ -4,7 +4,7 @@ import { debounce, h, render } from "./dom.js";
 import { count, pluralize } from "./format.js";
 import { get } from "./http.js";
 import { actionsFor, runJobAction } from "./job_actions.js";
-import { countText, listedCounts, liveCounts } from "./job_counts.js";
+import { countText, deadCountText, listedCounts, liveCounts } from "./job_counts.js";
 import { columnsOf, JOB_STATES } from "./job_states.js";
 import { listedJobPanel } from "./listed_job_panel.js";
 import { live } from "./live_state.js";
@@ -124,6 +124,7 @@ export const jobList = ({ filter: initial }) => {
   const showTabs = () => {
     const hasCounters = live.complete && !Object.values(conditions()).some(Boolean);
     const numbers = { ...counts, ...(hasCounters && liveCounts()) };
+    numbers.dead = deadCountText(numbers.dead, conditions().queue);
     const number = (name) => numbers[name] && h("span", { class: "note" }, numbers[name]);
     const tab = ([name, { label }]) => h("a", { href: withFilter(urlOf("jobs"), { state: name, ...conditions() }), "aria-current": name === state ? "page" : null }, label, number(name));
     render(tabs, Object.entries(JOB_STATES).map(tab));
@@ -204,8 +205,7 @@ export const jobList = ({ filter: initial }) => {
       showTabs();
     } catch (error) {
       if (ownGeneration !== generation) return;
-      const isOldNode = error.status === 404 && error.fields.type?.endsWith("/not-found");
-      const problem = isOldNode ? "This page needs raftq 0.8.0 on every node." : error.status === 404 ? `There is no queue ${conditions().queue}.` : error.message;
+      const problem = error.status === 404 ? `There is no queue ${conditions().queue}.` : error.message;
       if (isPermanent(error)) {
         polls = false;
         show(new Listing({}), true, true);

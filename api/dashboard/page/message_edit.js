@@ -3,7 +3,7 @@
 import { checkbox, notice, requestDialog } from "./dialog.js";
 import { h, isolated } from "./dom.js";
 import { bodyText, time } from "./format.js";
-import { get, path, request } from "./http.js";
+import { get, path } from "./http.js";
 import { indented } from "./lossless_json.js";
 import { progressFacts } from "./message_content.js";
 import { bodyFields, headerFields, parseJsonField, readBody } from "./message_form.js";
@@ -46,11 +46,6 @@ const changes = (values, before) => ({
   ...(values.reorder && { reorder: true }),
 });
 
-const send = ({ method, path: url, body }) =>
-  request(method, url, body).catch((error) => {
-    throw error.fields.type?.endsWith("/not-found") ? new Error("Edits of messages need raftq 0.8.0: upgrade every node.") : error;
-  });
-
 /** Let the user edit the message `id`. Returns whether it was replaced. */
 export const editMessage = async (queue, id) => {
   let message;
@@ -77,7 +72,6 @@ export const editMessage = async (queue, id) => {
       isOrdered && checkbox("reorder", isolated`Let the later messages of the ordered group ${message.group} run first (required)`),
     ],
     buildRequest: (values) => ({ method: "POST", path: path`v1/queues/${queue}/messages/${id}/edit`, body: changes(values, (before ??= values)) }),
-    send,
   });
   if (response) notice(`Sent to ${response.queue} as ${response.id}.`);
   return Boolean(response);

@@ -11,11 +11,7 @@ export const isMessageId = (text) => ID.test(text);
 
 /** Read one message. A completed message has only its id and its result, which is returned as the body. */
 export const readMessage = async (queue, id) => {
-  const url = path`v1/queues/${queue}/messages/${id}`;
-  const message = await get(`${url}?wait=0`).catch((error) => {
-    if (error.status !== 422) throw error;
-    return get(url); // the leader has an older version, which refuses `wait`
-  });
+  const message = await get(path`v1/queues/${queue}/messages/${id}?wait=0`);
   return "body" in message ? message : { ...message, body: message.result ?? new RawJson("null"), deliveries: 0, failures: 0 };
 };
 
@@ -36,9 +32,6 @@ export const describeSearch = (queue, { state, text, reason, group, batch, worke
   return `${[`All ${kind}${noun} of ${queue}`, ...conditions.filter(Boolean)].join(" ")}.`;
 };
 
-/** A leader of an older version refuses `newest`, and can list only the oldest messages first. */
-const withoutNewest = (url) => (error) => (error.fields.field === "query.newest" ? get(url) : Promise.reject(error));
-
 /**
  * Return up to `limit` matching messages, and the cursor of the next ones or null. The search may take many requests: after each it calls
  * `onProgress` with the matches so far, and stops if that returns false.
@@ -51,7 +44,7 @@ export const findMessages = async (queue, search, { cursor = null, limit, onProg
     for (const name of ["text", ...Object.keys(CONDITIONS)]) if (search[name]) query.set(name, search[name]);
     if (cursor) query.set("cursor", cursor);
     const url = `${path`v1/queues/${queue}/messages`}?${query}`;
-    const page = await (search.newest ? get(`${url}&newest=true`).catch(withoutNewest(url)) : get(url));
+    const page = await get(search.newest ? `${url}&newest=true` : url);
     messages.push(...page.messages);
     // With the state `any`, the node returns the same cursor again at the end of the queue.
     const next = page.cursor === cursor ? null : page.cursor;

@@ -10,10 +10,9 @@ const POLL_MS = 5000;
 /** A node that takes longer than this to respond is shown as slow. */
 const SLOW_SECONDS = 0.5;
 
-/** Format the free disk space, such as `73 of 252 GiB free`. Older nodes do not report the disk's size. */
+/** Format the free disk space, such as `73 of 252 GiB free`. */
 const formatFreeSpace = ({ disk_free_bytes: free, disk_size_bytes: size }) => {
   const [value, unit] = bytes(free).split(" ");
-  if (!size) return `${bytes(free)} free`;
   return `${bytes(size).endsWith(` ${unit}`) ? value : bytes(free)} of ${bytes(size)} free`;
 };
 
@@ -56,7 +55,7 @@ export const nodeCards = () => {
     const role = !node.reachable ? "unreachable" : isLeader ? "leader" : node.voter ? "follower" : node.role;
     const behind = info && !isLeader && `${pluralize(Math.max(maxApplied - info.applied_index, 0), "entry", "entries")} behind`;
     const commit = isLeader && commits.get(node.id) && `${duration(commits.get(node.id))} to commit`;
-    const size = info && (info.disk_size_bytes ?? info.disk_used_bytes + info.disk_free_bytes);
+    const size = info?.disk_size_bytes;
     const isSlow = node.reachable && info?.seconds > SLOW_SECONDS;
     return h(
       "li",

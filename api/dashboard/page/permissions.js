@@ -23,6 +23,9 @@ export const may = (scope, name) =>
       (covers(grant.names, name) || covers(grant.names, name.replace(PARTITION, ""))),
   );
 
+/** Return whether the token has any scope on the name. Otherwise the node does not reveal whether such a queue or batch exists. */
+export const maySee = (name) => !token || token.grants.some((grant) => may(grant.scope, name));
+
 /** Return whether the token may manage nodes and tokens. */
 export const mayManageCluster = () =>
   !token || (token.namespace === "*" && token.grants.some((grant) => grant.scope === "admin" && grant.names === "*"));

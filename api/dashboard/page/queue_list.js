@@ -2,12 +2,12 @@
 
 import { currentCauses } from "./diagnostics_cache.js";
 import { causeTitle } from "./cause_types.js";
-import { deadLetterCounts, formatEstimate, messageCount } from "./dead_letter_counts.js";
+import { deadLetterCounts, deadLetterQueueOf, deadLetterTotal, formatEstimate } from "./dead_letter_counts.js";
 import { h, render } from "./dom.js";
 import { age, bytes, count, inLocalTime, pluralize, rate } from "./format.js";
 import { queueLink } from "./links.js";
 import { live, rateOf } from "./live_state.js";
-import { may } from "./permissions.js";
+import { may, maySee } from "./permissions.js";
 import { createQueue } from "./queue_actions.js";
 import { failureShare, recentAttempts } from "./recent_attempts.js";
 import { storeFilter, urlOf, withFilter } from "./routing.js";
@@ -21,18 +21,22 @@ export const queues = (params) => {
   let sourcesByDlq = new Map();
   const shares = deadLetterCounts(() => update());
   const isShared = (dlq) => sourcesByDlq.get(dlq)?.length > 1;
-  /** Return the number of a queue's own dead letters, or null if it is unknown. A dead-letter queue has those that it contains. */
+  /** Return whether a row counts the dead letters that its queue contains, instead of those that have left it. */
+  const countsOwnMessages = (queue) => sourcesByDlq.has(queue.name) && !queue.dead_letter_queue;
+  /** Return the number of a queue's dead letters, or null if it is unknown. */
   const deadLetterCount = (queue) => {
-    const dlq = queue.dead_letter_queue;
-    if (!dlq) return sourcesByDlq.has(queue.name) ? messageCount(queue) : 0;
-    if (!isShared(dlq)) return messageCount(live.queues.get(dlq));
+    if (countsOwnMessages(queue)) return deadLetterTotal(queue.name);
+    const dlq = deadLetterQueueOf(queue);
+    if (!dlq) return 0;
+    if (!isShared(dlq)) return deadLetterTotal(dlq);
     const origins = shares.of(dlq)?.origins;
     return origins ? (Object.hasOwn(origins, queue.name) ? origins[queue.name] : 0) : null;
   };
   const deadLetterCell = (queue) => {
-    const { name: origin, dead_letter_queue: dlq } = queue;
+    const origin = queue.name;
+    const dlq = countsOwnMessages(queue) ? null : deadLetterQueueOf(queue);
     const number = deadLetterCount(queue);
-    if (number === null) return h("span", { title: `Counted in ${dlq}, which several queues share` }, "–");
+    if (number === null) return h("span", { title: maySee(dlq) ? `Counted in ${dlq}` : `The token lacks read on ${dlq}` }, "–");
     const isEstimated = isShared(dlq) && shares.of(dlq).estimated;
     const text = formatEstimate(number, isEstimated);
     const href = withFilter(urlOf("queues", dlq ?? origin), { origin: isShared(dlq) ? origin : "" });
@@ -48,7 +52,7 @@ export const queues = (params) => {
     queueLink(queue.name),
     note(queue),
     !worst.has(queue.name) && sourcesByDlq.has(queue.name) && h("span", { class: "note" }, `dead letters of ${sourcesByDlq.get(queue.name).join(", ")}`),
-    !note(queue) && queue.dead_letter_queue && deadLetterCount(queue) > 0 && h("span", { class: "note narrow" }, deadLetterCell(queue), " dead"),
+    !note(queue) && !countsOwnMessages(queue) && deadLetterCount(queue) > 0 && h("span", { class: "note narrow" }, deadLetterCell(queue), " dead"),
   ];
   const number = (name, label, value = (queue) => queue[name]) => ({ name, label, number: true, value, cell: (queue) => count(value(queue)) });
   const speed = (name, label) => ({ ...number(name, label, (queue) => rateOf(queue, name)), cell: (queue) => rate(rateOf(queue, name)) });
@@ -76,8 +80,10 @@ export const queues = (params) => {
   const update = (resort = false) => {
     worst = new Map((currentCauses() ?? []).map((cause) => [cause.queue, cause]).reverse());
     sourcesByDlq = new Map();
-    for (const queue of live.queues.values())
-      if (queue.dead_letter_queue) sourcesByDlq.set(queue.dead_letter_queue, [...(sourcesByDlq.get(queue.dead_letter_queue) ?? []), queue.name]);
+    for (const queue of live.queues.values()) {
+      const dlq = deadLetterQueueOf(queue);
+      if (dlq) sourcesByDlq.set(dlq, [...(sourcesByDlq.get(dlq) ?? []), queue.name]);
+    }
     shares.refresh([...sourcesByDlq.keys()].filter(isShared));
     const text = filter.value.trim().toLowerCase();
     const rows = [...live.queues.values()].filter((queue) => queue.name.toLowerCase().includes(text));

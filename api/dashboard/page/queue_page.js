@@ -1,7 +1,7 @@
 // The page of one queue: why its work is stuck, its statistics and charts, and tabs for messages, workers, settings and more.
 
 import { causeList } from "./cause_list.js";
-import { deadLetterCounts, deadLetterSources, formatEstimate } from "./dead_letter_counts.js";
+import { deadLetterCounts, deadLetterQueueOf, deadLetterSources, formatEstimate } from "./dead_letter_counts.js";
 import { fact, h, render } from "./dom.js";
 import { age, bytes, count, duration, elapsed, rate } from "./format.js";
 import { queueCharts } from "./history_charts.js";
@@ -10,7 +10,7 @@ import { queueLink } from "./links.js";
 import { live, rateOf } from "./live_state.js";
 import { menu } from "./menu.js";
 import { mutedTypes } from "./mute_causes.js";
-import { may } from "./permissions.js";
+import { may, maySee } from "./permissions.js";
 import { deleteQueue, enqueue, pauseText, purgeQueue, redriveAll, togglePause } from "./queue_actions.js";
 import { TABS } from "./queue_tabs.js";
 import { redriveProgress } from "./redrive_progress.js";
@@ -106,8 +106,8 @@ export const queue = (name, { parts, filter }) => {
   const causeView = causeList({ onQueuePage: true });
   const mutedView = h("div");
   const problem = h("p", { class: "problem", role: "alert" });
-  const redrive = redriveProgress(name);
-  const undo = undoOffer(name);
+  const redrive = redriveProgress(name, () => reload());
+  const undo = undoOffer(name, () => reload());
   const bar = h("nav", { class: "tabs", "aria-label": "Tabs" });
   const content = h("div");
 
@@ -132,12 +132,16 @@ export const queue = (name, { parts, filter }) => {
     const all = await getAll("schedules").catch(() => schedules);
     schedules = all.filter((schedule) => schedule.queue === name && schedule.skipped > 0);
   };
-  const act = (action) => async () => {
-    await action();
+  const reload = async () => {
     charts.load();
     undo.load();
     await load();
     tab.load?.();
+  };
+  const act = (action) => async () => {
+    await action();
+    redrive.load();
+    await reload();
   };
   const isPaused = () => Boolean((live.queues.get(name) ?? settings)?.paused);
   const pause = h("button", { click: act(() => togglePause(name, isPaused())) }, "Pause");
@@ -158,7 +162,7 @@ export const queue = (name, { parts, filter }) => {
     const stats = live.queues.get(name);
     if (!stats) return;
     const sources = deadLetterSources(name);
-    const dlq = stats.dead_letter_queue;
+    const dlq = deadLetterQueueOf(stats);
     shares.refresh([sources.length > 1 && name, dlq].filter(Boolean));
     timings.hidden = sources.length > 0 && timings.classList.contains("empty");
     const origins = sources.length > 0 && fact("dead letters of", sources.length > 1 ? originLinks(name, sources, shares.of(name)) : queueLink(sources[0]));
@@ -169,7 +173,7 @@ export const queue = (name, { parts, filter }) => {
     enqueueItem,
     h("button", { click: act(() => redriveAll(name)) }, "Redrive"),
     h("button", { class: "danger", click: act(() => purgeQueue(name)) }, "Purge"),
-    h("button", { class: "danger", click: () => deleteQueue(name).then(undo.load) }, "Delete"),
+    h("button", { class: "danger", click: act(() => deleteQueue(name)) }, "Delete"),
   ];
 
   /** Open the tab that the URL names. If that tab is already open, only apply the new filter. */
@@ -223,7 +227,8 @@ export const queue = (name, { parts, filter }) => {
         const partitions = Array.from({ length: settings?.partitions ?? 0 }, (_, index) => `${name}.${index}`);
         // Only partitions list messages, so a filter, such as the running jobs of a worker, is passed on to them.
         const link = (partition, index) => [index > 0 && ", ", h("a", { class: "name", href: withFilter(urlOf("queues", partition), filter) }, partition)];
-        const state = partitions.length ? fact("partitions", partitions.map(link)) : fact("state", "There is no such queue now.");
+        const absence = maySee(name) ? "There is no such queue now." : `The token lacks read on ${name}.`;
+        const state = partitions.length ? fact("partitions", partitions.map(link)) : fact("state", absence);
         if (live.complete) render(numbers, state, partitions.length > 0 && droppedFacts(duplicates, schedules));
         if (live.complete && !partitions.length) render(timings);
         return;

@@ -10,7 +10,7 @@ import { editQueue } from "./queue_actions.js";
 import { sources } from "./queue_sources.js";
 
 const formatSetting = (name, value) => {
-  if (name === "dead_letter_queue") return queueLink(value);
+  if (name === "dead_letter_queue" || name === "dead_letters_to") return queueLink(value);
   if (name.endsWith("_seconds")) return duration(value);
   return name === "max_bytes" ? bytes(value) : typeof value === "string" ? value : JSON.stringify(value);
 };
@@ -19,7 +19,8 @@ export const settings = (queue) => {
   let current = null;
   const facts = polled(async () => {
     current = await get(path`v1/queues/${queue}`);
-    const entries = Object.entries(current).filter(([name, value]) => name !== "name" && value !== null);
+    const isRedundant = (name) => name === "name" || (name === "dead_letters_to" && current.dead_letter_queue);
+    const entries = Object.entries(current).filter(([name, value]) => !isRedundant(name) && value !== null);
     return h("dl", { class: "facts" }, entries.map(([name, value]) => fact(name.replace("_seconds", "").replaceAll("_", " "), formatSetting(name, value))));
   });
   const edit = async () => {

@@ -28,7 +28,7 @@ export const scheduleRuns = (onChange) => {
   let isClosed = false;
 
   const load = async ({ name, last_at_ms: tick }) => {
-    const failed = (error) => ({ runs: [], notes: [error.status === 404 ? "The latest runs need raftq 0.8.0 on every node." : error.message] });
+    const failed = (error) => ({ runs: [], notes: [error.message] });
     cache.set(name, { ...(await get(path`v1/schedules/${name}/runs`).catch(failed)), tick, loadedAt: Date.now() });
     onChange();
   };

@@ -1,19 +1,21 @@
-// The search field in the header. It suggests queues and workers by name as the user types, and links to the search of all messages.
+// The search field in the header. It suggests queues, workers and batches by name as the user types, and links to the search of all messages.
 
-import { h, render } from "./dom.js";
+import { debounce, h, render } from "./dom.js";
 import { count } from "./format.js";
 import { get } from "./http.js";
 import { onKey } from "./keyboard_shortcuts.js";
+import { batchUrl } from "./links.js";
 import { live } from "./live_state.js";
 import { isMessageId } from "./message_search.js";
 import { currentRoute, urlOf, withFilter } from "./routing.js";
+import { batchByName } from "./search_lookups.js";
 
 const ROWS_MAX = 6;
 
 const matching = (names, text) => names.filter((name) => name.toLowerCase().includes(text.toLowerCase())).sort();
 
-/** Return the suggestions for a text. Workers come last, because they load later and must not shift the other links. */
-const suggestions = (text, workers) => {
+/** Return the suggestions for a text. Workers and the batch come last, because they load later and must not shift the other links. */
+const suggestions = (text, workers, batch) => {
   const queues = matching([...live.queues.keys()], text);
   const [view, open] = currentRoute().parts;
   const link = (url, kind, ...label) => h("a", { href: url, "data-key": url }, h("span", {}, label), h("span", { class: "quiet" }, kind));
@@ -23,12 +25,14 @@ const suggestions = (text, workers) => {
     queues.length > ROWS_MAX && link(withFilter(urlOf("queues"), { name: text }), "queues", `All ${count(queues.length)}`),
     link(withFilter(urlOf("search"), { text, first: view === "queues" ? open : "" }), "messages", `All with “${text}”`),
     matching(workers, text).slice(0, ROWS_MAX).map((name) => link(withFilter(urlOf("workers"), { text: name }), "worker", name)),
+    batch?.name === text && link(batchUrl(text), "batch", text),
   ];
 };
 
 /** Return the search field. `/` focuses it, the arrow keys select a suggestion, and Enter opens it. */
 export const searchField = () => {
   let workers = [];
+  let batch = null;
   const list = h("div", { class: "items", hidden: true, mousedown: (event) => event.preventDefault() }); // a click must not take the focus from the input
   const input = h("input", {
     type: "search",
@@ -42,8 +46,15 @@ export const searchField = () => {
   const draw = () => {
     const text = input.value.trim();
     list.hidden = !text;
-    render(list, text && suggestions(text, workers));
+    render(list, text && suggestions(text, workers, batch));
   };
+  const findBatch = debounce(250, async () => {
+    const text = input.value.trim();
+    const found = await batchByName(text).catch(() => null); // the search page reports errors
+    if (text !== input.value.trim()) return;
+    batch = found;
+    if (!list.hidden) draw();
+  });
   const onFocus = async () => {
     draw();
     const { consumers } = await get("v1/consumers").catch(() => ({ consumers: [] }));
@@ -75,6 +86,7 @@ export const searchField = () => {
     input.value = parts[0] === "search" ? (filter.text ?? "") : "";
   };
   input.addEventListener("input", draw);
+  input.addEventListener("input", findBatch);
   input.addEventListener("focus", onFocus);
   window.addEventListener("hashchange", syncWithUrl);
   syncWithUrl();

@@ -1,4 +1,4 @@
-// The Search view: finds a text in the whole namespace: in the names of queues and workers, as an external id, in messages of any state, in finished jobs, and in stored signals.
+// The Search view: finds a text in the whole namespace: in the names of queues and workers, as an external id or a batch's name, in messages of any state, in finished jobs, and in stored signals.
 
 import { h, isolated, render, showBidiControls } from "./dom.js";
 import { mayReadArchive } from "./finished_job_list.js";
@@ -7,12 +7,13 @@ import { age, clock, count, pluralize } from "./format.js";
 import { searchAllQueues } from "./global_search.js";
 import { get } from "./http.js";
 import { nameOf } from "./job_call.js";
-import { queueLink } from "./links.js";
+import { batchUrl, queueLink } from "./links.js";
 import { live } from "./live_state.js";
 import { compact } from "./lossless_json.js";
 import { originOf, signalText, stateText } from "./message_state.js";
 import { may } from "./permissions.js";
 import { urlOf, withFilter } from "./routing.js";
+import { batchByName, jobsByExternalId } from "./search_lookups.js";
 import { Table } from "./table.js";
 
 /** Maximum number of matching queues, and of workers, that are listed. */
@@ -41,10 +42,9 @@ const archiveCoverage = async () => {
   try {
     archive = await get("v1/archive");
   } catch (error) {
-    // A leader of an older version has no archive.
-    if (error.status !== 404) return { queues: [], note: `The search leaves out finished jobs: ${error.message}` };
+    return { queues: [], note: `The search leaves out finished jobs: ${error.message}` };
   }
-  if (!archive?.enabled) return { queues: [], note: "The search leaves out finished jobs, because the archive is off." };
+  if (!archive.enabled) return { queues: [], note: "The search leaves out finished jobs, because the archive is off." };
   const denied = [...live.queues.keys()].filter((name) => may("read", name) && !mayReadArchive(name)).length;
   const note = denied
     ? `The search leaves out the finished jobs of ${pluralize(denied, "queue")}, because they need a token with the scopes admin and read.`
@@ -61,14 +61,23 @@ const signalLines = (signals) => [
   signals.length > NAMES_MAX && h("p", { class: "quiet" }, "More signals match: search for a longer text."),
 ];
 
-/** A text that is no valid id has no jobs, and neither has a cluster of an older version. */
+/** A text that is no valid id has no jobs. */
 const externalIdLines = async (text) => {
   try {
-    const { jobs } = await get(`v1/jobs/external?${new URLSearchParams({ external_id: text, ...(!live.leader && { consistency: "stale" }) })}`);
+    const jobs = await jobsByExternalId(text);
     const link = ({ id, task }) => h("a", { class: "name", href: urlOf("messages", id) }, showBidiControls(task ?? "a job"), ` ${id}`);
-    return jobs.map((job) => h("p", { class: "matches external-id" }, h("span", { class: "quiet" }, "External id of"), link(job), h("span", {}, `${job.state} in`), queueLink(job.queue)));
+    const place = ({ queue, now_queue: now = queue }) => (now ? queueLink(now) : h("span", {}, "a queue that the token may not read"));
+    return jobs.map((job) => h("p", { class: "matches external-id" }, h("span", { class: "quiet" }, "External id of"), link(job), h("span", {}, `${job.state} in`), place(job)));
   } catch (error) {
-    return [404, 409, 422].includes(error.status) ? [] : h("p", { class: "problem" }, `The search leaves out external ids: ${error.message}`);
+    return error.status === 422 ? [] : h("p", { class: "problem" }, `The search leaves out external ids: ${error.message}`);
+  }
+};
+
+const batchLine = async (text) => {
+  try {
+    return (await batchByName(text)) && line("Batch", [h("a", { class: "name", href: batchUrl(text) }, text)]);
+  } catch (error) {
+    return h("p", { class: "problem" }, `The search leaves out batches: ${error.message}`);
   }
 };
 
@@ -163,7 +172,7 @@ export const searchPage = (params) => {
 
   const findNames = async () => {
     const wanted = text;
-    const [{ consumers }, jobs] = await Promise.all([get("v1/consumers").catch(() => ({ consumers: [] })), externalIdLines(text)]);
+    const [{ consumers }, jobs, batch] = await Promise.all([get("v1/consumers").catch(() => ({ consumers: [] })), externalIdLines(text), batchLine(text)]);
     if (wanted !== text) return;
     const queues = [...live.queues.keys()].filter((name) => contains(name, text)).sort();
     const workers = [...new Set(consumers.map((consumer) => consumer.worker))].filter((name) => contains(name, text)).sort();
@@ -171,6 +180,7 @@ export const searchPage = (params) => {
     render(
       names,
       jobs,
+      batch,
       line("Queues", queues.map(queueLink), h("a", { href: withFilter(urlOf("queues"), { name: text }) }, `all ${count(queues.length)}`)),
       line("Workers", workers.map(worker), h("a", { href: withFilter(urlOf("workers"), { text }) }, `all ${count(workers.length)}`)),
     );

@@ -11,17 +11,14 @@ export const mayHang = (worker, queue) =>
   worker.holds > 0 &&
   (currentCauses() ?? []).some((cause) => HANG_CAUSES.has(cause.type) && cause.worker === worker.worker && [cause.queue, cause.queue.replace(/\.\d+$/, "")].includes(queue));
 
-/** A node of an older version does not send `live`. */
-export const isLive = (worker) => worker.live ?? !worker.silent;
-
 /** Count the live workers by the version of their application, and the other workers. A worker has a row for each of its queues. */
 export const workerSummary = (rows) => {
   const number = (some) => new Set(some.map((row) => row.worker)).size;
-  const living = rows.filter(isLive);
+  const living = rows.filter((row) => row.live);
   const byVersion = Map.groupBy(living.filter((row) => row.app_version), (row) => row.app_version);
   const versions = [...byVersion].map(([version, some]) => `${count(number(some))} of version ${version}`).sort().join(", ");
   const silent = number(rows.filter((row) => row.silent));
-  const gone = number(rows) - number(rows.filter((row) => isLive(row) || row.silent));
+  const gone = number(rows) - number(rows.filter((row) => row.live || row.silent));
   const parts = [`${pluralize(number(living), "live worker")}${versions && ` (${versions})`}`, silent && `${count(silent)} silent`, gone && `${count(gone)} no longer seen`];
   return parts.filter(Boolean).join(", ");
 };
@@ -33,6 +30,6 @@ export const workerState = (worker, queue) => {
   if (worker.silent) return h("span", { class: "level stuck" }, `silent, last request ${age(worker.asked_at_ms)} ago`);
   if (mayHang(worker, queue)) return h("span", { class: "level look" }, `slow: on one job for ${age(worker.holds_since_ms)}`);
   if (worker.holds) return `on a job for ${age(worker.holds_since_ms)}`;
-  if (!isLive(worker)) return h("span", { class: "quiet" }, `not seen for ${age(worker.asked_at_ms)}`);
+  if (!worker.live) return h("span", { class: "quiet" }, `not seen for ${age(worker.asked_at_ms)}`);
   return worker.waiting ? "waiting for messages" : `last request ${age(worker.asked_at_ms)} ago`;
 };

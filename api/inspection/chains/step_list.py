@@ -14,8 +14,9 @@ from raftq.api.http.problems import Problem
 from raftq.api.http.response_schemas import Count, ResponseStruct
 from raftq.api.inspection.archived_messages import find_record
 from raftq.api.inspection.chains.calls import CUT, UNNAMED, call_of
-from raftq.api.inspection.chains.steps import Step, Verdict, deciding_step, may_read, queue_name
+from raftq.api.inspection.chains.steps import Step, Verdict, deciding_step, queue_name
 from raftq.api.request.context import RequestContext
+from raftq.api.request.moved_jobs import may_read, may_read_content
 from raftq.api.routes.messages import job_status, message_content
 from raftq.queues import message_format
 from raftq.queues.blocks import Block
@@ -100,7 +101,7 @@ def _failure_text(step: Step) -> str:
 
 
 async def _call(ctx: RequestContext, step: Step, *, searches_archive: bool) -> str:
-    if step.live is not None:
+    if step.live is not None and may_read_content(ctx, step.live[0], step.live[1].data):
         return call_of(step.live[1].data)
 
     assert step.place is not None, step

@@ -12,8 +12,9 @@ from enum import IntEnum
 from typing import Final
 
 from raftq.api.http import identifiers
-from raftq.api.request import grants
+from raftq.api.request import moved_jobs
 from raftq.api.request.context import RequestContext
+from raftq.api.request.moved_jobs import may_read
 from raftq.api.routes.messages import job_status
 from raftq.queues import message_format
 from raftq.queues.features.batches.sent_steps import SentRecord, SentStep
@@ -81,14 +82,6 @@ def deciding_step(steps: list[Step]) -> Step:
     return min(steps, key=lambda step: step.verdict)
 
 
-def may_read(ctx: RequestContext, key: str) -> bool:
-    """Return whether the client may read the queue. If it may not, the caller must not reveal that the queue exists."""
-    namespace, name = identifiers.split_key(key)
-    if namespace != identifiers.namespace():
-        return False
-    return ctx.token is None or grants.allows(ctx.node, ctx.token, "read", namespace, name)
-
-
 def queue_name(view: View, key: str) -> str:
     """Return the name that clients use for a queue, or for the queue of a partition."""
     return identifiers.queue_name(view.names(key)[-1])
@@ -103,7 +96,7 @@ async def _read(ctx: RequestContext, link: SentStep, depth: int) -> Step:
         if key is None or not may_read(ctx, key):
             break
 
-        outcome = view.outcome(position)
+        outcome = moved_jobs.outcome(ctx, position)
         record = view.sent_by(position)
         now = view.moved_to(position) or (key, position)
         # As in a history: without a stored outcome, a message that has moved belongs to its new queue.
@@ -115,20 +108,23 @@ async def _read(ctx: RequestContext, link: SentStep, depth: int) -> Step:
         if not view.is_live(now[1]):
             if outcome is None or outcome.state == "moved":
                 return Step(link, depth, Verdict.UNKNOWN, _NOT_KEPT.format(queue_name(view, key)))
-            return _judged(view, step, record)
+            return _judged(ctx, step, record)
 
         message = await job_status.find(ctx, *now)
         if message is not None and ctx.node.replica.stale().key_of(now[1][0]) == now[0]:
-            return _judged(ctx.node.replica.stale(), replace(step, live=(now[1], message)), record)
+            if not may_read(ctx, now[0]):
+                message = message._replace(nack_reason=None)
+            return _judged(ctx, replace(step, live=(now[1], message)), record)
     else:
         return Step(link, depth, Verdict.UNKNOWN, "a step could not be read while it was being processed")
     return Step(link, depth, Verdict.UNKNOWN, _OUT_OF_REACH)
 
 
-def _judged(view: View, step: Step, record: SentRecord | None) -> Step:
+def _judged(ctx: RequestContext, step: Step, record: SentRecord | None) -> Step:
     """Add the verdict and the sent steps to a step that is live, or has an outcome."""
+    view = ctx.node.replica.stale()
     step = replace(step, sent=tuple((record and record.steps) or ()))
-    if (reason := _failure(view, step, record)) is not None:
+    if (reason := _failure(ctx, step, record)) is not None:
         return replace(step, verdict=Verdict.FAILED, reason=reason)
 
     is_sending = record is not None and record.steps is None
@@ -142,19 +138,23 @@ def _judged(view: View, step: Step, record: SentRecord | None) -> Step:
     return replace(step, verdict=Verdict.CONTINUED if step.sent else Verdict.LAST)
 
 
-def _failure(view: View, step: Step, record: SentRecord | None) -> str | None:
+def _failure(ctx: RequestContext, step: Step, record: SentRecord | None) -> str | None:
     """Return why the chain has failed at this step, or None if it has not."""
     if step.outcome is not None and step.outcome.state == "dead":
         return step.outcome.reason
     if step.live is not None and (dead := message_format.extension_of(step.live[1].data).dead) is not None:
-        return dead.reason
+        return _reason_of(ctx, dead)
     if record is None or record.stop is None:
         return None
     if record.stop == "cancelled":
         return _CANCELLED
 
-    earlier = [move.reason for move in _dead_letterings(view, step)]
+    earlier = [_reason_of(ctx, move) for move in _dead_letterings(ctx.node.replica.stale(), step)]
     return f"{earlier[0] if earlier else 'failed'} (the step was redriven, but its chain had stopped by then)"
+
+
+def _reason_of(ctx: RequestContext, dead: DeadLetter) -> str:
+    return dead.reason if may_read(ctx, dead.queue) else moved_jobs.without_error(dead.reason)
 
 
 def _dead_letterings(view: View, step: Step) -> list[DeadLetter]:

@@ -195,20 +195,21 @@ class _Page:
         yield from scan_dead_letter_settings(self._ctx, self._dead_letter_queue_of)
         self._dead_letter_queues.update(self._dead_letter_queue_of.values())
         for source, target in self._dead_letter_queue_of.items():
-            if target is not None and self.reader.may("read", source) and not self.reader.may("read", target):
+            exists = target is not None and self._view().settings(target) is not None
+            if target and exists and self.reader.may("read", source) and not self.reader.may("read", target):
                 name = identifiers.queue_name(target)
                 self.reader.notes[f"The dead letters in {name} are left out: the token may not read that queue."] = None
             yield 1
 
     def _may_have_dead_letters(self, key: str) -> Generator[int, None, bool]:
-        """Return whether the queue is a dead-letter queue, or may have been one: it has no dead-letter queue of its
+        """Return whether the queue is a dead-letter queue, or may have been one: it has no `dead_letter_queue` of its
         own, and begins with a dead letter. Raises KeyError.
 
         Without this test, each list of dead letters would read the backlogs of all queues.
         """
         if not self._dead_letter_queues.isdisjoint(self._view().names(key)):
             return True
-        if self._dead_letter_queue_of.get(key) is not None:
+        if (settings := self._view().settings(key)) is not None and settings.dead_letter_queue is not None:
             return False
         first, _ = self._view().peek(key, "ready", 1)
         yield self._charge(records_of(first))

@@ -93,12 +93,12 @@ class JobReader:
 
 
 async def query_handlers(ctx: RequestContext) -> dict[str, str]:
-    """Return queue key -> the name of its only handler, as workers have told any node. Older nodes know none."""
+    """Return queue key -> the name of its only handler, as workers have told any node."""
     return dict(await _query_all_nodes(ctx, HANDLERS_CALL, ctx.shared.consumers.handlers))
 
 
 async def query_kinds(ctx: RequestContext) -> dict[str, str]:
-    """Return queue key -> the joined `Rq-Kinds` headers that any node has received. Older nodes know none."""
+    """Return queue key -> the joined `Rq-Kinds` headers that any node has received."""
     joined: dict[str, str] = {}
     for key, headers in await _query_all_nodes(ctx, KINDS_CALL, ctx.shared.consumers.kinds):
         joined[key] = f"{headers}&{joined.get(key, '')}"
@@ -121,10 +121,9 @@ def scan_dead_letter_settings(ctx: RequestContext, found: dict[str, str | None])
     """Fill `found` with queue key -> the key of its dead-letter queue. This is a generator for `run_scan`."""
     after = None
     for _ in range(_SETTINGS_MAX // RECORDS_PER_STEP):
-        page, after = ctx.node.replica.stale().queues(
-            identifiers.namespace(), "", RECORDS_PER_STEP, after, oldest=False
-        )
-        found.update({queue.key: queue.settings.dead_letter_queue for queue in page})
+        view = ctx.node.replica.stale()
+        page, after = view.queues(identifiers.namespace(), "", RECORDS_PER_STEP, after, oldest=False)
+        found.update({queue.key: view.dead_letters_to(queue.key, queue.settings) for queue in page})
         yield len(page)
         if after is None:
             return
@@ -140,8 +139,7 @@ def partition_keys(view: View, key: str | None) -> list[str]:
 
 def dead_letter_keys(view: View, key: str) -> list[str]:
     """Return the keys of the queue's dead-letter queue, or of the partitions of that."""
-    settings = view.settings(key)
-    return partition_keys(view, None if settings is None else settings.dead_letter_queue)
+    return partition_keys(view, view.dead_letters_to(key))
 
 
 def records_of(messages: list[PeekedMessage]) -> int:

@@ -30,9 +30,7 @@ def _is_waiting(message: PeekedMessage) -> bool:
 
 
 def _read_dead(view: View, key: str, limit: int, cursor: str | None) -> tuple[list[PeekedMessage], str | None]:
-    """Read from the newest message. The prefix `n` tells these cursors from the cursors of 0.8.0, which ascend."""
-    if cursor is not None and not cursor.startswith("n"):
-        return view.peek(key, "ready", limit, cursor)
+    """Read from the newest message. The prefix `n` tells these cursors from those of `peek`, which ascend."""
     messages, older = view.peek_newest(key, limit, cursor and cursor.removeprefix("n"))
     return messages, older and f"n{older}"
 

@@ -10,8 +10,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from raftq.api.request.context import RequestContext
-from raftq.api.routes.messages.receipt_checks import refresh_version
-from raftq.queues import compressed_body, message_format, versions
+from raftq.queues import compressed_body, message_format
 from raftq.queues.commands import EnqueuePart
 
 #: Bytes that are compressed before yielding to the event loop. That takes about 2 ms.
@@ -20,18 +19,11 @@ _STEP_BYTES: Final = 512 * 1024
 _AVERAGE_BYTES_MIN: Final = 256
 
 
-def is_enabled(ctx: RequestContext) -> bool:
-    """Return whether this node compresses, and every node can read the result."""
-    if ctx.shared.version < versions.COMPRESSED_BODIES:
-        refresh_version(ctx)
-    return ctx.node.limits.compress_bodies and ctx.shared.version >= versions.COMPRESSED_BODIES
-
-
 def compress(ctx: RequestContext, part: EnqueuePart) -> None:
     size = len(part.blob)
     if size < compressed_body.BYTES_MIN or size < _AVERAGE_BYTES_MIN * message_format.count(part.blob):
         return
-    if is_enabled(ctx):
+    if ctx.node.limits.compress_bodies:
         part.blob = message_format.compress_blob(part.blob)
 
 

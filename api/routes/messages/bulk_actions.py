@@ -22,7 +22,6 @@ from raftq.api.request.audit import activity_for_ids, activity_for_messages
 from raftq.api.request.context import RequestContext
 from raftq.api.request.proposals import propose, request_key
 from raftq.api.request.reads import catch_up_for_targets, linearizable_view, require_queue, up_to_date_view
-from raftq.api.routes.messages import receipt_checks
 from raftq.api.state.incremental_scans import RECORDS_PER_STEP
 from raftq.queues import commands, message_format, replies
 from raftq.queues.records import MessagePosition
@@ -249,8 +248,8 @@ async def _release_matching(
         for leased in matching:
             by_lease.setdefault(leased.lease_id, {})[leased.slot] = leased.message.number
         if by_lease:
-            leases = [
-                receipt_checks.with_numbers(ctx, lease_id, list(numbers), list(numbers.values()))
+            leases: list[commands.LeaseSlots] = [
+                commands.CheckedSlots(lease_id, list(numbers), list(numbers.values()))
                 for lease_id, numbers in by_lease.items()
             ]
             reply, _ = await propose(ctx, commands.Release(queue, number, leases), replies.Settled, queue)

@@ -17,9 +17,9 @@ from raftq.api.request.context import RequestContext
 from raftq.api.request.proposals import propose
 from raftq.api.request.reads import bool_parameter, seconds_parameter
 from raftq.api.request.routing import FETCH_SITE
-from raftq.api.routes.messages import message_content, value_conversion
+from raftq.api.routes.messages import message_content, plain_take, value_conversion
 from raftq.api.routes.messages.enqueue_blobs import compressed_parts
-from raftq.api.routes.messages.leases import acquire, remaining_wait_seconds
+from raftq.api.routes.messages.leases import acquire
 from raftq.api.routes.messages.pending_lease import PendingLease
 from raftq.api.routes.messages.settlements import settle_one
 from raftq.api.state.loop_throttle import run_in_steps
@@ -56,8 +56,8 @@ async def put(ctx: RequestContext) -> Response:
 async def take_one(ctx: RequestContext) -> Response:
     """GET /q/{queue}?wait=&lease=: Take one message.
 
-    With `lease`, the message is leased and a header has its receipt. Without `lease`, it is acked at once: if the
-    response is lost, the message is lost too.
+    With `lease`, the message is leased and a header has its receipt. Without `lease`, it is acked just before the
+    response, unless the client has left: if the response is lost, the message is lost too.
     """
     if ctx.request.method == "GET":
         _refuse_cross_site_get(ctx)
@@ -65,12 +65,9 @@ async def take_one(ctx: RequestContext) -> Response:
     queue = ctx.queue
     wait = seconds_parameter(ctx, "wait", minimum=0, maximum=ctx.node.limits.wait_seconds)
     lease = seconds_parameter(ctx, "lease", minimum=0.001, maximum=LEASE_SECONDS_MAX)
-    lease_ms = None if lease is None else milliseconds(lease)
-    command = commands.LeaseBy(queue, 1, lease_ms, settle=lease is None, worker=ctx.worker)
-    wait_for_queue = bool_parameter(ctx, "wait_for_queue")
-    committed = await acquire(
-        PendingLease(ctx, command, remaining_wait_seconds(ctx, wait or 0.0), wait_for_queue=wait_for_queue)
-    )
+    command = commands.LeaseBy(queue, 1, milliseconds(lease or plain_take.LEASE_SECONDS), worker=ctx.worker)
+    request = PendingLease(ctx, command, wait or 0.0, wait_for_queue=bool_parameter(ctx, "wait_for_queue"))
+    committed = await (plain_take.take(request) if lease is None else acquire(request))
     if committed is None or not committed.details:
         return Response(status=204, content_type="")
     reply = committed.reply
@@ -80,7 +77,7 @@ async def take_one(ctx: RequestContext) -> Response:
         ("Raftq-Deliveries", str(delivery.deliveries)),
     ]
     if lease is not None:
-        receipt = f"{identifiers.receipt_prefix(reply, ctx.shared.version)}.0"
+        receipt = f"{identifiers.receipt_prefix(reply)}.0"
         headers += [("Raftq-Receipt", receipt), ("Raftq-Fence", str(reply.lease_id))]
     message = message_format.unpack_message(delivery.data)
     return Response(message.body, 200, JSON if message.kind == message_format.JSON else BINARY, headers)

@@ -20,9 +20,9 @@ from raftq.api.http.responses import Response
 from raftq.api.request import auth
 from raftq.api.request.audit import activity_for_ids
 from raftq.api.request.context import RequestContext
-from raftq.api.request.proposals import check_version, propose, request_key
+from raftq.api.request.proposals import propose, request_key
 from raftq.api.request.reads import linearizable_view, require_queue
-from raftq.api.routes.messages import body_compression, job_status, message_content, value_conversion
+from raftq.api.routes.messages import job_status, message_content, value_conversion
 from raftq.queues import commands, message_format, replies
 from raftq.queues.message_format import UnpackedMessage
 from raftq.queues.views.view import View
@@ -43,7 +43,6 @@ async def edit(ctx: RequestContext) -> Response:
     payload = await ctx.decode(request_schemas.EDIT_MESSAGE)
     request = request_key(payload.request_id, payload.request_seconds)
     view = await linearizable_view(ctx)
-    check_version(ctx, commands.EditMessage.since, commands.EditMessage.feature_name)
     key, position = job_status.locate(ctx, view)
     # Without content, the command gets the reply of an earlier attempt that has removed the original.
     command = commands.EditMessage(key, *position, key, b"", position[1], payload.drop_checkpoints, request)
@@ -52,7 +51,7 @@ async def edit(ctx: RequestContext) -> Response:
         command.target = _target(ctx.node.replica.stale(), key, original, payload)
         auth.require(ctx, "produce", identifiers.queue_name(command.target))
         command.content = await _content(ctx, original, payload)
-        if body_compression.is_enabled(ctx):
+        if ctx.node.limits.compress_bodies:
             command.content = message_format.compress(command.content)
         command.new_priority = position[1] if payload.priority is None else payload.priority
         if not payload.reorder:

@@ -11,9 +11,8 @@ from typing import Literal
 from raftq.api.http import identifiers, problems
 from raftq.api.http.request_schemas import MessageRequest, milliseconds
 from raftq.api.request.context import RequestContext
-from raftq.api.request.proposals import read_before_change
 from raftq.api.routes.messages import body_compression
-from raftq.queues import compressed_body, message_format, versions
+from raftq.queues import compressed_body, message_format
 from raftq.queues.commands import EnqueuePart
 from raftq.queues.features.unique_jobs import HELD_PREFIX, PREFIXES
 
@@ -24,16 +23,8 @@ _BLOB_BYTES = 4
 
 
 def sender_name(ctx: RequestContext) -> str | None:
-    """Return the name of the request's token, to store as the sender of the messages.
-
-    Return None if the request has no token, or if the cluster's state machine version cannot store senders yet.
-    """
-    if ctx.token is None:
-        return None
-    shared = ctx.shared
-    if shared.version < versions.MESSAGE_HISTORY:
-        shared.version = read_before_change(ctx, lambda view: view.version) or shared.version
-    return ctx.token.name if shared.version >= versions.MESSAGE_HISTORY else None
+    """Return the name of the request's token, to store as the sender of the messages. None if it has no token."""
+    return None if ctx.token is None else ctx.token.name
 
 
 def compressed_parts(

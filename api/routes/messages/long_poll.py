@@ -34,7 +34,7 @@ class LongPoll:
         self._request = request
         self._ctx = request.ctx
         self._offers = UnfitOffers(request)
-        self._waiter = Waiter(request.command, request.ctx.node.replica.stale().version, self._offers.release)
+        self._waiter = Waiter(request.command, self._offers.release)
         self._deadline = 0.0
 
     async def run(self) -> Committed | None:

@@ -12,13 +12,13 @@ from raftq.api.http.request_schemas import FollowUpRequest, MessageRequest, mill
 from raftq.api.http.responses import JSON, MSGPACK
 from raftq.api.request import auth
 from raftq.api.request.context import RequestContext
-from raftq.api.request.proposals import check_version, confirm_version
 from raftq.api.routes.messages import message_content
 from raftq.api.routes.messages.enqueue_blobs import sender_name, split_into_parts
 from raftq.queues import commands, message_format
 from raftq.queues.commands import (
     BATCH_ATTRIBUTES,
     AppliedOption,
+    DeadStep,
     EnqueuePart,
     FollowUp,
     InBatch,
@@ -125,7 +125,8 @@ def _batch_option(ctx: RequestContext, message: MessageRequest, field: str) -> I
     if message.batch is None and not message.then:
         return None
     batch = None if message.batch is None else identifiers.queue_key(message.batch, f"{field}batch")
-    return InBatch(batch, build_follow_ups(ctx, message.then or [], f"{field}then"))
+    kind = DeadStep if getattr(message, "dead_letter_then", None) else InBatch  # only a copy has the field
+    return kind(batch, build_follow_ups(ctx, message.then or [], f"{field}then"))
 
 
 def _expiry_option(_ctx: RequestContext, message: MessageRequest, _field: str) -> Expires | None:
@@ -146,12 +147,8 @@ def dedup_until_option(_ctx: RequestContext, message: MessageRequest, field: str
     return HoldsId()
 
 
-def _wait_option(ctx: RequestContext, message: MessageRequest, _field: str) -> commands.Waits | None:
-    if message.wait_for is None:
-        return None
-    # An older node would exit if the log contained an option that it cannot decode.
-    check_version(ctx, commands.Waits.since, commands.SendSignal.feature_name)
-    return commands.Waits()
+def _wait_option(_ctx: RequestContext, message: MessageRequest, _field: str) -> commands.Waits | None:
+    return None if message.wait_for is None else commands.Waits()
 
 
 #: Returns one option of a message, or None if it is not set. The string is the message's path, for error messages.
@@ -168,22 +165,6 @@ def refuse_options(messages: Sequence[MessageRequest], field: str, *options: str
         for name in options:
             if getattr(message, name) is not None:
                 raise problems.invalid(f"{field.format(position)}{name}", "is only for messages that are enqueued")
-
-
-async def confirm_version_for(ctx: RequestContext, messages: Sequence[MessageRequest]) -> None:
-    """Refresh the cached state machine version if one of these messages or of their follow-ups has `when` or
-    `wait_for`, which only newer versions support. Raises like `confirm_version`.
-    """
-    pending = list(messages)
-    version = 0
-    for message in pending:
-        if message.wait_for is not None:
-            version = commands.Waits.since
-        elif isinstance(message, FollowUpRequest) and message.when is not None:
-            version = max(version, SendCondition.since)
-        pending += message.then or ()
-    if version:
-        await confirm_version(ctx, version)
 
 
 def target_queues(messages: Sequence[MessageRequest]) -> Iterator[str]:
@@ -217,7 +198,5 @@ def _build_follow_up(ctx: RequestContext, message: FollowUpRequest, field: str) 
     [part] = split_into_parts([message], [packed], sender_name(ctx))
     options = [option for build in _OPTION_BUILDERS if (option := build(ctx, message, field)) is not None]
     if message.when is not None:
-        # An older node would exit if the log contained an option that it cannot decode.
-        check_version(ctx, SendCondition.since, "Messages with `when`")
         options.append(SendCondition(message.when))
     return FollowUp(queue, part, [_raw(option) for option in options], message.takes_result)

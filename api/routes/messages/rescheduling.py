@@ -5,13 +5,16 @@ from __future__ import annotations
 from raftq.api.http import identifiers, request_schemas
 from raftq.api.http.response_schemas import RescheduleResponse
 from raftq.api.http.responses import Response
-from raftq.api.request import auth
+from raftq.api.request import auth, grants, moved_jobs
 from raftq.api.request.audit import activity_for_ids
 from raftq.api.request.context import RequestContext
 from raftq.api.request.proposals import propose, request_key
 from raftq.api.request.reads import linearizable_view, require_queue
 from raftq.api.routes.messages import job_status
 from raftq.queues import commands, replies
+
+#: The token needs `admin`, or must be able to cancel the message and to enqueue another.
+_SCOPES: tuple[grants.Required, ...] = ("admin or produce", "admin, consume or cancel")
 
 
 async def reschedule(ctx: RequestContext) -> Response:
@@ -23,7 +26,8 @@ async def reschedule(ctx: RequestContext) -> Response:
     delay_ms = request_schemas.milliseconds(payload.delay_seconds)
 
     view = await linearizable_view(ctx)
-    _require_scopes(ctx, ctx.queue)
+    for scope in _SCOPES:
+        auth.require(ctx, scope, identifiers.queue_name(ctx.queue))
     key, position = job_status.locate(ctx, view)
     command = commands.RescheduleMessage(key, position, key, position, delay_ms, request)
     is_retry = request is not None and view.has_cached_reply(command)
@@ -31,16 +35,10 @@ async def reschedule(ctx: RequestContext) -> Response:
     outcome = None if is_retry else view.outcome(position)
     if outcome is not None and outcome.state == "moved" and outcome.position is not None:
         command.target, priority, number = outcome.position
-        _require_scopes(ctx, command.target)
+        for scope in _SCOPES:
+            moved_jobs.require(ctx, scope, command.target)
         command.target_position = require_queue(view, command.target).number, priority, number
 
     reply, _ = await propose(ctx, command, replies.MessageRescheduled, key)
     ctx.activity = activity_for_ids([] if is_retry else [ctx.parameters[1]])
     return ctx.respond(RescheduleResponse(reply.due_ms))
-
-
-def _require_scopes(ctx: RequestContext, key: str) -> None:
-    """Raises Problem 403 unless the token has `admin`, or could also cancel the message and enqueue another."""
-    name = identifiers.queue_name(key)
-    auth.require(ctx, "admin or produce", name)
-    auth.require(ctx, "admin, consume or cancel", name)

@@ -15,7 +15,7 @@ from raftq.api.http import identifiers
 from raftq.api.sqs import aws_identifiers
 from raftq.api.sqs.errors import invalid_parameter
 from raftq.api.sqs.request import SqsRequest
-from raftq.queues.commands import DEAD_LETTERS, QueueKey, Scope, SubscribeDurable, TopicKey
+from raftq.queues.commands import DEAD_LETTERS, QueueKey, Scope, TopicKey
 from raftq.queues.views.view import View
 
 _TOPIC: Final = re.compile(r"(?!\.\.?\Z)[A-Za-z0-9._-]{1,256}")
@@ -89,7 +89,7 @@ def subscription_arn(region: str, view: View, topic: TopicKey, queue: QueueKey) 
                 queue = other
                 subscription = candidate
                 break
-    if subscription is not None and view.version >= SubscribeDurable.since:
+    if subscription is not None:
         name = _subscription_id(topic, queue, subscription.created_index)
     return f"{aws_identifiers.topic_arn(region, identifiers.queue_name(topic))}:{name}"
 

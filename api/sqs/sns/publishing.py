@@ -17,7 +17,6 @@ import msgspec
 
 from raftq.api.http import identifiers
 from raftq.api.http.request_schemas import MessageRequest
-from raftq.api.request.proposals import check_version, confirm_version
 from raftq.api.request.publishes import propose_publish
 from raftq.api.request.reads import up_to_date_view
 from raftq.api.routes.messages.enqueue_blobs import compressed_parts
@@ -140,7 +139,6 @@ async def _publish(request: SqsRequest, topic: str, messages: Sequence[_Message]
     metadata = view.topic_metadata(topic)
     now_ms = time.time_ns() // 1_000_000
     _check_size(messages, metadata)
-    strips_raw_copies = view.version >= commands.PublishStripped.since
     options = []
     packed = []
     filter_values = {}
@@ -158,12 +156,7 @@ async def _publish(request: SqsRequest, topic: str, messages: Sequence[_Message]
         name = identifiers.queue_name(topic)
         subject = item.Subject or ""
         extras.trace = request.ctx.request.headers.get("X-Amzn-Trace-Id", "")
-        notification = None
-        if strips_raw_copies:
-            notification = message_codec.Notification(name, subject, message_id, now_ms)
-        else:  # older nodes read topic and subject only from the SQS extras
-            extras.topic = name
-            extras.subject = subject
+        notification = message_codec.Notification(name, subject, message_id, now_ms)
         packed.append(message_codec.encode(text, attributes, item.MessageGroupId or "", extras, notification))
         if typed := message_attributes.filter_values(attributes, extras):
             filter_values[index] = typed
@@ -174,10 +167,7 @@ async def _publish(request: SqsRequest, topic: str, messages: Sequence[_Message]
     command = commands.PublishStripped(
         topic, parts, idempotency_key, raw_delivery_key(topic), message_codec.NOTIFICATION_ATTRIBUTE
     )
-    if filter_values and view.version < commands.PublishWithOptions.since:
-        if any(item.filter != b"{}" for _, item in (await request.linearizable_view()).subscriptions(topic)):
-            check_version(request.ctx, commands.PublishWithOptions.since, "Filters on arrays, and on numbers like 1e3,")
-    elif filter_values:
+    if filter_values:
         command = commands.PublishWithOptions(
             topic,
             command.parts,
@@ -206,12 +196,11 @@ def _message_ids(seed: str, count: int) -> list[str]:
 
 
 async def _view_for_publish(request: SqsRequest, topic: str, messages: Sequence[_Message]) -> View:
-    """Return a view from which to read the cluster's version and the topic's metadata.
+    """Return a view from which to read the topic's metadata.
 
     A follower first catches up with the leader if the metadata controls deduplication (FIFO topics), if it does not
     know the topic, or if its local metadata would refuse the messages.
     """
-    await confirm_version(request.ctx, commands.PublishWithOptions.since)
     view = request.ctx.node.replica.stale()
     if (
         topic.endswith(FIFO_SUFFIX)

@@ -11,11 +11,10 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 import msgspec
-import structlog
 
 from raftq.api.http import identifiers
 from raftq.api.http.problems import Problem
-from raftq.api.request.proposals import check_version, propose
+from raftq.api.request.proposals import propose
 from raftq.api.routes.topics import filter_text, subscription_activity
 from raftq.api.sqs import aws_identifiers
 from raftq.api.sqs.errors import invalid_parameter, not_found
@@ -30,8 +29,8 @@ from raftq.api.sqs.sns.arns import (
     resolve_topic,
     subscription_arn,
 )
-from raftq.api.sqs.sns.topics import THROUGHPUT_SCOPE, AttributesResponse
-from raftq.queues import commands, replies, versions
+from raftq.api.sqs.sns.topics import AttributesResponse
+from raftq.queues import commands, replies
 from raftq.queues.commands import (
     DEAD_LETTERS,
     DefineQueueWithMetadata,
@@ -42,8 +41,6 @@ from raftq.queues.commands import (
 )
 from raftq.queues.features.metadata import METADATA_BYTES_MAX
 from raftq.queues.views.view import View
-
-_log = structlog.get_logger("raftq.api")
 
 _PAGE_SIZE: Final = 100
 _RAW: Final = "RawMessageDelivery"
@@ -113,7 +110,7 @@ async def subscribe(request: SqsRequest, params: SubscribeInput) -> SubscribeRes
     error_prefix = "Attributes Reason: "
     if view.topic(topic) is None:
         raise not_found("topic")
-    _validate_and_build_filter(request, wanted, {}, error_prefix)
+    _validate_and_build_filter(wanted, {}, error_prefix)
     if params.Protocol in _UNSUPPORTED_PROTOCOLS:
         raise invalid_parameter(f"Protocol {params.Protocol}: raftq delivers to queues alone, with the protocol sqs")
     if params.Protocol != "sqs":
@@ -123,8 +120,6 @@ async def subscribe(request: SqsRequest, params: SubscribeInput) -> SubscribeRes
     check_combined_length(topic, name)
     queue = identifiers.queue_key(name)
     if view.subscription(topic, queue) is None:
-        if view.version < SubscribeDurable.since:
-            await request.read_queue(name)
         await _put_subscription(request, view, SubscriptionKey(topic, queue), wanted, error_prefix)
         request.ctx.activity = subscription_activity(queue, "subscribed")
     else:
@@ -145,24 +140,7 @@ async def subscribe(request: SqsRequest, params: SubscribeInput) -> SubscribeRes
             raise invalid_parameter(f"{error_prefix}Subscription already exists with different attributes")
         if any(map(_normalize, not_stored.values())):
             await _put_subscription(request, view, SubscriptionKey(topic, queue), not_stored, error_prefix)
-    _warn_of_ignored_dedup_scope(view, topic, queue)
     return SubscribeResponse(subscription_arn(request.region, await request.linearizable_view(), topic, queue))
-
-
-def _warn_of_ignored_dedup_scope(view: View, topic: TopicKey, queue: QueueKey) -> None:
-    """On AWS, the topic and the queue each deduplicate. Until every node is upgraded, only the topic's scope counts."""
-    if (
-        view.version < versions.QUEUE_DEDUP_SCOPE
-        and topic.endswith(FIFO_SUFFIX)
-        and view.metadata(queue).get("DeduplicationScope") == "messageGroup"
-        and view.topic_metadata(topic).get(THROUGHPUT_SCOPE) != "MessageGroup"
-    ):
-        _log.warning(
-            "the queue drops a message of this topic if another topic has used its deduplication id, in any group",
-            topic=topic,
-            queue=queue,
-            advice=f"set the topic's {THROUGHPUT_SCOPE} to MessageGroup",
-        )
 
 
 def _parse_endpoint(endpoint: str) -> str:
@@ -210,7 +188,7 @@ def _read_attributes(view: View, topic: TopicKey, queue: QueueKey) -> dict[str, 
 
 
 def _validate_and_build_filter(
-    request: SqsRequest, wanted: Mapping[str, str], current: Mapping[str, str], error_prefix: str
+    wanted: Mapping[str, str], current: Mapping[str, str], error_prefix: str
 ) -> bytes | None:
     """Validate the requested subscription attributes (`wanted`), and return the message filter that they define.
 
@@ -229,7 +207,7 @@ def _validate_and_build_filter(
     if _FILTER not in wanted and _SCOPE not in wanted:
         return None
     merged = {_SCOPE: filter_policies.ATTRIBUTES_SCOPE} | dict(current) | dict(wanted)
-    return filter_text(request.ctx, filter_policies.to_filter(merged.get(_FILTER, ""), merged[_SCOPE], error_prefix))
+    return filter_text(filter_policies.to_filter(merged.get(_FILTER, ""), merged[_SCOPE], error_prefix))
 
 
 async def _put_subscription(
@@ -239,7 +217,7 @@ async def _put_subscription(
     topic, queue = key
     is_new = view.subscription(topic, queue) is None
     new_filter = _validate_and_build_filter(
-        request, wanted, {} if is_new else _read_attributes(view, topic, queue), error_prefix
+        wanted, {} if is_new else _read_attributes(view, topic, queue), error_prefix
     )
     changes: dict[str, str | None] = {
         attribute: text or None for attribute, text in wanted.items() if attribute != _RAW
@@ -249,18 +227,10 @@ async def _put_subscription(
     # The new value of RawMessageDelivery, or None to leave it unchanged. Always set it for a new subscription, because
     # the queue's metadata may still have the flag from an earlier subscription.
     raw = wanted.get(_RAW, "").lower() == "true" if is_new or _RAW in wanted else None
-    if view.version < SubscribeDurable.since and not changes.get(DEAD_LETTERS):
-        if raw is not None:
-            await _set_legacy_raw_delivery(request, key, raw)
-        if is_new or new_filter is not None:
-            await propose(
-                request.ctx, commands.Subscribe(topic, queue, new_filter or b"{}"), replies.TopicDefined, topic
-            )
-        return
     if raw is not None:
         changes[raw_delivery_key(topic)] = "raw" if raw else None
     if raw is False and raw_delivery_key(topic) in view.metadata(queue):
-        await _set_legacy_raw_delivery(request, key, raw)
+        await _clear_legacy_raw_delivery(request, key)
     command = SubscribeDurable(
         topic,
         queue,
@@ -272,10 +242,9 @@ async def _put_subscription(
     await propose(request.ctx, command, replies.TopicDefined, topic)
 
 
-async def _set_legacy_raw_delivery(request: SqsRequest, key: SubscriptionKey, raw: bool) -> None:
-    """Store the RawMessageDelivery flag in the queue's metadata, where state machine versions before 10 keep it."""
-    check_version(request.ctx, DefineQueueWithMetadata.since, "Subscriptions of SNS")
-    metadata = {raw_delivery_key(key.topic): "raw" if raw else None}
+async def _clear_legacy_raw_delivery(request: SqsRequest, key: SubscriptionKey) -> None:
+    """Remove the RawMessageDelivery flag from the queue's metadata, where machine versions before 10 have stored it."""
+    metadata: dict[str, str | None] = {raw_delivery_key(key.topic): None}
     command = DefineQueueWithMetadata(key.queue, QueueSettings(), create=False, only=[], metadata=metadata)
     await propose(request.ctx, command, replies.QueueDefinedWithMetadata, command.queue)
 

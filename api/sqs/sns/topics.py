@@ -12,7 +12,7 @@ import msgspec
 from raftq.api.http import identifiers
 from raftq.api.http.problems import Problem
 from raftq.api.request.audit import RequestActivity
-from raftq.api.request.proposals import propose, read_before_change
+from raftq.api.request.proposals import propose
 from raftq.api.sqs import aws_identifiers
 from raftq.api.sqs.errors import invalid_parameter, not_found
 from raftq.api.sqs.queue_attributes import FIFO_SUFFIX
@@ -22,14 +22,14 @@ from raftq.api.sqs.sns import topic_metadata
 from raftq.api.sqs.sns.arns import is_topic_name, resolve_topic, topic_key
 from raftq.api.sqs.sns.permissions import default_policy
 from raftq.api.sqs.sns.tags import TAGS_STORED_KEY, Tag, tag_metadata
-from raftq.queues import commands, replies, versions
+from raftq.queues import commands, replies
 
 _PAGE_SIZE: Final = 100
 _FIFO_TOPIC: Final = "FifoTopic"
 CONTENT_DEDUP: Final = "ContentBasedDeduplication"
 THROUGHPUT_SCOPE: Final = "FifoThroughputScope"
 MAX_SIZE: Final = "MaximumMessageSize"
-#: Attribute of FIFO topics -> its valid values. The first value is the default.
+#: Attribute of FIFO topics -> its valid values. The first value applies to a topic that has stored none.
 _FIFO_ATTRIBUTES: Final = {CONTENT_DEDUP: ("true", "false"), THROUGHPUT_SCOPE: ("Topic", "MessageGroup")}
 #: Topic attributes that are stored exactly as the client sends them.
 _VERBATIM_ATTRIBUTES: Final = (
@@ -106,29 +106,26 @@ async def create_topic(request: SqsRequest, params: CreateTopicInput) -> CreateT
     wanted = {attribute: _validate_attribute(name, attribute, text) for attribute, text in wanted.items()}
     tags = tag_metadata(params.Tags or [], {})
     key = topic_key(name)
-    existed = read_before_change(request.ctx, lambda view: view.topic(key) is not None)
-    if request.ctx.node.replica.stale().version < versions.AWS and wanted.get(THROUGHPUT_SCOPE) != "MessageGroup":
-        # Until all nodes are upgraded, the state machine cannot store topic attributes. Create the topic without them.
-        # They are stored when a program creates the topic again after the upgrade.
-        await propose(request.ctx, commands.DefineTopic(key), replies.TopicDefined, key)
-    else:
-        # Always store some metadata, so that a topic without attributes differs from an older topic whose attributes
-        # are unknown.
-        command = commands.DefineTopicWithMetadata(
-            key, metadata={_FIFO_TOPIC: is_fifo, TAGS_STORED_KEY: "", **wanted, **tags}
-        )
-        reply, _ = await propose(request.ctx, command, replies.TopicDefinedWithMetadata, key)
-        if TAGS_STORED_KEY not in reply.metadata and tags:
-            await topic_metadata.change(request, key, {TAGS_STORED_KEY: "", **tags})
-        elif not tags.items() <= reply.metadata.items():
-            raise invalid_parameter("Tags Reason: Topic already exists with different tags")
-        attributes = _defaults(name) | reply.metadata
-        # On AWS, a topic that was created without ContentBasedDeduplication equals one that was created with `false`.
-        # So creating it again with `false` must not fail.
-        if CONTENT_DEDUP not in reply.metadata and wanted.get(CONTENT_DEDUP) == "false":
-            attributes[CONTENT_DEDUP] = "false"
-        if any(_normalize(text) != _normalize(attributes.get(attribute, "")) for attribute, text in wanted.items()):
-            raise invalid_parameter("Attributes Reason: Topic already exists with different attributes")
+    existed = request.ctx.node.replica.stale().topic(key) is not None
+    # An existing topic without this attribute deduplicates by content, and its publishers may rely on that.
+    initial = {CONTENT_DEDUP: "false"} if name.endswith(FIFO_SUFFIX) and not existed else {}
+    # Always store some metadata, so that a topic without attributes differs from an older topic whose attributes
+    # are unknown.
+    command = commands.DefineTopicWithMetadata(
+        key, metadata={_FIFO_TOPIC: is_fifo, TAGS_STORED_KEY: "", **initial, **wanted, **tags}
+    )
+    reply, _ = await propose(request.ctx, command, replies.TopicDefinedWithMetadata, key)
+    if TAGS_STORED_KEY not in reply.metadata and tags:
+        await topic_metadata.change(request, key, {TAGS_STORED_KEY: "", **tags})
+    elif not tags.items() <= reply.metadata.items():
+        raise invalid_parameter("Tags Reason: Topic already exists with different tags")
+    attributes = _defaults(name) | reply.metadata
+    # On AWS, a topic that was created without ContentBasedDeduplication equals one that was created with `false`.
+    # So creating it again with `false` must not fail.
+    if CONTENT_DEDUP not in reply.metadata and wanted.get(CONTENT_DEDUP) == "false":
+        attributes[CONTENT_DEDUP] = "false"
+    if any(_normalize(text) != _normalize(attributes.get(attribute, "")) for attribute, text in wanted.items()):
+        raise invalid_parameter("Attributes Reason: Topic already exists with different attributes")
     request.ctx.activity = RequestActivity("" if existed else "created")
     return CreateTopicResponse(aws_identifiers.topic_arn(request.region, name))
 

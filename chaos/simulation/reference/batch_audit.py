@@ -34,6 +34,7 @@ from raftq.queues.features.batches.cancelled_parts import REMOVED_PARTS, decode_
 from raftq.queues.features.batches.commands import InBatch
 from raftq.queues.features.batches.follow_up_backlog import BACKLOG
 from raftq.queues.features.batches.follow_ups import SendCondition
+from raftq.queues.features.batches.purged_steps import PURGED_STEPS
 from raftq.queues.features.message_options import FollowUp
 from raftq.queues.invariants import raise_invariant_broken
 from raftq.replication.state_machine import Tables
@@ -104,6 +105,9 @@ def check(txn: Tables, live: Mapping[int, Iterable[tuple[int, int]]], *, from_ve
         if int.from_bytes(key[9:], "big") + len(results) > batch.parts or not batch.keep_ms:
             raise_invariant_broken(f"results {results} of {batch}")
     _check_part_queues(txn, batches)
+    for key, _ in _table(txn, PURGED_STEPS, bytes):
+        if txn.get(keys.queue_prefix(keys.QUEUE, keys.queue_of(key))) is not None:
+            raise_invariant_broken(f"queue {keys.queue_of(key)} exists, and is marked as purged")
     for key, _ in _table(txn, CANCELLED, bytes):
         cancelled = batches.get(int.from_bytes(key[1:], "big"))
         if cancelled is None or not cancelled.key or not (cancelled.closed or cancelled.failed):

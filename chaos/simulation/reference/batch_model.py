@@ -15,8 +15,7 @@ from typing import Any, Final
 import msgspec
 
 from raftq.queues import message_format, versions
-from raftq.queues.command_base import TOO_EARLY
-from raftq.queues.commands import CancelBatch, CloseBatch, CreateBatch, EnqueuePart, FollowUp, InBatch
+from raftq.queues.commands import CancelBatch, CloseBatch, CreateBatch, DeadStep, EnqueuePart, FollowUp, InBatch
 from raftq.queues.features import message_options
 from raftq.queues.features.batches import batches as real_batches
 from raftq.queues.features.batches import commands as limits
@@ -45,6 +44,8 @@ class BatchPart:
     failure: tuple[str, str, str] | None = None
     #: The id under which the message's outcome was stored when it last left a queue, if any.
     outcome_id: MessagePosition | None = None
+    #: Whether a purge or a deletion has removed the message, and an undo may return it with its chain.
+    can_return: bool = False
 
     def complete(self, outcome: str, result: bytes = b"") -> None:
         if not self.outcome and self.batch.final_state is None:
@@ -276,6 +277,11 @@ class Batches:
         return batch.info()
 
     def refusal(self, option: InBatch, depth: int = 1) -> Refused | None:
+        if isinstance(option, DeadStep) and depth == 1:
+            if self._version() < versions.COPIED_DEAD_STEPS:
+                return Refused("conflict")
+            if option.batch is not None:
+                return _INVALID
         if option.batch is not None:
             batch = self.find(option.batch)
             if batch is None:
@@ -297,7 +303,7 @@ class Batches:
             return _INVALID
         for option in [message_options.decode(raw) for follow_up in then for raw in follow_up.options]:
             if isinstance(option, SendCondition) and self._version() < versions.FOLLOW_UP_OUTCOMES:
-                return Refused("conflict", TOO_EARLY)
+                return Refused("conflict")
             if isinstance(option, InBatch) and (refused := self.refusal(option, depth + 1)):
                 return refused
         return None
@@ -310,6 +316,7 @@ class Batches:
         parts = [None if batch is None else batch.add_part() for _ in messages]
         for message, part in zip(messages, parts, strict=True):
             self._attach(message, part, self._plan_follow_ups(option.then))
+            message.part.is_dead_letter = isinstance(option, DeadStep)
 
     def _attach(self, message: Any, part: BatchPart | None, then: list[PendingFollowUp]) -> None:
         unnamed = CreateBatch("", [], 0, 0)
@@ -458,10 +465,22 @@ class Batches:
         self.stored.remove(batch)
         return 1
 
+    def on_purge(self, messages: list[Any]) -> None:
+        """Called before a purge or a deletion removes these messages."""
+        for message in messages:
+            if message.part is not None:
+                message.part.can_return = self._version() >= versions.PURGED_CHAINS and not message.cancelled
+                self.orphaned_parts.append(message.part)
+
     def expire(self) -> None:
         for part in self.orphaned_parts:
             part.outcome_id = None
             part.complete("lost")
+            is_step = not part.batch.definition.batch
+            if is_step and part.can_return and self.name_of(part) is None:
+                for pending in _flatten(part.batch.then):
+                    pending.drop()
+                part.batch.then = []
         self.orphaned_parts = []
 
 

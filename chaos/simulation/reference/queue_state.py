@@ -82,6 +82,8 @@ class Outcome:
     moved_to: MessageId | None = None
     #: The message's delivery history, once the message no longer exists in any queue.
     history: FinishedHistoryRecord | None = None
+    #: The queue to which the message had moved when a worker last gave it a new error.
+    error_queue: str | None = None
 
 
 class Outcomes:
@@ -98,6 +100,8 @@ class Outcomes:
         #: Whether, in the current machine version, a dead letter's outcome stays "dead" even if the dead letter is
         #: acked.
         self.dead_letter_stays_dead = False
+        #: Whether the current machine version records `Outcome.error_queue`.
+        self.names_error_queues = False
 
     def add(
         self, keep_ms: int | None, key: str, message_id: MessageId, original_id: MessageId | None, outcome: Outcome
@@ -108,14 +112,15 @@ class Outcomes:
         if keep_ms is not None:
             self.by_id[message_id] = replace(outcome, keep_ms=keep_ms)
         if original_id is not None:
-            if (
-                self.dead_letter_stays_dead
-                and outcome.state == "acked"
-                and (known := self.by_id[original_id]).state == "dead"
-            ):
+            known = self.by_id[original_id]
+            has_new_nack = outcome.nack_reason is not None and outcome.nack_reason != known.nack_reason
+            has_new_error = has_new_nack or outcome.reason.startswith("rejected")
+            if self.dead_letter_stays_dead and outcome.state == "acked" and known.state == "dead":
                 outcome = replace(outcome, state="dead", result=b"", reason=known.reason, nack_reason=known.nack_reason)
+            if self.names_error_queues and outcome.state == "dead":
+                outcome = replace(outcome, error_queue=key if has_new_error else known.error_queue)
             history = outcome.history and msgspec.structs.replace(outcome.history, final_position=(key, message_id))
-            self.by_id[original_id] = replace(outcome, keep_ms=self.by_id[original_id].keep_ms, history=history)
+            self.by_id[original_id] = replace(outcome, keep_ms=known.keep_ms, history=history)
 
     def record_move(
         self, keep_ms: int | None, original_id: MessageId, to: MessageId, now_ms: int, *, is_redrive: bool
@@ -329,6 +334,9 @@ class Queue:
     now_ms: int
     #: Wall time of the cluster's latest `RestartRetention`.
     retention_restarted_ms: int | None = None
+    #: For an implicit dead-letter queue: the key of its source, and the retention that the source has or last had.
+    source: str | None = None
+    inherited_retention_ms: int | None = None
     options: dict[str, int] = field(default_factory=dict)
     #: For a partition, all partitions of its queue, including itself. They share one `max_leased`.
     partitions: list[Queue] = field(default_factory=list, repr=False)
@@ -595,17 +603,22 @@ class Queue:
         self.make_ready(message)
 
     @property
+    def retention_ms(self) -> int | None:
+        own_ms = self.settings.retention_ms
+        return self.inherited_retention_ms if own_ms is None else own_ms
+
+    @property
     def restarted_retention_end_ms(self) -> int:
         """No message passes retention before this time."""
         restarted_ms = self.retention_restarted_ms
-        return 0 if restarted_ms is None else restarted_ms + (self.settings.retention_ms or 0)
+        return 0 if restarted_ms is None else restarted_ms + (self.retention_ms or 0)
 
     def past_retention(self) -> list[Message]:
         """Return the ready messages that are older than the queue's retention.
 
         Within a priority, the expired messages at the front of the queue come first, and then the others by age.
         """
-        start_ms_max = self.now_ms - (self.settings.retention_ms or 0)
+        start_ms_max = self.now_ms - (self.retention_ms or 0)
         found: list[Message] = []
         for _, same_priority in groupby(self.in_state("ready"), key=lambda message: message.priority):
             ready = list(same_priority)
@@ -624,8 +637,8 @@ class Queue:
             self.next_number += 1
 
     def schedule_retention_check(self, start_ms: int, earliest_ms: int = 0) -> None:
-        if self.settings.retention_ms is not None:
-            due_ms = max(start_ms + self.settings.retention_ms, earliest_ms)
+        if self.retention_ms is not None:
+            due_ms = max(start_ms + self.retention_ms, earliest_ms)
             self.retention_check_ms = (
                 due_ms if self.retention_check_ms is None else min(self.retention_check_ms, due_ms)
             )

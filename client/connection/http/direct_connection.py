@@ -19,6 +19,7 @@ import time
 import weakref
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from copy import copy
 from typing import Any, Final
 from urllib.parse import urlsplit
 
@@ -30,8 +31,6 @@ from raftq.client.connection.http.traffic import SilenceTimeout, Traffic
 from raftq.common.tls_trust import TrustStore
 
 _READ_BYTES: Final = 16 * 1024
-#: For the rest of a response. So large a buffer would be slow to allocate for a small one.
-_FURTHER_READ_BYTES: Final = 256 * 1024
 
 
 class _Tls:
@@ -66,23 +65,22 @@ class _Tls:
             data = data[written:]
         return self._outgoing.read()
 
-    def decrypt(self, data: bytes, into: bytearray) -> bool:
+    def decrypt(self, data: bytes, on_plain: Callable[[bytes], None]) -> bool:
         """Return False if the node has ended the session."""
         self._incoming.write(data)
         try:
             while plain := self._session.read(_READ_BYTES):
-                into += plain
+                on_plain(plain)
         except ssl.SSLWantReadError:
             return True
         return False
 
 
-class DirectConnection(plain_http.ResponseReader):
+class DirectConnection:
     """The plain methods work in any thread. They store a network error, and the reading coroutines raise it."""
 
     def __init__(self, context: ssl.SSLContext | None, connected: socket.socket) -> None:
         """The creator holds the lock, since a connection is opened only for a request."""
-        super().__init__()
         self.context = context
         self.lock = threading.Lock()
         self.lock.acquire()
@@ -90,6 +88,11 @@ class DirectConnection(plain_http.ResponseReader):
         self.was_kept_alive = False
         #: The monotonic time after which the connection has been idle for too long.
         self.expires_at = time.monotonic() + plain_http.IDLE_SECONDS_MAX
+        #: Only the holder of the lock uses the parser. An event loop that adopts a request continues with its state.
+        self.parser = plain_http.ResponseParser()
+        #: The number of bytes that the connection has ever received.
+        self.total_bytes = 0
+        self._error: OSError | None = None
         self._socket = connected
         self._tls: _Tls | None = None
         self._unsent = b""
@@ -122,8 +125,8 @@ class DirectConnection(plain_http.ResponseReader):
 
     @property
     def awaits_response(self) -> bool:
-        """Whether the whole request was sent, and the connection has not ended."""
-        return not self._unsent and self._error is None
+        """Whether the whole request was sent, and a readable response can still arrive."""
+        return not self._unsent and self._error is None and not self.parser.is_invalid
 
     def lock_if_usable(self, trust: TrustStore) -> bool:
         """Return whether the caller now holds the lock, and may send a request."""
@@ -141,7 +144,7 @@ class DirectConnection(plain_http.ResponseReader):
     def _is_quiet(self) -> bool:
         """Return False if the idle connection has ended, or has received something, such as a proxy's 408."""
         self.read_available()  # it may be only a session ticket of TLS
-        return self._error is None and not self.buffer
+        return self._error is None and self.parser.is_idle
 
     def send_request(self, method: str, url: str, headers: Mapping[str, str], body: bytes) -> None:
         """Send as much as the socket takes at once, and leave the rest to `finish`. Raises OSError for a bad header."""
@@ -161,7 +164,7 @@ class DirectConnection(plain_http.ResponseReader):
 
     def read_available(self) -> None:
         try:
-            self._on_data(self._socket.recv(_FURTHER_READ_BYTES if self.buffer else _READ_BYTES))
+            self._on_data(self._socket.recv(_READ_BYTES))
         except OSError as error:
             self._store_error(error)
 
@@ -176,7 +179,7 @@ class DirectConnection(plain_http.ResponseReader):
         is_reusable = False
         try:
             async with SilenceTimeout(traffic, deadline):
-                response = await self.read_response(on_unusual_response)
+                response = await self._read_response(on_unusual_response)
             is_reusable = response.is_reusable and not self._unsent
             return response
         finally:
@@ -187,6 +190,21 @@ class DirectConnection(plain_http.ResponseReader):
                 self.release()
             else:
                 self.close()
+
+    async def _read_response(self, on_unusual_response: Callable[[], None]) -> plain_http.PlainResponse:
+        """Raises OSError. `on_unusual_response` is called for a response that is unreadable or sets a cookie."""
+        while not self.parser.responses:
+            if self.parser.is_invalid:
+                on_unusual_response()
+                raise ConnectionError("the response is invalid")
+            if self._error is not None:
+                raise copy(self._error)  # the traceback of the stored error would form a reference cycle
+            await self._wait_for_more()
+
+        response = self.parser.responses.pop(0)
+        if response.headers.cookies:
+            on_unusual_response()
+        return response
 
     async def _send_rest(self) -> None:
         with suppress(OSError):  # the reader gets the error too, or a response that explains it
@@ -226,11 +244,15 @@ class DirectConnection(plain_http.ResponseReader):
     def _on_data(self, data: bytes) -> None:
         self.total_bytes += len(data)
         if not data:
-            self._error = EOFError()
+            self._on_eof()
         elif self._tls is None:
-            self.buffer += data
-        elif not self._tls.decrypt(data, into=self.buffer):
-            self._error = EOFError()
+            self.parser.feed(data)
+        elif not self._tls.decrypt(data, self.parser.feed):
+            self._on_eof()
+
+    def _on_eof(self) -> None:
+        self._error = ConnectionError("Server disconnected")
+        self.parser.feed_eof()
 
     async def _wait_for_more(self) -> None:
         loop = asyncio.get_running_loop()

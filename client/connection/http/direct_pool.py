@@ -1,11 +1,8 @@
-"""The pool of raftq's own connections: for lone enqueues, and for all small requests of a program without aiohttp.
+"""The pool of raftq's own connections, which send lone enqueues.
 
 Each node has a stack of idle connections, so no request searches the busy ones. The event loop *takes* a connection off
 the stack, and gives it back after the response. A calling thread must not change the stack, since a signal can stop it
 anywhere. It *borrows* the top connection instead, which stays there, locked.
-
-Users must not notice which pool has sent a request. So this one times its connects, and looks up hosts, as aiohttp
-does.
 """
 
 from __future__ import annotations
@@ -21,7 +18,7 @@ from urllib.parse import SplitResult
 from raftq.client.connection.http import plain_http
 from raftq.client.connection.http.direct_connection import DirectConnection, open_connection
 from raftq.client.connection.http.open_sockets import OpenSockets
-from raftq.client.connection.http.resolver import AddressCache, addresses_of
+from raftq.client.connection.http.resolver import addresses_of
 from raftq.common.tls_trust import TrustStore
 
 #: On a slower network, a lone enqueue gains nothing by a connection of its own. See `DirectPool.take_quickly`.
@@ -92,7 +89,6 @@ class DirectPool:
     def __init__(self, sockets: OpenSockets, trust: TrustStore) -> None:
         self._sockets = sockets
         self._trust = trust
-        self._addresses = AddressCache()
         #: The keys are the scheme and the network location.
         self._nodes: defaultdict[tuple[str, str], _Node] = defaultdict(_Node)
         self._sweep_timer: asyncio.TimerHandle | None = None
@@ -104,25 +100,13 @@ class DirectPool:
         top = [] if node is None else node.idle[-1:]  # one step, since the event loop may empty the stack meanwhile
         return top[0] if top and top[0].lock_if_usable(self._trust) else None
 
-    async def take(self, url: SplitResult, context: ssl.SSLContext | None, connect_seconds: float) -> DirectConnection:
-        """Return an idle or a new connection. Raises OSError or ValueError.
-
-        connect_seconds: excludes the lookup, which takes several seconds if the first name server is down.
-        """
-        if (connection := self._nodes[url.scheme, url.netloc].take_idle(self._trust)) is not None:
-            return connection
-
-        host, port = plain_http.host_and_port(url)
-        addresses = await addresses_of(host, port, self._addresses)
-        async with asyncio.timeout(connect_seconds):
-            return await open_connection(host, addresses, context, self._sockets)
-
     async def take_quickly(
         self, url: SplitResult, context: ssl.SSLContext | None, timeout_seconds: float
     ) -> DirectConnection | None:
-        """Like `take`, for a lone enqueue with this timeout. It opens only one connection to a node, and only briefly.
+        """Return an idle or a new connection for a lone enqueue with this timeout.
 
-        On None, the enqueue goes the way of any other request, which also explains a failure to connect.
+        It opens only one connection to a node, and tries only briefly. On None, aiohttp sends the enqueue, and also
+        explains a failure to connect.
         """
         node = self._nodes[url.scheme, url.netloc]
         if (connection := node.take_idle(self._trust)) is not None:

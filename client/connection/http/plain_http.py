@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import gzip
-import zlib
-from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Mapping
-from copy import copy
+from collections.abc import Iterator, Mapping
 from functools import lru_cache
 from typing import Final, NamedTuple
 from urllib.parse import SplitResult, quote
+
+import httptools
 
 HAPPY_EYEBALLS_SECONDS: Final = 0.25
 #: Nodes and proxies close idle connections. A request that crosses the close has an unknown outcome.
@@ -18,18 +16,20 @@ _HEAD_BYTES_MAX: Final = 64 * 1024
 
 
 class ResponseHeaders(Mapping[str, str]):
-    """Names are case-insensitive. The values of a repeated header are joined by commas. Raises ValueError."""
+    """Names are case-insensitive. The values of a repeated header are joined by commas."""
 
-    def __init__(self, lines: list[str]) -> None:
+    def __init__(self, fields: tuple[tuple[bytes, bytes], ...]) -> None:
         self._values: dict[str, str] = {}
+        for raw_name, raw_value in fields:
+            name = raw_name.decode("latin-1").lower()
+            value = raw_value.decode("latin-1").strip()
+            self._values[name] = f"{self._values[name]}, {value}" if name in self._values else value
+
         #: The values of `Set-Cookie`, which may contain commas themselves.
-        self.cookies: list[str] = []
-        for line in lines:
-            name, value = line.split(":", 1)
-            if name.lower() == "set-cookie":
-                self.cookies.append(value.strip().encode("latin-1").decode(errors="surrogateescape"))
-            earlier = self._values.get(name.lower())
-            self._values[name.lower()] = value.strip() if earlier is None else f"{earlier}, {value.strip()}"
+        self.cookies = [
+            value.decode(errors="surrogateescape") for name, value in fields if name.lower() == b"set-cookie"
+        ]
+        self.is_compressed = self.get("Content-Encoding", "identity").lower() != "identity"
 
     def __getitem__(self, name: str) -> str:
         return self._values[name.lower()]
@@ -52,84 +52,80 @@ class PlainResponse(NamedTuple):
     is_reusable: bool
 
 
-class UnusualResponse(Exception):
-    """Only `ResponseReader.read_response` can read or refuse this response."""
+#: A node's responses to enqueues have the same headers for a second.
+_cached_headers = lru_cache(16)(ResponseHeaders)
 
 
-class ResponseReader(ABC):
-    """Buffers the received bytes. The reading methods raise EOFError or OSError if the connection ends too early."""
+class ResponseParser:
+    """Parses all that one connection receives. httptools calls the methods `on_*`."""
 
     def __init__(self) -> None:
-        self.buffer = bytearray()
-        #: The number of bytes that the connection has ever received.
-        self.total_bytes = 0
-        self._error: Exception | None = None
+        #: The complete responses that nobody has consumed, without the interim ones, such as 100 Continue.
+        self.responses: list[PlainResponse] = []
+        #: Whether the bytes after `responses` are unreadable. No further response is added then.
+        self.is_invalid = False
+        self._is_in_response = False
+        self._head_bytes = 0
+        self._fields: list[tuple[bytes, bytes]] = []
+        #: Set while a body is being received.
+        self._headers: ResponseHeaders | None = None
+        self._chunks: list[bytes] = []
+        self._parser = httptools.HttpResponseParser(self)
 
-    async def read_response(self, on_unusual_response: Callable[[], None]) -> PlainResponse:
-        """Raises only OSError. `on_unusual_response` is called for a response that is unreadable or sets a cookie."""
+    @property
+    def is_idle(self) -> bool:
+        """Whether everything that has arrived was consumed."""
+        return not (self.responses or self._is_in_response or self.is_invalid)
+
+    def feed(self, data: bytes) -> None:
+        """Raises only what a signal handler raises meanwhile, such as KeyboardInterrupt."""
         try:
-            response = await _read_response(self)
-        except EOFError as error:
-            raise ConnectionError("Server disconnected") from error
-        except (ValueError, gzip.BadGzipFile, zlib.error) as error:
-            on_unusual_response()
-            raise ConnectionError("the response is invalid") from error
-        if "Set-Cookie" in response.headers:
-            on_unusual_response()
-        return response
+            self._parser.feed_data(data)
+        except httptools.HttpParserCallbackError as error:
+            self.is_invalid = True
+            raise error.__context__ or error from None
+        except (httptools.HttpParserError, httptools.HttpParserUpgrade):
+            self.is_invalid = True
 
-    def peek_response(self) -> PlainResponse | None:
-        """Return the buffered response without consuming it, or None if it is incomplete.
+        if self._is_in_response and self._headers is None:  # httptools would buffer a head of any size
+            self._head_bytes += len(data)
+            self.is_invalid |= self._head_bytes > _HEAD_BYTES_MAX
 
-        Raises UnusualResponse unless the buffer has a single response that states its length, and is not compressed.
-        """
-        head_bytes, separator, body = bytes(self.buffer).partition(b"\r\n\r\n")
-        if not separator:
-            return None
-        try:
-            head = _parse_head(head_bytes)
-            length = int(head.length or "")
-        except ValueError:
-            raise UnusualResponse from None
-        if head.is_chunked or head.is_compressed or len(body) > length:
-            raise UnusualResponse
-        if len(body) < length:
-            return None
-        return PlainResponse(head.status, head.headers, body, head.is_reusable)
+    def feed_eof(self) -> None:
+        """The end of the stream completes a body that has neither a length nor chunks, and no other response."""
+        headers = self._headers
+        if headers is None or "Content-Length" in headers:
+            return
+        if "chunked" not in headers.get("Transfer-Encoding", "").lower():
+            self.on_message_complete()
 
-    async def read_until(self, separator: bytes) -> bytes:
-        """Return the bytes before the separator, and consume it. Raises ValueError."""
-        while (end := self.buffer.find(separator)) < 0:
-            if len(self.buffer) > _HEAD_BYTES_MAX or b"\n\n" in self.buffer:
-                raise ValueError("a line is too long, or does not end with CRLF")
-            await self._receive()
-        return self._take(end + len(separator))[:end]
+    def on_message_begin(self) -> None:
+        self._is_in_response = True
+        self._head_bytes = 0
+        self._fields = []
 
-    async def read_exactly(self, size: int) -> bytes:
-        if size < 0:
-            raise ValueError("a length is negative")
-        while len(self.buffer) < size:
-            await self._receive()
-        return self._take(size)
+    def on_header(self, name: bytes, value: bytes) -> None:
+        self._fields.append((name, value))
 
-    async def read_to_end(self) -> bytes:
-        while not isinstance(self._error, EOFError):
-            await self._receive()
-        return self._take(len(self.buffer))
+    def on_headers_complete(self) -> None:
+        self._headers = _cached_headers(tuple(self._fields))
 
-    def _take(self, size: int) -> bytes:
-        data = bytes(self.buffer if size == len(self.buffer) else self.buffer[:size])  # a slice is a second copy
-        del self.buffer[:size]
-        return data
+    def on_body(self, chunk: bytes) -> None:
+        self._chunks.append(chunk)
 
-    async def _receive(self) -> None:
-        if self._error is not None:
-            raise copy(self._error)  # the traceback of the stored error would form a reference cycle
-        await self._wait_for_more()
+    def on_message_complete(self) -> None:
+        headers = self._headers
+        assert headers is not None
+        body = b"".join(self._chunks)
+        self._is_in_response = False
+        self._headers = None
+        self._chunks = []
 
-    @abstractmethod
-    async def _wait_for_more(self) -> None:
-        """Return when the buffer may have grown, or `_error` is set."""
+        status = self._parser.get_status_code()
+        if headers.is_compressed:  # no request asks for that
+            self.is_invalid = True
+        elif status >= 200 and not self.is_invalid:
+            self.responses.append(PlainResponse(status, headers, body, self._parser.should_keep_alive()))
 
 
 def host_and_port(url: SplitResult) -> tuple[str, int]:
@@ -153,58 +149,3 @@ def _first_lines(method: str, url: SplitResult) -> tuple[str, str]:
     target = quote(url.path + (f"?{url.query}" if url.query else ""), safe="%/?&=+:,*@")
     host = url.netloc.lower().removesuffix(":443" if url.scheme == "https" else ":80").rstrip(".").replace(".:", ":")
     return f"{method} {target} HTTP/1.1", f"Host: {host}"
-
-
-class _Head(NamedTuple):
-    status: int
-    headers: ResponseHeaders
-    is_reusable: bool
-    is_chunked: bool
-    is_compressed: bool
-    length: str | None
-
-
-@lru_cache(16)  # a node's responses to enqueues have the same head for a second
-def _parse_head(data: bytes) -> _Head:
-    """Raises ValueError."""
-    first, *lines = data.decode("latin-1").split("\r\n")
-    version, status, *_ = first.split()
-    if not version.startswith("HTTP/1."):
-        raise ValueError("not HTTP")
-    headers = ResponseHeaders(lines)
-    encoding = headers.get("Content-Encoding", "identity").lower()
-    if encoding not in ("identity", "gzip"):
-        raise ValueError("compressed in a way that the request has not allowed")
-    is_reusable = version == "HTTP/1.1" and "close" not in headers.get("Connection", "").lower()
-    is_chunked = "chunked" in headers.get("Transfer-Encoding", "").lower()
-    return _Head(int(status), headers, is_reusable, is_chunked, encoding == "gzip", headers.get("Content-Length"))
-
-
-async def _read_response(reader: ResponseReader) -> PlainResponse:
-    head = _parse_head(await reader.read_until(b"\r\n\r\n"))
-    while head.status < 200:
-        head = _parse_head(await reader.read_until(b"\r\n\r\n"))
-    is_reusable = head.is_reusable
-    if head.status in (204, 304):
-        body = b""
-    elif head.is_chunked:
-        body = await _read_chunks(reader)
-    elif head.length is not None:
-        body = await reader.read_exactly(int(head.length))
-    else:
-        body = await reader.read_to_end()
-        is_reusable = False
-
-    if head.is_compressed and body:
-        body = gzip.decompress(body)
-    return PlainResponse(head.status, head.headers, body, is_reusable)
-
-
-async def _read_chunks(reader: ResponseReader) -> bytes:
-    chunks = []
-    while size := int((await reader.read_until(b"\r\n")).partition(b";")[0], 16):
-        chunks.append(await reader.read_exactly(size))
-        await reader.read_exactly(2)
-    while await reader.read_until(b"\r\n"):  # trailers
-        pass
-    return b"".join(chunks)

@@ -12,7 +12,6 @@ import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from contextvars import Context
 from functools import partial
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any, TypeVar, cast
@@ -22,8 +21,6 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-#: As in aiohttp.
-CACHE_SECONDS = 10.0
 #: A machine without IPv6 must not wait for AAAA records. Other systems may refuse this flag, or lose `localhost` by it.
 _LOOKUP_FLAGS = socket.AI_ADDRCONFIG if sys.platform == "linux" else 0
 
@@ -37,37 +34,12 @@ def create_resolver() -> ThreadedResolver | None:
     return ThreadedResolver(cast("asyncio.AbstractEventLoop", _Lookups()))
 
 
-class AddressCache:
-    """Runs one lookup per host at a time. A lookup outlasts a request that gives up, and serves the next one."""
-
-    def __init__(self) -> None:
-        self._lookups: dict[tuple[str, int], asyncio.Future[list[Any]]] = {}
-
-    async def get(self, host: str, port: int) -> list[Any]:
-        lookup = self._lookups.get((host, port))
-        if lookup is None:
-            lookup = self._lookups[host, port] = _look_up(host, port)
-            lookup.add_done_callback(partial(self._forget_later, (host, port)), context=Context())
-        await asyncio.wait([lookup])
-
-        addresses = lookup.result()
-        in_this_order = list(addresses)
-        addresses[:] = addresses[1:] + addresses[:1]  # the next connection tries another node of this name first
-        return in_this_order
-
-    def _forget_later(self, key: tuple[str, int], lookup: asyncio.Future[list[Any]]) -> None:
-        if lookup.exception() is None:
-            lookup.get_loop().call_later(CACHE_SECONDS, self._lookups.pop, key)
-        else:
-            del self._lookups[key]
-
-
-async def addresses_of(host: str, port: int, cache: AddressCache | None = None) -> Any:
+async def addresses_of(host: str, port: int) -> Any:
     """Return the result of `getaddrinfo` for a TCP connection. Raises OSError."""
     try:
         ip_address(host)
     except ValueError:
-        return await (_look_up(host, port) if cache is None else cache.get(host, port))
+        return await _look_up(host, port)
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     return [(family, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", (host, port))]
 
@@ -87,7 +59,7 @@ class _Lookups:
 
 
 def _in_own_thread(lookup: Callable[[], T]) -> asyncio.Future[T]:
-    """Threads do not pile up, since both pools cache the results, and run one lookup per host at a time."""
+    """Threads do not pile up, since aiohttp runs one lookup per host at a time, and `DirectPool` pauses."""
     future: Future[T] = Future()
 
     def work() -> None:

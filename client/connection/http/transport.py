@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-import sys
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from importlib import import_module
@@ -28,12 +27,11 @@ from raftq.common.tls_trust import TrustStore, extension_hint, handshake_failure
 if TYPE_CHECKING:
     import aiohttp
 
-    from raftq.client.connection.http.connection_pool import ConnectionPool
     from raftq.client.connection.http.direct_connection import DirectConnection
 else:
 
     class _ImportOnUse:
-        """Importing aiohttp takes longer than importing the rest of the client. See `defers_import`."""
+        """aiohttp is slow to import, and a program that only declares tasks does not need it."""
 
         def __getattr__(self, name):
             globals()["aiohttp"] = module = import_aiohttp()
@@ -142,15 +140,10 @@ class AiohttpTransport:
 
     ca_file: CA certificates of the nodes, in PEM; None: the system's certificates. New connections use the file's
     current content. Raises ValueError for an invalid file.
-    defers_import: send small requests without aiohttp, until something else imports it. This suits a transport whose
-    event loop has a thread of its own, which a later import may block.
     """
 
-    def __init__(
-        self, *, connect_seconds: float = 2.0, ca_file: str | Path | None = None, defers_import: bool = False
-    ) -> None:
-        if not defers_import:
-            import_aiohttp()  # otherwise the first request would block the event loop
+    def __init__(self, *, connect_seconds: float = 2.0, ca_file: str | Path | None = None) -> None:
+        import_aiohttp()  # otherwise the first request would block the event loop
         self._connect_seconds = connect_seconds
         self.ca_file = environment.absolute_path(ca_file)
         self._trust = TrustStore(ca_file)
@@ -171,18 +164,13 @@ class AiohttpTransport:
             # A failed connect of the fast path may use up a tenth of the timeout.
             seconds_left = max(deadline - opened.loop.time(), 0.9 * exchange.timeout_seconds)
             exchange = exchange._replace(timeout_seconds=seconds_left)
-        connect_seconds = self._connect_timeout(exchange)
-        if _is_small(exchange) and not _has_aiohttp() and not opened.needs_aiohttp(url):
-            with suppress(ssl.SSLError):  # nothing was sent, and the attempt below explains a failed handshake
-                return await self._send_plain(opened, url, exchange, connect_seconds)
-        return await self._send_pooled(exchange, connect_seconds)
+        return await self._send_pooled(exchange)
 
-    async def _send_pooled(self, exchange: Exchange, connect_seconds: float) -> Response:
-        timeout = aiohttp.ClientTimeout(total=None, sock_connect=connect_seconds)
+    async def _send_pooled(self, exchange: Exchange) -> Response:
+        timeout = aiohttp.ClientTimeout(total=None, sock_connect=self._connect_timeout(exchange))
         traffic = exchange.traffic or Traffic()
         current_traffic.set(traffic)
         try:
-            await self._opened()  # its imports must not use up the timeout
             deadline = asyncio.get_running_loop().time() + exchange.timeout_seconds
             async with SilenceTimeout(traffic, deadline), self._request(exchange, timeout) as response:
                 traffic.watch_reader(response.content)
@@ -222,7 +210,7 @@ class AiohttpTransport:
 
         opened.direct_pool.give_back(url, connection)
         if response.headers.cookies:
-            opened.new_cookies.append((exchange.url, response.headers.cookies))
+            opened.store_cookies(exchange.url, response.headers.cookies)
         return Response(response.status, response.headers, response.body)
 
     def take_direct(self, node_url: str) -> DirectConnection | None:
@@ -235,24 +223,6 @@ class AiohttpTransport:
         """Leave all further requests to aiohttp."""
         if self._open_session is not None:
             self._open_session.had_unusual_response = True
-
-    async def _send_plain(
-        self, opened: _OpenSession, url: SplitResult, exchange: Exchange, connect_seconds: float
-    ) -> Response:
-        deadline = opened.loop.time() + exchange.timeout_seconds
-        try:
-            async with asyncio.timeout_at(deadline):
-                connection = await opened.direct_pool.take(url, self._context(url), connect_seconds)
-        except ssl.SSLError:
-            raise
-        except (OSError, ValueError) as error:
-            raise _unreachable(exchange.url, error) from error
-        if not opened.is_usable:
-            connection.close()
-            raise NotSent("the client was closed")
-
-        headers = Headers({**exchange.headers, "Accept-Encoding": "gzip"})  # a proxy may compress large responses
-        return await self._send_direct(opened, url, connection, exchange._replace(headers=headers), deadline)
 
     async def receive(self, exchange: Exchange, take: Callable[[bytes], Awaitable[None]]) -> Response:
         timeout = aiohttp.ClientTimeout(
@@ -332,16 +302,14 @@ class AiohttpTransport:
         return self._trust.context() if url.startswith("https:") else True
 
     async def _opened(self) -> aiohttp.ClientSession:
-        return (await self._opened_connections()).open_aiohttp()
+        return (await self._opened_connections()).session
 
     async def _opened_connections(self) -> _OpenSession:
         opened = self._open_session
         if opened is None or not opened.is_usable:
             opened = self._open_session = _OpenSession(self._trust)
             await anext(opened.end)
-        if _has_aiohttp():
-            session = opened.open_aiohttp()  # only a session shows whether a library traces aiohttp
-            opened.had_unusual_response |= len(session.cookie_jar) > 0  # a WebSocket's handshake may have set one
+        opened.had_unusual_response |= len(opened.session.cookie_jar) > 0  # a WebSocket's handshake may have set one
         return opened
 
     async def close(self) -> None:
@@ -351,18 +319,9 @@ class AiohttpTransport:
             await open_session.end.aclose()
 
 
-def _is_small(exchange: Exchange) -> bool:
-    return len(exchange.body or b"") <= _CHUNK_BYTES
-
-
 def _is_small_enqueue(exchange: Exchange) -> bool:
-    return exchange.url.endswith("/messages") and exchange.method == "POST" and _is_small(exchange)
-
-
-def _has_aiohttp() -> bool:
-    """False during the import: a signal handler may have interrupted it, and may wait for this request."""
-    module = sys.modules.get("aiohttp")
-    return module is not None and not getattr(module.__spec__, "_initializing", False)
+    is_small = len(exchange.body or b"") <= _CHUNK_BYTES
+    return exchange.url.endswith("/messages") and exchange.method == "POST" and is_small
 
 
 def import_aiohttp() -> Any:
@@ -381,22 +340,21 @@ def import_aiohttp() -> Any:
 
 
 class _OpenSession:
-    """The connections of a transport in one event loop. aiohttp's part begins when it is first needed."""
+    """The connections of a transport in one event loop."""
 
     def __init__(self, trust: TrustStore) -> None:
         with delaying_forks():
+            from raftq.client.connection.http.connection_pool import ConnectionPool
             from raftq.client.connection.http.direct_pool import DirectPool
             from raftq.client.connection.http.open_sockets import OpenSockets
 
         self.loop = asyncio.get_running_loop()
         self._sockets = OpenSockets()
         self.direct_pool = DirectPool(self._sockets, trust)
-        self.session: aiohttp.ClientSession | None = None
-        self._pool: ConnectionPool | None = None
+        self._pool = ConnectionPool(self._sockets)
+        self.session = aiohttp.ClientSession(connector=self._pool)
         #: Whether a response had a form that only aiohttp handles, such as a cookie.
         self.had_unusual_response = False
-        #: The cookies that aiohttp's jar does not have yet, each list with the URL of its request.
-        self.new_cookies: list[tuple[str, list[str]]] = []
         self._is_closed = False
         self.end = self._close_with_loop()
 
@@ -404,35 +362,23 @@ class _OpenSession:
     def is_usable(self) -> bool:
         return not (self._is_closed or self.loop.is_closed())
 
-    def open_aiohttp(self) -> aiohttp.ClientSession:
-        if self.session is None:
-            with delaying_forks():
-                from raftq.client.connection.http.connection_pool import ConnectionPool
+    def store_cookies(self, url: str, cookies: list[str]) -> None:
+        """Give aiohttp the cookies of a response to the fast path, so that it sends them back."""
+        from yarl import URL  # aiohttp has imported it
 
-            self._pool = ConnectionPool(self._sockets)
-            self.session = aiohttp.ClientSession(connector=self._pool)
-
-        for url, cookies in self.new_cookies:
-            from yarl import URL  # aiohttp has imported it
-
-            self.session.cookie_jar.update_cookies_from_headers(cookies, URL(url))
-        self.new_cookies.clear()
-        return self.session
+        self.session.cookie_jar.update_cookies_from_headers(cookies, URL(url))
 
     def needs_aiohttp(self, url: SplitResult) -> bool:
         """In any thread. A load balancer may rely on cookies or a password, and a library may trace or mock aiohttp."""
         if self.had_unusual_response or not url.netloc.isascii() or "@" in url.netloc:
             return True
-        if self.session is None:
-            return _has_aiohttp()  # the event loop must first open a session
         request = getattr(type(self.session), "_request", None)
         is_patched = type(request) is not FunctionType or request.__globals__ is not vars(aiohttp.client)
         return is_patched or bool(self.session.trace_configs)
 
     def drop_idle(self, url: SplitResult, idle_seconds: float) -> None:
         self.direct_pool.drop_idle(url, idle_seconds)
-        if self._pool is not None:
-            self._pool.drop_idle(url, idle_seconds)
+        self._pool.drop_idle(url, idle_seconds)
 
     async def _close_with_loop(self) -> AsyncGenerator[None, None]:
         """An async generator that closes all connections when the generator itself is closed.
@@ -443,8 +389,7 @@ class _OpenSession:
             yield
         finally:
             self._is_closed = True
-            if self.session is not None:
-                await self.session.close()
+            await self.session.close()
             self.direct_pool.close()
             await self._sockets.close()
 

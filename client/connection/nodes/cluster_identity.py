@@ -52,7 +52,7 @@ _log = Log("raftq.client")
 class ClusterIdentity:
     """Stays the same object while members are replaced. A client that changes its cluster gets another one."""
 
-    #: The value of the header. Empty until a node has sent one, which nodes up to 0.13.0 never do.
+    #: The value of the header. Empty until a node has sent one.
     members: str = ""
     #: The number of clusters that the client has left before this one.
     generation: int = 0

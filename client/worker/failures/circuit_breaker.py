@@ -367,8 +367,8 @@ async def release(
 ) -> None:
     """Release a message with a delay, or with a pause. Raises the errors of `Delivery.release`.
 
-    A cluster with an old node refuses the delay. The worker then sleeps for up to a second itself, and releases the
-    message without a delay.
+    If that is refused, the worker sleeps for up to a second itself, and releases the message without a delay. Otherwise
+    the lease would expire, which counts as a crash.
     """
     try:
         await delivery.release(

@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Literal, NamedTuple, Protocol, TypeAlias
 
 from raftq.client.errors import is_rejection
+from raftq.client.operations.queues import dead_letters_to
 from raftq.client.pauses import asks_for_group_pause, requested_pause_seconds
 from raftq.client.worker.failures.retry_later import retry_request
 from raftq.client.worker.processes.messages import Verdict
@@ -124,8 +125,8 @@ def decide(
     """Return how to settle a message whose handler has not settled it.
 
     error: the job's exception, or None if the job has succeeded.
-    settings: the queue's settings, which matter only for a retry or a dead letter. None stands for a queue with a
-        dead-letter queue and no `backoff`.
+    settings: the queue's settings, which matter only for a retry or a dead letter. None stands for a queue that
+        keeps rejected messages and has no `backoff`.
     is_outage: a circuit breaker protects the message.
     jitter: a random number from 0 to 1, which shortens the default backoff.
     """
@@ -136,9 +137,8 @@ def decide(
     is_rejected = retries.rejects(error, attempt)
     if is_outage and not is_rejected and retry_request(error) is None:
         return Decision("release", release_seconds(attempt))
-    # Without a dead-letter queue, a reject would discard the message.
-    has_dead_letter_queue = settings is None or settings.get("dead_letter_queue") is not None
-    if has_dead_letter_queue and (is_rejected or retries.are_used_up(attempt.failures)):
+    is_kept = settings is None or dead_letters_to(settings) is not None
+    if is_kept and (is_rejected or retries.are_used_up(attempt.failures)):
         return Decision("dead letter")
     if (chosen_seconds := retries.chosen_delay_seconds(error, attempt)) is not None:
         return Decision("retry", chosen_seconds)

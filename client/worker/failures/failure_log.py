@@ -68,8 +68,7 @@ class FailureLog:
             del self._stuck[next(iter(self._stuck))]
         if self._admit((logging.ERROR, delivery.queue, "no dead-letter queue", "")):
             _log.error(
-                "%s has failed %d times, and is retried forever: set dead_letter_queue for its handler. The last "
-                "failure: %s",
+                "%s has failed %d times, and is retried forever: set retries for its handler. The last failure: %s",
                 label(delivery),
                 delivery.failures + 1,
                 reason,

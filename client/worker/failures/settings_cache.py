@@ -9,7 +9,7 @@ from typing import Any
 
 from raftq.client.client import AsyncClient
 from raftq.client.errors import RaftqError
-from raftq.client.settings import QueueState
+from raftq.client.operations.queues import QueueDetails
 from raftq.common.shielding import shield
 
 #: How long the settings of a queue are cached.
@@ -23,12 +23,12 @@ class SettingsCache:
         self._until = 0.0
         #: The result of the last successful read, however old. Empty before the first.
         self.latest: Mapping[str, Any] = {}
-        self._request: asyncio.Future[QueueState] | None = None
+        self._request: asyncio.Future[QueueDetails] | None = None
 
-    async def read(self, client: AsyncClient, queue: str) -> QueueState:
+    async def read(self, client: AsyncClient, queue: str) -> QueueDetails:
         """Return the current settings. Messages that fail together share one request. Raises RaftqError."""
         if self._request is None or self._request.done():
-            self._request = asyncio.ensure_future(client.queue_settings(queue))
+            self._request = asyncio.ensure_future(client._queue_details(queue))
             # Retrieve the error even if all callers are cancelled, so that asyncio does not log it.
             self._request.add_done_callback(lambda done: done.cancelled() or done.exception())
         self.latest = settings = await shield(self._request)

@@ -1,7 +1,7 @@
 """Explains why a queue delivers no messages. An idle worker asks the cluster for the cause and logs it once, and again
 when it changes.
 
-This never fails or delays the work: if the nodes are too old, busy or unreachable, no cause is logged.
+This never fails or delays the work: if the nodes are busy or unreachable, no cause is logged.
 """
 
 from __future__ import annotations

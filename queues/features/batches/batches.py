@@ -33,12 +33,13 @@ from raftq.queues.features.batches import (
     follow_up_backlog,
     follow_ups,
     parts_ahead,
+    purged_steps,
     queues_with_parts,
     sent_steps,
 )
 from raftq.queues.features.batches.sent_steps import SentRecord, SentSteps, Stop
 from raftq.queues.features.message_options import FollowUp
-from raftq.queues.features.results import Results, queues_in, split_into_records
+from raftq.queues.features.results import JOB, Results, decode_job, queues_in, split_into_records
 from raftq.queues.hooks import Feature, MoveCallback
 from raftq.queues.keys import table
 from raftq.queues.leases import LeaseSlots
@@ -108,7 +109,8 @@ class BatchRecord(msgspec.Struct, array_like=True, gc=False):
     lost: int = 0
     #: Wall time at which the batch completed or failed.
     ended_ms: int | None = None
-    #: The batch was not closed in time. In the copy that sends the follow-ups: a cancellation rules out a success.
+    #: The batch was not closed in time. In the copy that sends the follow-ups, and in the unnamed batch of a purged
+    #: step: a cancellation rules out a success.
     failed: bool = False
     #: The job's result, if this is an unnamed batch: one that tracks a single message with follow-ups. Such a batch
     #: completes and is deleted in the command that sets the result. So the result is written to a table only if the
@@ -210,13 +212,13 @@ class Batches(Feature):
         If `number` is the unnamed batch of a single message that also belongs to a named batch, return that named
         batch. The key is empty if there is no named batch, or it was deleted.
         """
-        record = self._read_or_none(number)
+        record = self.read_or_none(number)
         if record is not None and record.parent is not None:
             number = record.parent[0]
-            record = self._read_or_none(number)
+            record = self.read_or_none(number)
         return number, "" if record is None else record.key
 
-    def _read_or_none(self, number: int) -> BatchRecord | None:
+    def read_or_none(self, number: int) -> BatchRecord | None:
         value = None if number in self._dirty else self._txn.get(_key(number))
         return self._dirty.get(number) if value is None else decode_batch(value)
 
@@ -277,7 +279,7 @@ class Batches(Feature):
 
     def counts_dead_letters(self, number: int) -> bool:
         """Return whether the batch is running, and does not wait for dead letters."""
-        record = self._read_or_none(number)
+        record = self.read_or_none(number)
         return record is not None and record.ended_ms is None and record.dead_letter_ends_part
 
     @override
@@ -561,10 +563,10 @@ class Batches(Feature):
     def batches_of(self, position: MessagePosition) -> Iterator[BatchRecord]:
         """Yield the batches that wait for a live message: first the unnamed batch of its own follow-ups, if any."""
         for _, parts in self._overlapping_parts(*position, 1):
-            record = self._read_or_none(parts.batch)
+            record = self.read_or_none(parts.batch)
             while record is not None and record.ended_ms is None:
                 yield record
-                record = None if record.parent is None else self._read_or_none(record.parent[0])
+                record = None if record.parent is None else self.read_or_none(record.parent[0])
 
     def named_parts(self, queue: int, priority: int, first: int, count: int) -> Iterator[tuple[int, str]]:
         """Yield (offset from `first`, batch key) for each of these messages that belongs to a batch.
@@ -618,7 +620,7 @@ class Batches(Feature):
     def _passes_result(self, queue: int, priority: int, number: int) -> bool:
         """Return whether the result of this message, a step of a chain, becomes the body of a follow-up."""
         found_records = [
-            self._read_or_none(parts.batch) for _, parts in self._overlapping_parts(queue, priority, number, 1)
+            self.read_or_none(parts.batch) for _, parts in self._overlapping_parts(queue, priority, number, 1)
         ]
         return any(
             follow_up.takes_result for record in found_records if record is not None for follow_up in record.then
@@ -750,20 +752,53 @@ class Batches(Feature):
             affected.dead += (not is_redriven) - part.dead
         self.add(part_id, position, 1, dead=not is_redriven)
 
+    # Purges and deletions
+
+    @override
+    def before_purge(self, queue: QueueRecord, *, deletes_queue: bool) -> None:
+        low = keys.queue_prefix(PARTS, queue.number)
+        high = keys.queue_prefix(PARTS, queue.number + 1)
+        if self._state.cluster.version >= versions.PURGED_CHAINS and any(self._txn.keys(low, high)):
+            purged_steps.add(self._state, queue.number)
+
+    def on_job_cleanup(self, key: bytes, value: bytes) -> None:
+        """Mark a purged step that was cancelled while it ran. Its record in PARTS is cleaned up later."""
+        queue = keys.queue_of(key)
+        if not purged_steps.drops_chains(self._state, queue) or not decode_job(value).cancelled:
+            return
+
+        for _, parts in self._overlapping_parts(queue, *keys.position_of(key), 1):
+            record = self._running_for_update(parts.batch)
+            if record is not None and not record.key:
+                record.failed = True
+
     def on_cleanup(self, step: ExpiryStep, key: bytes, value: bytes) -> None:
-        """Count a batch's jobs as unsuccessful (outcome "lost"), because their queue was purged or deleted."""
+        """Count a batch's jobs as unsuccessful (outcome "lost"), because their queue was purged or deleted.
+
+        Only a step that no undo returns sends its error callbacks: a part of a named batch, or a cancelled step.
+        """
         record = decode_parts(value)
+        queue = keys.queue_of(key)
         if record.dead:
-            self._count_dead_parts(record.batch, keys.queue_of(key), -record.live_count)
+            self._count_dead_parts(record.batch, queue, -record.live_count)
         self.part_ended((record.batch, record.part), record.live_count, "lost", dead=record.dead)
+
         batch = self._dirty.get(record.batch)
-        if batch is not None and batch.is_done():
+        if batch is None or not batch.is_done():
+            return
+
+        can_return = not batch.failed and not self.named_batch(record.batch)[1]
+        if can_return and purged_steps.drops_chains(self._state, queue):
+            step.budget -= follow_ups.drop(self._state, batch.then)
+            batch.then = []
+        else:
             step.budget -= len(batch.then)
 
 
 GLOBAL_TIMER_HANDLERS[BATCH] = lambda step, key: step.state.component(Batches).on_due(step, key)
 GLOBAL_TIMER_HANDLERS[follow_up_backlog.BACKLOG] = lambda step, _key: step.state.component(Batches).on_backlog_due(step)
 GLOBAL_TIMER_HANDLERS[DEAD_PARTS] = lambda step, key: step.state.component(Batches).on_dead_parts_due(step, key)
+CLEANUP_HANDLERS[JOB] = lambda step, key, value: step.state.component(Batches).on_job_cleanup(key, value)
 CLEANUP_HANDLERS[PARTS] = lambda step, key, value: step.state.component(Batches).on_cleanup(step, key, value)
 
 

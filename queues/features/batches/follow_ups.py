@@ -62,19 +62,21 @@ class FailureMessageAhead(MessageOption, tag=88):
 
 FAILURE_MESSAGE_AHEAD: Final = msgspec.Raw(records.encode(FailureMessageAhead()))
 _ONLY_ON_FAILURE: Final = msgspec.Raw(records.encode(SendCondition("failed")))
+_CALLBACK_OPTIONS: Final = (_ONLY_ON_FAILURE, msgspec.Raw(records.encode(SendCondition("always"))))
 #: The encoded options which show that a follow-up, or one nested in it, is sent on failure. The state machine encodes
 #: the options of stored follow-ups itself, so equal options have equal bytes. Comparing bytes saves decoding the rest
 #: of a chain.
-_FAILURE_OPTIONS: Final = (
-    FAILURE_MESSAGE_AHEAD,
-    _ONLY_ON_FAILURE,
-    msgspec.Raw(records.encode(SendCondition("always"))),
-)
+_FAILURE_OPTIONS: Final = (FAILURE_MESSAGE_AHEAD, *_CALLBACK_OPTIONS)
 
 
 def has_failure_message(then: Sequence[FollowUp]) -> bool:
     """Return whether any of these stored follow-ups, at any depth, is sent when the previous step fails."""
     return any(raw in _FAILURE_OPTIONS for follow_up in then for raw in follow_up.options)
+
+
+def is_sent_on_failure(follow_up: FollowUp) -> bool:
+    """Return whether this stored follow-up itself is an error callback."""
+    return any(raw in _CALLBACK_OPTIONS for raw in follow_up.options)
 
 
 def stop_at_dead_letter(state: State, then: Sequence[FollowUp]) -> bool:

@@ -1,20 +1,24 @@
-"""Read-only queries about the messages of a batch: its pending parts, its follow-ups, and duplicate parts."""
+"""Read-only queries about the messages of a batch: its pending parts, its follow-ups, duplicate parts, and what a
+purge would do to them.
+"""
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice, takewhile
 from operator import gt
 from typing import Literal, NamedTuple
 
-from raftq.queues import dedup, keys, message_format
+from raftq.queues import dedup, keys, message_format, versions
 from raftq.queues.enqueue import Enqueue, Enqueued, in_request_order
 from raftq.queues.features import message_options, partition_routing
 from raftq.queues.features.batches import cancellations, parts_ahead, queues_with_parts
-from raftq.queues.features.batches.batches import PARTS, Batches, decode_parts
+from raftq.queues.features.batches.batches import PARTS, Batches, PartsRecord, decode_parts
 from raftq.queues.features.batches.commands import InBatch
-from raftq.queues.features.batches.follow_ups import SendCondition
+from raftq.queues.features.batches.follow_ups import SendCondition, has_failure_message, is_sent_on_failure
 from raftq.queues.features.message_options import EnqueueWithOptions, FollowUp
 from raftq.queues.features.partitions import Partitions
 from raftq.queues.features.results import Results, queues_in
@@ -44,6 +48,22 @@ class NextStep(NamedTuple):
     after: Literal["message", "batch", "step"]
     #: Number of follow-ups that come before it in its chain.
     depth: int
+
+
+@dataclass(slots=True)
+class PurgeEffects:
+    """What the purge or deletion of a queue would do to chains and batches."""
+
+    #: Numbers of error callbacks.
+    dropped_callbacks: int = 0
+    sent_callbacks: int = 0
+    #: Number of parts that their batches count as lost, including later steps of chains.
+    parts: int = 0
+    #: How many of these an undo returns, outside their batches.
+    returning_parts: int = 0
+    finished_batches: int = 0
+    #: Number of a running batch -> how many of its parts end.
+    ended_parts: Counter[int] = field(default_factory=Counter, compare=False)
 
 
 class PartReads(Reads):
@@ -135,6 +155,98 @@ class PartReads(Reads):
                         found.append(PendingPart(queue, position, parts.dead))
             limit -= cost
         return found, None
+
+    def add_purge_effects(
+        self, effects: PurgeEffects, queue: str, records_max: int, cursor: bytes | None
+    ) -> bytes | None:
+        """Add the next steps and parts of a queue or partition to `effects`. Return a cursor, or None at the end."""
+        record = self._state.queues.peek(queue)
+        if record is None:
+            return None
+
+        low = keys.queue_prefix(PARTS, record.number)
+        high = keys.queue_prefix(PARTS, record.number + 1)
+        for seen, (key, value) in enumerate(self._state.txn.scan(max(low, cursor or low), high)):
+            if seen == records_max:
+                return key
+            self._add_purge_effect(effects, (record.number, *keys.position_of(key)), decode_parts(value))
+        return None
+
+    def _add_purge_effect(self, effects: PurgeEffects, position: MessagePosition, parts: PartsRecord) -> None:
+        batches = self._state.component(Batches)
+        batch = batches.read_or_none(parts.batch)
+        if batch is None:  # it has failed, and was deleted
+            return
+
+        number, name = batches.named_batch(parts.batch)
+        job = self._state.component(Results).find(position)
+        is_cancelled = not batch.key and job is not None and job.cancelled
+        is_failure = bool(name) or is_cancelled or self._state.cluster.version < versions.PURGED_CHAINS
+        callbacks = 0 if batch.key else self._count_error_callbacks(batch.then)
+        if is_failure:
+            effects.sent_callbacks += callbacks
+        else:
+            effects.dropped_callbacks += callbacks
+
+        # An undo returns every dead letter, since it runs only after a redrive.
+        is_skipped = is_cancelled or (not parts.dead and (bool(name) or (is_failure and callbacks > 0)))
+        lost = self._end_parts(effects, number, parts.live_count) if name else 0
+        if name and not parts.dead:  # an undo also skips the parts of a batch that has failed
+            lost = parts.live_count
+        if not batch.key:
+            for later in self._dropped_parts(batch.then, "succeeded", sends_callbacks=is_failure):
+                ended = self._end_parts(effects, later, 1)
+                lost += 0 if later in batches.cancelled else ended
+
+        effects.parts += lost
+        effects.returning_parts += 0 if is_skipped else lost
+
+    def _end_parts(self, effects: PurgeEffects, number: int, count: int) -> int:
+        """Count the batches that finish when these parts end. Return `count`, or 0 if their batch is not running."""
+        batches = self._state.component(Batches)
+        first = batches.read_or_none(number)
+        if first is None or first.ended_ms is not None:
+            return 0
+
+        # A batch that finishes drops its follow-ups for a success, which may be parts of other batches.
+        pending = [(number, count)]
+        while pending:
+            number, ended = pending.pop()
+            batch = batches.read_or_none(number)
+            effects.ended_parts[number] += ended
+            if batch is not None and batch.closed and effects.ended_parts[number] == batch.left:
+                effects.finished_batches += 1
+                pending += [(outer, 1) for outer in self._dropped_parts(batch.then, "always", sends_callbacks=True)]
+        return count
+
+    def _dropped_parts(self, then: Sequence[FollowUp], default: When, *, sends_callbacks: bool) -> Iterator[int]:
+        """Yield a batch number for each part among these stored follow-ups, at any depth, that is never sent."""
+        for follow_up in then:
+            options = [message_options.decode(raw) for raw in follow_up.options]
+            when = next((option.when for option in options if isinstance(option, SendCondition)), default)
+            is_due = sends_callbacks and when != "succeeded"
+            if is_due and not any(option.is_cancelled(self._state) for option in options):
+                continue
+
+            for option in options:
+                if isinstance(option, InBatch):
+                    yield from option.part[:1] if option.part else ()
+                    yield from self._dropped_parts(option.then, "succeeded", sends_callbacks=sends_callbacks)
+
+    def _count_error_callbacks(self, then: Sequence[FollowUp]) -> int:
+        """Return how many of these stored follow-ups, at any depth, `follow_ups.select` would send after a failure."""
+        count = 0
+        for follow_up in then:
+            if not has_failure_message([follow_up]):
+                continue
+            options = [
+                option for option in map(message_options.decode, follow_up.options) if isinstance(option, InBatch)
+            ]
+            if is_sent_on_failure(follow_up) and not any(option.is_cancelled(self._state) for option in options):
+                count += 1
+            else:
+                count += sum([self._count_error_callbacks(option.then) for option in options])
+        return count
 
     def follow_ups(self, key: str) -> list[FollowUp]:
         """Return all follow-ups (`then`) of a batch, including nested ones, as a flat list.

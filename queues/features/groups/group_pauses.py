@@ -47,7 +47,6 @@ class PauseGroup(QueueCommand, tag=130):
     """Pause or resume one group of an unpartitioned queue, or of one partition."""
 
     since = versions.GROUP_PAUSES
-    feature_name = "Pauses of groups"
     queue: QueueKey
     group: str
     #: An operator's "pause" replaces the current pause. A worker's "extend" only starts a pause, or makes it longer.

@@ -15,10 +15,10 @@ Owns the table QUARANTINE and caches all of it in memory.
 from __future__ import annotations
 
 from typing import Final
-from zlib import crc32
 
 import msgspec
 
+from raftq.common import queue_names
 from raftq.queues import records, versions
 from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, handles, ready_effects
 from raftq.queues.expiry import GLOBAL_TIMER_HANDLERS, ExpiryStep, excuse_open_leases
@@ -30,7 +30,6 @@ from raftq.queues.records import QueueRecord
 from raftq.queues.state import State
 from raftq.replication.commands import Void
 from raftq.replication.state_machine import Meta
-from raftq.requests import NAME_CHARACTERS_MAX
 
 #: Table: owner -> Quarantine.
 QUARANTINE = table(b"\xb8")
@@ -58,7 +57,6 @@ class LiftQuarantine(QueueCommand, tag=117):
     """End a quarantine. If the defect is still there, the next failure begins a new one."""
 
     since = versions.QUARANTINES
-    feature_name = "Quarantines"
     owner: str
 
 
@@ -74,10 +72,7 @@ class Voided(Reply, tag=118):
 def holding_queue(key: str) -> str:
     """Return the key of the queue that receives the indirect messages of a quarantined queue."""
     namespace, _, name = key.partition("/")
-    room = NAME_CHARACTERS_MAX - len(HOLDING_SUFFIX)
-    if len(name) > room:
-        name = f"{name[: room - 9]}-{crc32(name.encode()):08x}"
-    return f"{namespace}/{name}{HOLDING_SUFFIX}"
+    return f"{namespace}/{queue_names.with_suffix(name, HOLDING_SUFFIX)}"
 
 
 class Quarantines:

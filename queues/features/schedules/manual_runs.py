@@ -51,10 +51,6 @@ class RunSchedule(QueueCommand, tag=215):
         return True
 
     @override
-    def fallback(self) -> QueueCommand:
-        return self.send
-
-    @override
     def request_scope(self, state: State) -> tuple[int, str] | None:
         return scope_by_name(self.request, self.name)
 

@@ -24,7 +24,6 @@ class PauseSchedule(QueueCommand, tag=76):
     """Stop the schedule's ticks until `ResumeSchedule`."""
 
     since = versions.SCHEDULE_PAUSES
-    feature_name = "Pauses of schedules"
 
     schedule: ScheduleKey
 
@@ -36,7 +35,6 @@ class ResumeSchedule(QueueCommand, tag=77):
     """
 
     since = versions.SCHEDULE_PAUSES
-    feature_name = "Pauses of schedules"
 
     schedule: ScheduleKey
     #: The `Schedule.times` from which `next_ms` was calculated. The command is refused if they have changed since.

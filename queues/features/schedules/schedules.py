@@ -99,7 +99,6 @@ class DefineScheduleWithRepeat(DefineSchedule, tag=49):
     """
 
     since = versions.SCHEDULE_REPEATS
-    feature_name = "Schedules with repeat"
 
     repeat: int = 1
 

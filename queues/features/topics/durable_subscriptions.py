@@ -27,7 +27,6 @@ class SubscribeDurable(Subscribe, tag=60):
     """
 
     since = versions.DURABLE_SUBSCRIPTIONS
-    feature_name = "Subscriptions with a dead-letter queue or a filter on the body"
     #: Metadata entries to change. None removes an entry. A durable subscription must have at least one entry.
     metadata: dict[str, str | None] = {}
     #: If false, only change an existing subscription, and refuse the command if there is none.

@@ -74,7 +74,6 @@ class DefineTopicWithMetadata(DefineTopic, tag=33):
     """
 
     since = versions.AWS
-    feature_name = "Attributes of topics"
     #: Metadata entries to change. None removes an entry.
     metadata: dict[str, str | None] = {}
     #: True: create the topic if it does not exist, and leave its metadata unchanged if it has any. False: change the

@@ -1,7 +1,7 @@
 """Splits a worker's reply to a command into several messages, and joins them again.
 
-`inspect reserved` contains the arguments of all tasks, and the reply to a new worker contains all revoked ids. A part
-is no envelope, so version 0.7.0 skips it.
+`inspect reserved` contains the arguments of all tasks, and the reply to a new worker contains all revoked ids.
+A part is no envelope.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ Filters cannot express AMQP's patterns, so the producer reads the bindings, and 
 
 A topic and a queue can each have only 64 subscriptions. If the key's topic is full, or the queue is temporary, the
 binding gets its *own topic*. If the queue has too many subscriptions, an empty *stand-in* queue subscribes to the own
-topic, with a filter that describes the binding. Version 0.7.0 reads own topics too, and matches no stand-in.
+topic, with a filter that describes the binding.
 
 Each declaration reads first, and writes only what is missing. So it needs the scope `admin` only once.
 """

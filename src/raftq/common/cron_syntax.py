@@ -41,7 +41,7 @@ _ALIASES = {
 def normalize(cron: str) -> str:
     """Validate `cron`, which may be an alias such as @daily, and return it as five fields. Raises ValueError.
 
-    The log stores only the five fields, because leaders of older versions do not know the aliases.
+    The log stores only the five fields, so the state machine needs no aliases.
     """
     expression = standard_form(cron)
     parse(expression, datetime.now(UTC))

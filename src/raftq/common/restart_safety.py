@@ -1,7 +1,4 @@
-"""Decides whether a node can be restarted safely: the other voters must include a responsive, caught-up majority.
-
-Normally the leader evaluates this rule. Under a leader older than 0.9.0, the command line evaluates it too.
-"""
+"""Decides whether a node can be restarted safely: the other voters must include a responsive, caught-up majority."""
 
 from __future__ import annotations
 

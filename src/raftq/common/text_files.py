@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-import codecs
 from pathlib import Path
-from typing import Final
 
-_UTF16: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
-#: Byte-order marks, which Windows programs write at the start of a text file.
-BYTE_ORDER_MARKS: Final = (codecs.BOM_UTF8, *_UTF16)
+import webencodings
 
 
 def expand_path(text: str) -> Path:
@@ -25,16 +21,25 @@ def read(file: Path) -> str:
     return decode(file.read_bytes())
 
 
-def decode(data: bytes) -> str:
-    """Decode UTF-8, or UTF-16 with a byte-order mark.
+def decode(data: bytes, errors: str = "strict") -> str:
+    """Decode UTF-8, or UTF-16 with a byte-order mark. The mark is removed, and line endings are not changed.
 
-    The mark is removed, and line endings are not changed. Raises ValueError, which names the invalid line.
+    errors: as for `bytes.decode`. With "strict", data that is not text raises ValueError, which names the cause.
     """
     try:
-        text = data.decode("utf-16" if data.startswith(_UTF16) else "utf-8-sig")
+        text: str = webencodings.decode(data, "utf-8", errors=errors)[0]
     except UnicodeDecodeError as error:
-        line = data.count(b"\n", 0, error.start) + 1
+        line = error.object.count(b"\n", 0, error.start) + 1
         raise ValueError(f"line {line} is not UTF-8: save the file as UTF-8") from error
-    if "\0" in text:
+
+    if errors == "strict" and "\0" in text:  # UTF-16 without a mark, and UTF-32, decode without an error
         raise ValueError("the file is not UTF-8 text: save the file as UTF-8")
     return text
+
+
+def without_mark(data: bytes) -> bytes:
+    """Return PEM data as OpenSSL needs it, which finds no certificate after a byte-order mark. Raises ValueError.
+
+    Data without a mark is unchanged, since its comments may be in any encoding.
+    """
+    return decode(data, "surrogateescape").encode(errors="surrogateescape")

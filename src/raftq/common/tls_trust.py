@@ -103,11 +103,11 @@ def create_context(ca_file: str | Path | None) -> ssl.SSLContext:
         context.keylog_filename = key_log  # like a default context
     try:
         data = Path(ca_file).read_bytes()
-        # OpenSSL does not find a certificate after a byte-order mark, so decode the file here and pass its text.
-        if data.startswith(text_files.BYTE_ORDER_MARKS):
-            context.load_verify_locations(cadata=text_files.decode(data))
-        else:
+        pem = text_files.without_mark(data)
+        if pem == data:
             context.load_verify_locations(cafile=ca_file)
+        else:
+            context.load_verify_locations(cadata=pem.decode("ascii", "ignore"))  # only comments have other characters
     except (ssl.SSLError, ValueError) as error:
         raise _no_certificate_error(ca_file) from error
     except OSError as error:

@@ -4,7 +4,7 @@ A relay is recognized by its `application_name`. That fails behind a pooler such
 on a server connection: one without a name inherits the relay's, and one with a name erases it. So there the relay also
 leaves a heartbeat on each server connection that it uses: a shared advisory lock whose key contains the time. The lock
 outlives the transaction, blocks nobody, and is visible to every role. On such a connection, only a new heartbeat
-counts. The name stays, since workers of raftq 0.9.0 know nothing else.
+counts.
 """
 
 from __future__ import annotations

@@ -6,9 +6,8 @@
     UUID[europe]-plain     only a relay of the namespace europe may send it
     UUID+2-codec           in a chain, the bodies in this hexadecimal bit mask stay plain: bit 0 is the first message
 
-The marks are in the id because older relays refuse a row with an unknown JSON key, and a new column would need a
-migration. `-codec` comes last, where Django's relay of 0.5.0 looks for it. The id is also the message's dedup id, which
-limits its size.
+The marks are in the id because a new column would need a migration. Stored rows have these forms, so each must stay
+readable. The id is also the message's dedup id, which limits its size.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """The row format of Django tasks in the table `raftq_outboxtask`, shared by code that runs with and without Django.
 
-The column `job` holds the body of the message. Its key `relay` holds the `RelayInstructions`, which older relays
-ignore.
+The column `job` holds the body of the message. Its key `relay` holds the `RelayInstructions`.
 """
 
 from __future__ import annotations
@@ -30,8 +29,7 @@ REFUSED_FROM = REFUSED_EXPIRY - timedelta(days=7)
 #: A held row of this age causes a warning.
 HELD_WARNING_SECONDS = 3600.0
 #: Suffix of the column `backend` for a task whose arguments contain NUL, which jsonb cannot store. They are then stored
-#: only as text, in `RelayInstructions.arguments`. Older relays would send the task without its arguments, so the suffix
-#: keeps them from finding the row.
+#: only as text, in `RelayInstructions.arguments`. Stored rows have the suffix, so it must not change.
 ESCAPED = ":escaped"
 
 

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 
 from raftq.api.interfaces import Limits
 from raftq.node.archive import compression, scan
-from raftq.queues import commands, versions
+from raftq.queues import commands, message_format, versions
 from raftq.replication.commands import SetVersion
 from tests.api.archive.helpers import finish
 from tests.api.archive.purges_helpers import PATH
@@ -61,10 +62,11 @@ async def test_a_body_is_compressed_in_the_log_the_tables_and_the_archive(cluste
 
 
 @pytest.mark.machine_version(versions.COMPRESSED_BODIES - 1)
-async def test_compression_begins_when_every_node_can_read_it(client):
-    await client.enqueue(body())
+async def test_a_body_from_before_the_compression_is_read_next_to_a_compressed_one(client):
+    blob = message_format.pack([message_format.PLAIN_JSON + msgspec.json.encode(body())])
+    client.replica.apply(commands.Enqueue("default/jobs", [commands.EnqueuePart(0, None, blob)]))
     assert tables(client).count(ADDRESS.encode()) == 1
-    client.replica.apply(SetVersion(versions.COMPRESSED_BODIES))
+    client.replica.apply(SetVersion(versions.VERSION_MAX))
     await client.enqueue(body())
     assert tables(client).count(ADDRESS.encode()) == 1
     assert [item["body"] for item in await client.lease(max=2)] == [body(), body()]

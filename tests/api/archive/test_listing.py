@@ -9,6 +9,7 @@ import pytest
 
 from raftq.api.archive import routes
 from raftq.node.archive import scan
+from raftq.queues import commands, versions
 from raftq.storage import damaged_files
 from tests.api.archive.conftest import BUDGET, Cluster
 from tests.api.conftest import Client, Reply
@@ -58,10 +59,12 @@ async def test_a_search_finds_a_value_however_its_producer_encoded_it(cluster: C
         assert len(await cluster.messages(f"text={text}")) == 1, text
 
 
-async def test_every_way_of_leaving_a_queue_has_its_outcome(cluster: Cluster) -> None:
+@pytest.mark.machine_version(versions.IMPLICIT_DEAD_LETTERS - 1)  # later, no failed message is dropped
+async def test_every_way_of_leaving_a_queue_has_its_outcome(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("tests.api.archive.conftest.VERSION_MAX", versions.IMPLICIT_DEAD_LETTERS - 1)
     client = await cluster.start()
     await client.enqueue("taken")
-    await client("GET", "/q/jobs")
+    client.replica.apply(commands.Lease("default/jobs", 1, settle=True))  # as older logs have it
     await client.enqueue("dropped")
     await cluster.settle("reject", await lease_as(cluster, "w"), reason="bad")
     [cancelled, deleted] = await client.enqueue("cancelled", "deleted")

@@ -274,18 +274,18 @@ async def test_a_budget_of_zero_turns_logs_off_and_removes_their_files(cluster: 
     assert "archive_log_bytes" in str((await logs_of(cluster, first))[1])
 
 
-async def test_no_file_of_logs_exists_while_a_node_can_return_to_an_older_release(
+async def test_the_logs_of_attempts_before_the_upgrade_are_reported_as_missing(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("tests.api.archive.conftest.VERSION_MAX", versions.JOB_LOGS - 1)
     client = await cluster.start()
     [first] = await client.enqueue("a")
-    assert (await send(cluster, *await fail(cluster, "at 1"), "one")).status == 409
+    await fail(cluster, "at 1")
     await cluster.flush()
     assert cluster.members[0].files("logs") == []
 
     await fail(cluster, "at 2")
-    cluster.apply(SetVersion(versions.JOB_LOGS))
+    cluster.apply(SetVersion(versions.VERSION_MAX))
     await fail(cluster, "at 3")
     logs, note = await logs_of(cluster, first)
     assert (logs, "may be missing" in str(note)) == ([(3, None, "at 3")], True)

@@ -223,13 +223,6 @@ async def test_a_crowd_does_not_wait_for_a_slow_commit(serve: Serve) -> None:
     await asyncio.gather(*futures)
 
 
-@pytest.mark.machine_version(EnqueueSingles.since - 1)
-async def test_no_shared_command_is_proposed_while_a_node_may_not_know_it(serve: Serve) -> None:
-    client = await started(serve)
-    await asyncio.gather(*propose_together(client, 5))
-    assert client.replica.applied == list(map(single, range(5)))
-
-
 @pytest.mark.parametrize(
     ("led", "leads", "expected"),
     [

@@ -5,10 +5,9 @@ from __future__ import annotations
 import asyncio
 
 import msgspec
-import pytest
 
 from raftq.api.http import token_format
-from raftq.queues import commands, versions
+from raftq.queues import commands
 from raftq.queues.commands import AckSingles, Grant, LeaseSingles
 from raftq.replication.replica import OutcomeUnknown
 from tests.api.coalescing.helpers import accepted_connections, post, send_together
@@ -129,11 +128,3 @@ async def test_the_message_of_a_client_that_has_left_is_released_alone(client: C
     assert len(bodies([msgspec.json.decode((await raw.answer()).body) for raw in connections])) == 3
     await until(lambda: queue(client).ready == 1)
     assert queue(client).leased == 3
-
-
-@pytest.mark.machine_version(versions.COALESCED_JOBS - 1)
-async def test_nothing_is_shared_until_all_nodes_are_upgraded(client: Client, connect: Connect) -> None:
-    await client.enqueue(*range(6))
-    held = receipts(await send(client, connect, [request(LEASE)] * 6))
-    await send(client, connect, [request(ACK, receipts=[receipt]) for receipt in held])
-    assert (queue(client).acked, proposed(client, LeaseSingles), proposed(client, AckSingles)) == (6, [], [])

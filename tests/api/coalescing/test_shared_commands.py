@@ -152,10 +152,3 @@ async def test_a_cancelled_request_does_not_keep_an_unknown_outcome_from_the_oth
     futures = propose(node, [ENQUEUE] * 3)
     futures.pop(1).cancel()
     assert await asyncio.gather(*futures, return_exceptions=True) == [node.replica.unsure] * 2
-
-
-@pytest.mark.machine_version(c.LeaseSingles.since)
-async def test_commands_are_shared_as_soon_as_all_nodes_know_the_shared_command():
-    node = started()
-    await asyncio.gather(*propose(node, [LEASE] * 3))
-    assert list(map(type, node.replica.applied)) == [c.LeaseBy, c.LeaseSingles]

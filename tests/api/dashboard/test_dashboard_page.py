@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Any
 
 import aiohttp
-import msgspec
 import pytest
 
 from raftq.api.dashboard import dashboard_page
@@ -17,7 +16,6 @@ from raftq.api.monitoring.peer_handlers import NodeInfo
 from raftq.replication.replica import PeerStatus
 from tests.api.conftest import Client, Serve
 from tests.api.token_helpers import bearer, guarded, made
-from tests.replication.helpers import said
 
 HTML = {"Accept": "text/html,application/xhtml+xml,*/*;q=0.8"}
 FOLDER = Path(dashboard_page.__file__).parent / "page"
@@ -151,12 +149,6 @@ async def test_a_node_tells_its_disk_space_through_any_node(serve: Serve) -> Non
     first.replica.above = None
     reply = await first("GET", "/v1/cluster/nodes/n2")
     assert (reply.status, reply.json["type"].rpartition("/")[2]) == (503, "unreachable-node")
-
-
-async def test_a_node_tells_a_released_one_only_what_that_one_knows(client: Client) -> None:
-    asked, told = said("0.2.0/call-node"), said("0.2.0/result-node")
-    answer = msgspec.msgpack.decode(await client.node.api.on_peer_request(asked["name"], asked["data"]))
-    assert answer.keys() == msgspec.msgpack.decode(told["data"]).keys()
 
 
 async def test_a_topic_tells_which_queues_would_get_a_message(client: Client) -> None:

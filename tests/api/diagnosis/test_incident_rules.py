@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Any
 from unittest.mock import patch
 
-import msgspec
 import pytest
 from structlog.testing import capture_logs
 
@@ -72,7 +71,6 @@ async def test_a_rare_handler_that_always_fails_is_named_with_its_error_and_vers
     assert (await causes(client, JOBS))["failing-jobs"] == cause
     text = await redacted(client, "failing-jobs")
     assert not any(secret in text for secret in ("Reminder", "acme", "no template"))
-    assert b"failing-jobs" not in await client.node.api.on_peer_request("causes-0.8", msgspec.msgpack.encode(None))
 
 
 async def test_a_share_of_failures_is_reported_without_gaps_until_the_jobs_recover(client: Client) -> None:

@@ -10,6 +10,7 @@ import pytest
 from raftq.api.diagnosis import dead_letter_reasons, peer_discards, producer_rules
 from raftq.api.request.peer_client import PeerResponses
 from raftq.api.trackers.producer_records import Producer, ProducerTracker
+from raftq.queues import versions
 from raftq.queues.expiry import Expire
 from raftq.requests import EXPIRED_TASK
 from tests.api.conftest import Client, Serve
@@ -44,10 +45,16 @@ async def settle(client: Client, how: str = "ack", count: int = 1, **fields: Any
     await post(client, f"{JOBS}/{how}", {"receipts": await lease(client, count), **fields})
 
 
+async def discard(client: Client) -> None:
+    await send(client, expires_seconds=1)
+    wait(client, 1)
+
+
 async def has_discard_gauge(client: Client, count: int) -> bool:
     return f"\nraftq_recently_discarded_messages {count}.0\n".encode() in (await client("GET", "/metrics")).data
 
 
+@pytest.mark.machine_version(versions.IMPLICIT_DEAD_LETTERS - 1)
 @pytest.mark.parametrize("settings", [{}, {"partitions": 2}])
 async def test_every_kind_of_discard_is_reported_but_no_purge(client: Client, settings: dict[str, int]) -> None:
     await client("PUT", JOBS, {"max_failures": 1, "retention_seconds": 20, **settings})
@@ -64,7 +71,7 @@ async def test_every_kind_of_discard_is_reported_but_no_purge(client: Client, se
         await settle(client, how, reason="no mailbox")
     cause = (await causes(client))["discarded-jobs"]
     assert "1 was rejected, 2 failed too often and 2 expired. The last one, for `Mail`," in cause["text"]
-    assert ", because it had no dead-letter queue: " in cause["text"]
+    assert ", because it had no `dead_letter_queue`: " in cause["text"]
     assert (cause["level"], cause["reason"]) == ("look", "no mailbox")
     assert "replay jobs --outcome dropped --outcome expired --since" in cause["help"]
     text = await redacted(client, "discarded-jobs")
@@ -220,8 +227,7 @@ async def test_a_silent_relay_is_reported_unless_its_heartbeats_continue(client:
 
 
 async def test_discards_leave_the_list_once_the_queue_has_a_dead_letter_queue(client: Client) -> None:
-    await send(client)
-    await settle(client, "reject")
+    await discard(client)
     assert "discarded-jobs" in await causes(client)
     await client("PATCH", JOBS, {"dead_letter_queue": "jobs.dead"})
     assert await causes(client) == {}
@@ -229,8 +235,7 @@ async def test_discards_leave_the_list_once_the_queue_has_a_dead_letter_queue(cl
 
 
 async def test_the_advised_replay_keeps_its_filters_so_that_repeating_it_runs_no_job_twice(client: Client) -> None:
-    await send(client)
-    await settle(client, "reject")
+    await discard(client)
     advice = (await causes(client))["discarded-jobs"]["help"]
     await send(client, expires_seconds=1)
     wait(client, 5)
@@ -338,13 +343,23 @@ async def test_a_dead_letter_that_retention_removes_is_reported_with_that_reason
     wait(client, 21)
     cause = (await causes(client))["discarded-jobs"]
     assert ": 1 dead letter outlived the queue's retention." in cause["text"]
-    assert "no dead-letter queue" not in cause["text"]
+    assert "no `dead_letter_queue`" not in cause["text"]
     assert "raftq queues set dead --retention-seconds" in cause["help"]
+    assert "raftq messages redrive dead ID... --to QUEUE" in cause["help"], "other queues may share it"
+
+
+async def test_implicit_dead_letters_are_reported_with_the_retention_that_they_follow(client: Client) -> None:
+    await client("PUT", JOBS, {"retention_seconds": 7200})
+    await send(client)
+    await settle(client, "reject", reason="no mailbox")
+
+    [cause] = (await causes(client)).values()
+    assert (cause["type"], cause["queue"]) == ("dead-letters", "jobs.dead")
+    assert cause["text"].endswith("Each is discarded after 2 h, the retention of `jobs`.")
 
 
 async def test_a_restarted_leader_reports_the_discards_that_other_nodes_remember(client: Client) -> None:
-    await send(client)
-    await settle(client, "reject")
+    await discard(client)
     before = (await causes(client))["discarded-jobs"]
     data = await client.node.api.on_peer_request(peer_discards.PEER_CALL, b"\xc0")  # msgpack for None: all queues
     restart(client)
@@ -354,8 +369,7 @@ async def test_a_restarted_leader_reports_the_discards_that_other_nodes_remember
             assert (await causes(client, path))["discarded-jobs"] == before
         for seconds, is_same_incident in ((60, True), (4000, False)):
             wait(client, seconds)
-            await send(client)
-            await settle(client, "reject")
+            await discard(client)
             assert ((await causes(client))["discarded-jobs"]["help"] == before["help"]) == is_same_incident
         await client("DELETE", JOBS)
         assert await causes(client) == {}

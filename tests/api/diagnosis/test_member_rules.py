@@ -6,7 +6,6 @@ import msgspec
 import pytest
 
 from raftq.api.diagnosis import certificate_rules, node_rules, recovery_rules
-from raftq.api.diagnosis.older_nodes import ALL_TYPES, OLDER_TYPES
 from raftq.api.diagnosis.voter_rules import VoterWatch
 from raftq.api.trackers import member_reports
 from raftq.api.trackers.member_reports import CertificateExpiry, MemberReport, OtherNode
@@ -99,17 +98,6 @@ async def test_the_leader_reports_the_certificate_of_a_standby_next_to_an_older_
     await client.node.api.shared.members.poll()
     [cause] = (await client("GET", "/v1/causes")).json["causes"]
     assert (cause["type"], cause["node"]) == ("certificate", "dr1")
-
-
-@pytest.mark.parametrize(
-    ("name", "arguments"), [("causes", None), ("worst-causes", ("default", None)), ("cause-places", None)]
-)
-async def test_a_follower_of_0_5_gets_only_types_that_it_knows(client: Client, name: str, arguments: object) -> None:
-    client.node.api.shared.members.own = lambda: MemberReport(recoveries=[RECOVERY])
-    data = msgspec.msgpack.encode(arguments)
-    assert b"few-voters" in await client.node.api.on_peer_request(name + ALL_TYPES, data)
-    response = await client.node.api.on_peer_request(f"{name}-0.5", data)
-    assert (b"few-voters" in response, OLDER_TYPES["few-voters"].encode() in response) == (False, True)
 
 
 def test_a_drill_does_not_hide_that_production_has_no_leader() -> None:

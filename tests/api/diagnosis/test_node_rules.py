@@ -28,11 +28,6 @@ def test_a_rolling_upgrade_is_silent_unless_a_node_does_not_return() -> None:
     ]
 
 
-def test_a_node_of_an_older_version_may_be_in_its_upgrade() -> None:
-    assert texts(status(peer("n2", 119.0, stopping=None))) == []
-    assert texts(status(peer("n2", 121.0, stopping=None))) == ["`n2` has not responded for 2 min 1 s."]
-
-
 def test_every_node_can_say_that_it_sees_no_leader_and_whom_it_misses() -> None:
     missed = [peer("n2", 60.0), peer("n3", 60.0)]
     assert texts(status(*missed, leader=None, leaderless_seconds=4.0)) == texts(status()) == []

@@ -142,13 +142,21 @@ async def test_a_blank_in_a_path_is_explained(client: Client) -> None:
     assert b"Write a blank in the path as %20" in reader_sees
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 async def test_json_is_read_in_the_encodings_that_windows_saves(client: Client, encoding: str) -> None:
     body = '{"body": "grüße \U0001f600", "attributes": {"a": "ü"}}'
     assert (await client("POST", MESSAGES, data=body.encode(encoding), headers=JSON)).status == 201
     assert (await client("POST", "/q/jobs", data='"grüße"'.encode(encoding), headers=JSON)).status == 201
     [message, raw] = await client.lease(max=2)
     assert (message["body"], message["attributes"], raw["body"]) == ("grüße \U0001f600", {"a": "ü"}, "grüße")
+
+
+@pytest.mark.parametrize("path", [MESSAGES, "/q/jobs"])
+@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be", "utf-32", "utf-32-le", "utf-32-be", "cp1252"])
+async def test_json_in_another_encoding_is_refused_by_cause(client: Client, path: str, encoding: str) -> None:
+    refused = await client("POST", path, data='{"body": "grüße"}'.encode(encoding), headers=JSON)
+    assert refused.status == 400
+    assert b"Encode the text as UTF-8" in refused.data
 
 
 async def test_raw_bodies_keep_their_byte_order_mark(client: Client) -> None:

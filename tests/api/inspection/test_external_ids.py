@@ -43,6 +43,24 @@ async def test_a_moved_job_is_listed_once(client):
     assert await listed(client) == [("jobs", "export", first, "acked")]
 
 
+@pytest.mark.parametrize("is_acked", [False, True])
+async def test_only_a_reader_of_the_new_queue_learns_where_a_job_has_moved(client, is_acked):
+    async def now_queues(grant):
+        client.node.tokens_required = True
+        jobs = (await client("GET", ALL, headers=bearer(client, grant))).json["jobs"]
+        client.node.tokens_required = False
+        return [job["now_queue"] for job in jobs]
+
+    await send(client, "jobs", "export")
+    assert await now_queues("read:jobs") == ["jobs"]
+
+    await client("POST", "/v1/queues/jobs/move", {"to": "new"})
+    if is_acked:
+        await client("POST", "/v1/queues/new/ack", {"receipts": [(await client.lease("new"))[0]["receipt"]]})
+    assert await now_queues("read:*") == ["new"]
+    assert await now_queues("read:jobs") == [None]
+
+
 async def test_a_reader_learns_nothing_of_a_queue_that_it_may_not_read(client):
     own = await send(client, "jobs", "export")
     headers = bearer(client, "read:jobs", "produce:secret")

@@ -6,8 +6,6 @@ from typing import Any
 
 import pytest
 
-from raftq.queues import message_format, versions
-from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client, Serve
 from tests.api.token_helpers import bearer, guarded
 
@@ -128,18 +126,6 @@ async def test_an_unknown_message_has_no_history(client: Client) -> None:
     for message in ("1-0-1", "1-0-99", "7-0-1", "x"):
         reply = await client("GET", f"/v1/messages/{message}/story", headers=bearer(client, "read:*"))
         assert reply.status == 404, reply
-
-
-@pytest.mark.machine_version(versions.MESSAGE_HISTORY - 1)
-async def test_messages_name_no_sender_until_every_node_knows_message_history(serve: Serve) -> None:
-    """Older nodes would drop the sender's name when they move a message."""
-    client = await guarded(serve)
-    ops = Someone(client)
-    for version, sender in ((versions.MESSAGE_HISTORY - 1, None), (versions.MESSAGE_HISTORY, "tests")):
-        client.replica.apply(SetVersion(version))
-        await ops("POST", f"{JOBS}/messages", {"body": version})
-        *_, last = client.replica.stale().peek("default/jobs", "ready", 9)[0]
-        assert message_format.extension_of(last.data).sender == sender
 
 
 @pytest.mark.parametrize("body", ['"text"', "7", '{"a":[1]}'])

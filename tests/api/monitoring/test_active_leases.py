@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from raftq.queues.commands import Lease, LeaseBy
+from raftq.queues.commands import Lease
+from raftq.queues.versions import VERSION_MAX
 from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client
 
@@ -30,13 +31,8 @@ async def test_a_message_without_a_lease_has_no_worker(client: Client) -> None:
 
 
 @pytest.mark.machine_version(7)
-async def test_no_worker_is_kept_while_older_nodes_are_in_the_cluster(client: Client) -> None:
-    """Older nodes would exit on the newer lease command that records the worker."""
+async def test_a_lease_from_before_the_records_of_workers_has_no_worker(client: Client) -> None:
     [message_id] = await client.enqueue(1)
-    await client.lease()
-    assert [type(one) for one in client.replica.applied if isinstance(one, Lease)] == [Lease]
+    client.replica.apply(Lease("default/jobs", 1, None))
+    client.replica.apply(SetVersion(VERSION_MAX))
     assert (await client("GET", f"{MESSAGES}/{message_id}")).json["worker"] is None
-    client.replica.apply(SetVersion(8))
-    await client.enqueue(2)
-    await client.lease()
-    assert type(client.replica.applied[-1]) is LeaseBy

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import pytest
-
 from raftq.api.diagnosis import backup_rules
 from raftq.api.request.routing import Permission
 from raftq.api.route_table import ROUTES
 from raftq.queues.commands import ExpectNightlyBackups, RecordBackup
-from raftq.replication.commands import Incarnate, SetVersion
+from raftq.replication.commands import Incarnate
 from tests.api.request.auth_helpers import ask
 from tests.api.token_helpers import bearer, guarded
 
@@ -61,15 +59,11 @@ async def test_a_new_node_and_a_restored_cluster_get_a_night_after_their_deploym
     assert missed(replica) == []
 
 
-@pytest.mark.machine_version(15)
-async def test_the_scope_and_the_records_wait_for_the_upgrade_of_all_nodes(serve):
+async def test_the_scope_backup_is_granted_only_for_all_namespaces(serve):
     client = await guarded(serve)
     admin = bearer(client, "admin:*", namespace="*")
     token = {"name": "b", "namespace": "*", "grants": [{"scope": "backup", "names": "*"}]}
-    assert not (await client("GET", PATH, headers=admin)).json["supported"]
-    assert (await client("POST", PATH, {}, headers=admin)).status == 409
-    assert (await client("POST", "/v1/tokens", token, headers=admin)).status == 409
-    client.replica.apply(SetVersion(16))
+    assert (await client("GET", PATH, headers=admin)).json["supported"]
     assert (await client("POST", PATH, {}, headers=admin)).status == 204
     assert (await client("POST", "/v1/tokens", token, headers=admin)).status == 201
     assert (await client("POST", "/v1/tokens", token | {"namespace": "shop"}, headers=admin)).status == 422

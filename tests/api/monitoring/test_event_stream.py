@@ -73,6 +73,7 @@ async def test_changes_of_queues_are_events(client: Client, watch: Any, protocol
         "created": True,
         "paused": False,
         "dead_letter_queue": None,
+        "dead_letters_to": "jobs.dead",
         "max_messages": None,
         "max_bytes": None,
     }

@@ -312,7 +312,7 @@ async def test_the_keda_manifest_names_an_existing_number(client: Client, metada
     await client.lease(max=1)
     # KEDA may query any node, and must not be redirected.
     client.node.follow("http://x")
-    path = re.sub(r"^http://[^/]+", "", metadata["url"])
+    path = re.sub(r"^https://[^/]+", "", metadata["url"])
     reply = await client("GET", path)
     assert reply.status == 200, reply
     # tests/release/test_keda.py evaluates the whole path.

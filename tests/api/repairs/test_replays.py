@@ -217,8 +217,8 @@ async def test_a_queue_that_a_producer_created_again_gets_its_settings(cluster: 
     await cluster.client.enqueue("new")
     result = await library.undelete_queue("jobs")
     assert (bodies(cluster), result.skipped, (await library.queue_settings("jobs"))["lease_seconds"]) == (
-        ["new", "old"],
-        2,
+        ["new", "old", "step"],
+        1,
         7,
     )
 

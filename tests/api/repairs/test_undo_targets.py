@@ -171,3 +171,15 @@ async def test_an_undo_gives_no_retention_to_the_messages_that_its_target_has(si
     assert settings.lease_ms == 77_000
     assert settings.retention_ms == (None if has_messages else 20_000)
     assert count(report, "setting") == has_messages
+
+
+async def test_an_undo_gives_no_retention_to_the_dead_letters_of_its_target(site):
+    await site.client.define_queue("jobs", {"retention_seconds": 20})
+    await site.send()
+    await site.cause_need_for("undo of a deletion")
+    await site.send("eu")
+    await site.client.reject("eu", [message.receipt for message in await site.client.lease("eu")])
+
+    report = await finish(site, "--to", "eu")
+
+    assert (site.copy("eu").info.settings.retention_ms, count(report, "setting")) == (None, 1)

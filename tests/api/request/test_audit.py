@@ -154,12 +154,6 @@ async def test_the_node_that_a_client_reached_logs_its_request_once(serve: Serve
     assert len(told(lines, "refused")) == 1
 
 
-async def test_a_request_that_an_older_follower_passed_on_names_it(serve: Serve, lines: Lines) -> None:
-    client = await guarded(serve)
-    await client("PUT", "/v1/queues/jobs", {}, headers=header(made(client, *ALL)) | {"Raftq-Forwarded": "n3"})
-    assert [line["forwarded_by"] for line in told(lines)] == ["n3"]
-
-
 async def test_a_flood_of_refusals_shares_one_line(client: Client, lines: Lines) -> None:
     lacks = bearer(client, "produce:other")
     began = time.monotonic()
@@ -194,14 +188,13 @@ async def test_the_shared_line_is_written_after_a_second(client: Client, lines: 
     assert sum(line["requests"] for line in told(lines, "more refused")) <= 1
 
 
-async def test_names_and_headers_cannot_forge_a_line(client: Client, lines: Lines) -> None:
-    headers = bearer(client, *ALL) | {"Raftq-Forwarded": "n1\tstatus=200" + "x" * 500}
+async def test_a_name_cannot_forge_a_line(client: Client, lines: Lines) -> None:
+    headers = bearer(client, *ALL)
     await client("DELETE", "/v1/queues/a%0Astatus=200%1B%5B2J%E2%80%AE" + "y" * 500, headers=headers)
     [line] = told(lines)
     assert line["status"] == 422
     assert line["resource"].startswith(r"a\nstatus=200\x1b[2J\u202e")
-    assert line["forwarded_by"].startswith(r"n1\tstatus=200")
-    assert all(len(line[name]) < 200 for name in ("resource", "forwarded_by"))
+    assert len(line["resource"]) < 200
 
 
 async def test_a_line_does_not_show_the_namespace_of_the_previous_request(client: Client, lines: Lines) -> None:

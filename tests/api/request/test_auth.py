@@ -24,7 +24,6 @@ from tests.support.waiting import until
 
 pytestmark = pytest.mark.sweep
 
-FORWARDED = {"Raftq-Forwarded": "n1"}
 each_route = pytest.mark.parametrize("route", ROUTES, ids=lambda route: f"{route.method} {route.pattern}")
 
 #: Grants that a route needs in addition to the permission in the route table.
@@ -110,7 +109,6 @@ async def test_each_route_refuses_a_request_without_a_valid_token(client: Client
     before = client.replica.index
     for headers in (
         {},
-        FORWARDED,
         {"Authorization": ""},
         {"Authorization": "Bearer"},
         {"Authorization": text},
@@ -120,7 +118,6 @@ async def test_each_route_refuses_a_request_without_a_valid_token(client: Client
         {"Authorization": f"Bearer {text}, Bearer {text}"},
         {"Cookie": f"Authorization=Bearer {text}", "X-Authorization": f"Bearer {text}"},
         header(token_format.new()),
-        header(token_format.new()) | FORWARDED,
         other_text(good),
         expired,
         header(revoked),
@@ -618,7 +615,6 @@ async def test_a_follower_accepts_a_token_that_it_does_not_know_yet(pair: tuple[
     ):
         assert (await follower(method, path, body, headers=known)).status in (200, 201), path
         assert (await follower(method, path, body, headers=unknown)).status == 401, path
-        assert (await follower(method, path, body, headers=unknown | FORWARDED)).status in (401, 503), path
     stream = await open_stream(follower, known)
     assert "messages" in (await stream.ask(put(1)))[0]
     await stream.socket.close()

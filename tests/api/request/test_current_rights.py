@@ -15,7 +15,7 @@ from raftq.api.request.routing import Permission
 from raftq.api.route_table import ROUTES
 from raftq.api.state import token_lookups
 from raftq.api.state.incremental_scans import Scanner
-from raftq.queues import commands, versions
+from raftq.queues import commands
 from raftq.replication.commands import Void
 from tests.api.lagging_follower import Lag
 from tests.api.request.auth_helpers import name_of, open_stream
@@ -134,15 +134,8 @@ async def test_a_revocation_leaves_the_coalesced_neighbours_alone(serve, revoked
     assert client.replica.stale().message_count("default/jobs") == 4
 
 
-@pytest.mark.parametrize(
-    ("leads", "is_revoked"),
-    [
-        (True, True),
-        (False, True),
-        pytest.param(False, False, marks=pytest.mark.machine_version(versions.NODE_RELEASES - 1)),
-    ],
-)
-async def test_an_undelivered_lease_is_released_even_after_the_revocation(serve, leads, is_revoked):
+@pytest.mark.parametrize("leads", [True, False])
+async def test_an_undelivered_lease_is_released_even_after_the_revocation(serve, leads):
     client = await serve()
     await client.enqueue(1)
     client.node.tokens_required = True
@@ -150,8 +143,7 @@ async def test_an_undelivered_lease_is_released_even_after_the_revocation(serve,
     await raw.send("/v1/queues/jobs/lease", {}, f"Authorization: {header(token)['Authorization']}")
     await until(lambda: client.replica.withheld)
     client.node.believes = leads
-    if is_revoked:
-        client.replica.apply(commands.RevokeToken(token.id))
+    client.replica.apply(commands.RevokeToken(token.id))
     await raw.vanish()
     client.replica.gate.set()
     await until(lambda: client.replica.stale().queue("default/jobs").released == 1)

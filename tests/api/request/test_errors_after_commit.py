@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import itertools
+from functools import partial
 from typing import Any, NoReturn
 
 import pytest
 
 from raftq.api.route_table import ROUTES
+from raftq.api.routes.messages import plain_take
 from raftq.queues.commands import SaveReplayState
 from raftq.replication.replica import NotLeader, Overloaded, ReplicaError, Stopping
 from tests.api.archive.conftest import Cluster, cluster  # noqa: F401 - a fixture
@@ -41,6 +44,8 @@ def fail_after_commit(
         return committed
 
     monkeypatch.setattr(replica, "apply", apply_last)
+    # A plain take repeats its ack for as long as its lease lasts.
+    monkeypatch.setattr(plain_take, "monotonic", partial(next, itertools.count(0, plain_take.LEASE_SECONDS)))
 
 
 def test_all_routes_that_commit_commands_are_tested() -> None:

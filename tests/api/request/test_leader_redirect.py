@@ -1,6 +1,5 @@
 from __future__ import annotations
 
-import asyncio
 import re
 
 import pytest
@@ -147,10 +146,10 @@ async def test_a_client_is_redirected_within_its_own_network(client: Client) -> 
 @pytest.mark.parametrize(
     ("url", "host"),
     [
-        ("http://queue.example:7701", "queue.example:7701"),
-        ("https://Queue.example", "queue.example"),
-        ("https://queue.example", "queue.example:443"),
-        ("http://queue.example", "queue.example"),
+        ("http://queue.test:7701", "queue.test:7701"),
+        ("https://Queue.test", "queue.test"),
+        ("https://queue.test", "queue.test:443"),
+        ("http://queue.test", "queue.test"),
         ("https://[fd00::1]", "[fd00::1]"),
         ("http://127.0.0.1:7701", "localhost:7701"),
     ],
@@ -185,12 +184,3 @@ async def test_a_proxied_response_names_the_leader(pair):
         reply = await follower(method, path, {"body": 1} if method == "POST" else None, headers=PROXY)
         assert reply.headers["Raftq-Leader"] == leader.node.url
     assert "Raftq-Leader" not in (await leader("POST", MESSAGES, {"body": 1})).headers
-
-
-async def test_a_lease_that_was_passed_on_waits_only_the_remaining_time(client):
-    await client("PUT", "/v1/queues/jobs")
-    waited = {"Raftq-Waited": "1000"}
-    async with asyncio.timeout(30):
-        reply = await client("POST", "/v1/queues/jobs/lease", {"wait_seconds": 60}, headers=waited)
-        assert reply.json == {"messages": []}
-        assert (await client("GET", "/q/jobs?wait=60", headers=waited)).status == 204

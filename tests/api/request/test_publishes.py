@@ -72,6 +72,6 @@ async def test_the_filters_at_the_time_of_the_commit_decide(client, monkeypatch,
 async def test_a_publish_that_is_retried_across_the_upgrade_is_stored_once(client):
     subscribe(client, 7)
     assert await publish(client, request_id="once") == [7]
-    client.replica.apply(SetVersion(versions.MATCHED_PUBLISHES))
+    client.replica.apply(SetVersion(versions.VERSION_MAX))
     assert await publish(client, request_id="once") == [7]
     assert await stored(client) == [7]

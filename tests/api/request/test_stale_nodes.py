@@ -62,8 +62,11 @@ async def test_an_empty_follower_keeps_the_reason_of_a_nack(leader: Client, foll
     assert leader.replica.applied[-1].reason == "timeout"
 
 
-@pytest.mark.machine_version(1)
-async def test_a_stream_that_was_opened_before_an_upgrade_keeps_results(client: Client, follower: Client) -> None:
+@pytest.mark.machine_version(commands.VERSION_MAX - 1)
+async def test_a_stream_that_was_opened_before_an_upgrade_keeps_results(
+    client: Client, follower: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(commands.AckWithResults, "since", commands.VERSION_MAX)
     lag = Lag(follower.node, client.node)
     async with follower.session.ws_connect(f"{follower.node.url}/v1/stream") as socket:
         client.replica.apply(SetVersion(commands.VERSION_MAX))

@@ -30,7 +30,8 @@ def idle_seconds(port: int | None) -> list[int]:
 
 async def test_connections_of_clients_are_probed(client: Client) -> None:
     url, plain = urlsplit(client.node.url), DirectPool(OpenSockets(), TrustStore(None))
-    connection = await plain.take(url, None, 120)
+    connection = await plain.take_quickly(url, None, 120)
+    assert connection is not None
     connection.release()
     plain.give_back(url, connection)
     async with AsyncClient(client.node.url) as pooled:

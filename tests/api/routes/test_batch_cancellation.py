@@ -125,18 +125,6 @@ async def test_a_bad_request_cancels_nothing(client: Client) -> None:
     assert (await client("GET", BATCH)).json["cancelled_by"] is None
 
 
-@pytest.mark.machine_version(CancelBatch.since - 1)
-async def test_an_older_cluster_refuses_the_cancellation_and_the_scope(serve: Serve) -> None:
-    client = await serve()
-    await fill(client, 1)
-    token = {"name": "web", "grants": [{"scope": "read", "names": "*"}, {"scope": "cancel", "names": "*"}]}
-    for path, body, subject in ((f"{BATCH}/cancel", {}, "of batches"), ("/v1/tokens", token, "scope cancel")):
-        reply = await client("POST", path, body)
-        assert (reply.status, reply.json["reason"]) == (409, "version")
-        assert f"{subject} need this version on every node" in reply.json["detail"]
-    assert (await client("GET", BATCH)).json["state"] == "open"
-
-
 @pytest.mark.parametrize(
     ("scope", "message_status", "batch_status"),
     [("cancel", 200, 200), ("admin", 403, 200), ("consume", 200, 403), ("produce", 403, 403), ("read", 403, 403)],

@@ -5,7 +5,6 @@ from typing import Any
 
 import pytest
 
-from raftq.queues import versions
 from raftq.replication.replica import DiskReserve
 from tests.api.conftest import Client, Serve
 from tests.api.routes.helpers import BATCH, JOBS, work
@@ -210,12 +209,6 @@ async def test_the_name_of_a_failed_batch_is_free_after_a_day(client: Client) ->
     client.replica.later(60)
     client.replica.later(86_400)
     assert (await create(client)).status == 201
-
-
-@pytest.mark.machine_version(versions.LONG_BATCH_RESULTS - 1)
-async def test_results_are_kept_for_over_a_day_only_after_the_upgrade(client: Client) -> None:
-    assert (await create(client, result_seconds=86_401)).json["reason"] == "version"
-    assert (await create(client, result_seconds=86_400)).status == 201
 
 
 async def test_to_create_a_batch_needs_produce_for_its_name_and_for_what_follows(serve: Serve) -> None:

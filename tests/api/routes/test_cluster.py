@@ -9,6 +9,7 @@ import pytest
 
 from raftq.api.request import leader_retries
 from raftq.api.state import probe_cache
+from raftq.queues.versions import VERSION_MAX
 from raftq.replication.replica import ChangeRefused, ChangeUnderway, NotLeader, OutcomeUnknown, ReplicaError
 from tests.api.conftest import Client, Serve
 from tests.support.waiting import until
@@ -30,6 +31,8 @@ async def test_the_cluster_is_described(client: Client) -> None:
         "halt": None,
         "recoveries": [],
         "clock_jump_seconds": 0,
+        "machine_version": VERSION_MAX,
+        "upgrade_waits_for": [],
         "nodes": [msgspec.to_builtins(peer) | {"handshake_failure": None} for peer in client.replica.status().peers],
     }
     client.node.follow(None)

@@ -6,8 +6,7 @@ from typing import Any
 
 import pytest
 
-from raftq.queues.commands import PauseGroup
-from tests.api.conftest import Client, Serve
+from tests.api.conftest import Client
 from tests.api.token_helpers import bearer
 
 QUEUE = "/v1/queues/jobs"
@@ -57,13 +56,6 @@ async def test_what_is_refused(client: Client, limit: int | None, route: str, bo
     response = await client("POST", f"{QUEUE}/{route}", body)
     assert (response.status, response.json["field"]) == (422, field)
     assert len(await lease(client)) == 1
-
-
-@pytest.mark.machine_version(PauseGroup.since - 1)
-async def test_an_operator_is_refused_before_the_upgrade(serve: Serve) -> None:
-    client = await serve()
-    await start(client, "a")
-    assert (await client("POST", f"{QUEUE}/pause", {"group": "a"})).status == 409
 
 
 async def test_a_consumer_pauses_only_through_a_release_which_a_retry_does_not_lengthen(client: Client) -> None:

@@ -94,11 +94,11 @@ async def test_an_initial_delay_is_no_wait_time(client: Client) -> None:
     assert await timings(client) == ([0.025, 0.025], None)
 
 
-async def test_a_message_taken_without_a_lease_has_only_a_wait_time(client: Client) -> None:
+async def test_a_message_taken_without_a_lease_has_both_times(client: Client) -> None:
     await client.enqueue(1)
     client.replica.clock_ms += 25
     assert (await client("POST", "/q/jobs/take")).status == 200
-    assert await timings(client) == ([0.025, 0.025], None)
+    assert await timings(client) == ([0.025, 0.025], [0, 0])
 
 
 async def test_the_acks_of_a_transaction_count_only_if_it_succeeds(client: Client) -> None:

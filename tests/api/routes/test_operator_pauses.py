@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from raftq.queues.commands import PauseQueue, ResumeSchedule
+from raftq.queues.commands import ResumeSchedule
 from raftq.queues.replies import Refused
 from tests.api.conftest import Client, Serve
 from tests.api.routes.helpers import GIVEN, SCHEDULE, put
@@ -82,17 +82,6 @@ async def test_a_schedule_is_not_resumed_with_a_tick_of_its_former_times(client:
     reply = client.replica.apply(ResumeSchedule("default/minutely", (None, "UTC", 5_000), client.replica.clock_ms))
     assert isinstance(reply.reply, Refused)
     assert (await client("GET", SCHEDULE)).json["paused"]
-
-
-@pytest.mark.machine_version(PauseQueue.since - 1)
-async def test_the_routes_work_while_older_nodes_run(serve: Serve) -> None:
-    client = await serve()
-    await client("PUT", QUEUE)
-    assert (await client("POST", f"{QUEUE}/pause", {})).json["paused"]
-    defined = await put(client, repeat=3)
-    assert (await client("POST", f"{SCHEDULE}/pause", {})).json == defined | {"paused": True, "next_at_ms": None}
-    assert (await client("POST", f"{SCHEDULE}/resume", {})).json == defined
-    assert client.replica.stale().version == PauseQueue.since - 1
 
 
 async def test_resuming_a_schedule_needs_the_right_to_produce(serve: Serve) -> None:

@@ -45,7 +45,11 @@ OPTION_PLACES = {
     "_options in tests/queues/swarm/queue_commands.py": words_in("tests/queues/swarm/queue_commands.py"),
 }
 ALL_SETTINGS = {*request_schemas.QueueRequest.__struct_fields__, *(option.setting for option in OPTIONS.values())}
-ALL_SETTINGS.remove("pause")  # only accepted, so that a response can be sent back
+ALL_SETTINGS -= {
+    "pause",
+    "dead_letters_to",
+    "inherited_retention_seconds",
+}  # only accepted, so that a response can be sent back
 
 
 @pytest.mark.parametrize("setting", sorted(ALL_SETTINGS))

@@ -6,8 +6,7 @@ from typing import Any
 import pytest
 from yarl import URL
 
-from raftq.queues.features.queue_options import OPTIONS
-from raftq.replication.commands import SetVersion
+from raftq.queues import versions
 from tests.api.conftest import Client
 from tests.support.waiting import until
 
@@ -31,6 +30,7 @@ DEFAULTS = {
     "group_rate_limit": None,
     "rate_seconds": 1.0,
     "partitions": None,
+    "dead_letters_to": "jobs.dead",
 }
 ALL = {
     "lease_seconds": 5.0,
@@ -65,6 +65,20 @@ async def test_define_read_change_remove(client: Client) -> None:
         assert (await client(method, "/v1/queues/jobs")).status == 404
 
 
+async def test_dead_letters_to_names_the_queue_of_all_partitions_and_cannot_be_set(client: Client) -> None:
+    await client("PUT", "/v1/queues/jobs", {"partitions": 2, "dead_letters_to": "other"})
+    found = [(await client("GET", f"/v1/queues/{name}")).json for name in ("jobs", "jobs.1")]
+    found += (await client("GET", "/v1/queues")).json["queues"]
+    assert {(queue["dead_letter_queue"], queue["dead_letters_to"]) for queue in found} == {(None, "jobs.dead")}
+
+
+@pytest.mark.machine_version(versions.IMPLICIT_DEAD_LETTERS - 1)
+@pytest.mark.parametrize("dead", [None, "dead"])
+async def test_dead_letters_to_is_absent_while_older_nodes_would_refuse_it(client: Client, dead: str | None) -> None:
+    assert "dead_letters_to" not in (await client("PUT", "/v1/queues/jobs", {"dead_letter_queue": dead})).json
+    assert "dead_letters_to" not in (await client("GET", "/v1/queues/jobs")).json
+
+
 async def test_a_request_without_a_body_changes_no_settings(client: Client) -> None:
     made = await client("PUT", "/v1/queues/jobs", {"dead_letter_queue": "dead", "partitions": 2})
     for method in ("PUT", "PATCH"):
@@ -88,26 +102,23 @@ async def test_if_missing_leaves_an_existing_queue_unchanged(client: Client) -> 
 async def test_every_setting_can_be_set_kept_and_reset(client: Client) -> None:
     """A setting that is left out gets its default with PUT, and stays with PATCH. null means the default."""
     put = await client("PUT", "/v1/queues/jobs", ALL)
-    assert put.json == DEFAULTS | ALL
+    assert put.json == DEFAULTS | ALL | {"dead_letters_to": "dead"}
     assert (await client("GET", "/v1/queues/jobs")).json == put.json
     assert (await client("PATCH", "/v1/queues/jobs", {})).json == put.json
     for field, value in DEFAULTS.items():
-        if field != "name":
+        if field not in ("name", "dead_letters_to"):
             await client("PUT", "/v1/queues/jobs", ALL)
             # Without a limit of its own, a queue with a dead-letter queue has 20.
             default = 20 if field == "max_failures" else value
+            target = "jobs.dead" if field == "dead_letter_queue" else "dead"
             changed = await client("PATCH", "/v1/queues/jobs", {field: None})
-            assert changed.json == put.json | {field: default}
+            assert changed.json == put.json | {field: default, "dead_letters_to": target}
             assert (await client("PUT", "/v1/queues/jobs", ALL | {field: None})).json == changed.json
     assert (await client("PUT", "/v1/queues/jobs", {})).json == DEFAULTS
 
 
-@pytest.mark.machine_version(1)
-async def test_a_queue_is_fair_only_once_every_node_knows_turns_and_without_partitions(client: Client) -> None:
-    early = await client("PUT", "/v1/queues/jobs", {"fair": True})
-    assert (early.status, early.json["reason"], early.json["applied"]) == (409, "version", "no")
+async def test_a_queue_is_fair_only_without_partitions(client: Client) -> None:
     assert (await client("PUT", "/v1/queues/jobs", {"fair": False})).json["fair"] is False
-    client.replica.apply(SetVersion(OPTIONS["fair"].since))
     refused = await client("PUT", "/v1/queues/many", {"fair": True, "partitions": 2})
     assert (refused.status, refused.json["field"]) == (422, "fair")
     assert (await client("PATCH", "/v1/queues/jobs", {"fair": True})).json["fair"] is True

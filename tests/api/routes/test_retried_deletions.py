@@ -8,7 +8,6 @@ from urllib.parse import urlencode
 import pytest
 
 from raftq import AsyncClient
-from raftq.queues import versions
 from raftq.replication.replica import OutcomeUnknown
 from tests.api.sqs.helpers import FORM, call
 
@@ -103,17 +102,6 @@ async def test_a_request_id_applies_to_one_name(client):
         await client.enqueue(1, queue=queue)
         await client("DELETE", f"/v1/queues/{queue}", headers={"Rq-Request-Id": "same"})
         assert client.replica.stale().settings(f"default/{queue}") is None
-
-
-@pytest.mark.machine_version(versions.RETRIED_DELETIONS - 1)
-@pytest.mark.parametrize("name", CALLS)
-async def test_a_cluster_with_older_nodes_gets_the_older_commands(client, name):
-    await create_all(client)
-    before = state_of(client)
-    async with AsyncClient(client.node.url) as caller:
-        await CALLS[name](caller)
-    assert state_of(client) != before
-    assert max(getattr(command, "since", 1) for command in client.replica.applied) < versions.RETRIED_DELETIONS
 
 
 @pytest.mark.parametrize("first_outcome", [None, OutcomeUnknown()])

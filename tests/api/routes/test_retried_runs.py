@@ -50,5 +50,5 @@ async def test_a_run_that_is_retried_after_the_upgrade_is_sent_once(client, targ
     await aim(client, target)
     sent = await run(client, "one")
     assert max(getattr(command, "since", 1) for command in client.replica.applied) < versions.RETRIED_RUNS
-    await client.replica.propose(SetVersion(versions.RETRIED_RUNS))
+    await client.replica.propose(SetVersion(versions.VERSION_MAX))
     assert (await run(client, "one"), stored(client)) == (sent, 1)

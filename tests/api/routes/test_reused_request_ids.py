@@ -144,16 +144,12 @@ async def test_a_reply_from_before_the_upgrade_keeps_its_rule(client):
     ids = await waiting(client, 2)
     await post(client, "messages/delete", ids=ids)
     await post(client, "signals", name="a")
-    client.replica.apply(SetVersion(versions.REQUEST_SUBJECTS))
+    client.replica.apply(SetVersion(versions.VERSION_MAX))
     assert [(await post(client, "signals", name=name)).json["outcome"] for name in "ab"] == ["stored"] * 2
     assert (await post(client, "messages/delete", ids=ids[:1])).status == 409
 
 
-@pytest.mark.machine_version(versions.REQUEST_SUBJECTS - 1)
-@pytest.mark.parametrize("is_upgraded", [False, True])
-async def test_a_reused_id_that_has_settled_another_partition_is_not_called_refused(client, is_upgraded):
-    if is_upgraded:
-        client.replica.apply(SetVersion(versions.REQUEST_SUBJECTS))
+async def test_a_reused_id_that_has_settled_another_partition_is_not_called_refused(client):
     await client("PUT", JOBS, {"partitions": 2})
     first, *others = (each["receipt"] for each in await leased(client, 3) + await leased(client, 1))
     async with AsyncClient(client.node.url) as library:

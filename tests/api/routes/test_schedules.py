@@ -5,8 +5,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from raftq.queues.commands import DefineSchedule, DefineScheduleWithRepeat, EnqueuePart, Schedule
-from raftq.replication.commands import SetVersion
+from raftq.queues.commands import DefineSchedule, EnqueuePart, Schedule
 from tests.api.conftest import Client, Serve
 from tests.api.routes.helpers import GIVEN, SCHEDULE, put
 from tests.api.token_helpers import ALL, guarded, header, made
@@ -266,11 +265,7 @@ async def test_too_many_schedules_are_409(client: Client, monkeypatch: pytest.Mo
     assert (reply.status, reply.json["reason"]) == (409, "too_many_schedules")
 
 
-@pytest.mark.machine_version(1)
 async def test_a_schedule_ends_after_its_ticks(client: Client) -> None:
-    refused = await client("PUT", SCHEDULE, GIVEN | {"repeat": 2})
-    assert (refused.status, "Schedules with repeat need this version" in refused.json["detail"]) == (409, True)
-    client.replica.apply(SetVersion(DefineScheduleWithRepeat.since))
     assert (await client("PUT", SCHEDULE, GIVEN | {"repeat": 0})).status == 422
     assert (await put(client, repeat=2))["left"] == 2
     client.replica.later(61)

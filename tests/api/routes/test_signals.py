@@ -171,7 +171,7 @@ async def test_the_signals_of_an_older_release_are_never_forgotten(client, monke
     await client("POST", f"{JOBS}/messages", {"messages": [WAITING, WAITING | {"wait_for": "next"}]})
     assert await send(client) == "delivered"
     assert (await client("POST", f"{JOBS}/signals", {"name": "next"})).status == 409
-    client.replica.apply(SetVersion(versions.DELIVERED_SIGNALS))
+    client.replica.apply(SetVersion(versions.VERSION_MAX))
     assert await send(client, name="next") == "delivered"
     assert await stored(client) == {"paid": None}
 
@@ -181,14 +181,6 @@ async def test_a_signal_is_in_the_audit_log_and_not_among_the_actions_of_operato
         await send(client)
     assert [line["changes"] for line in lines if line["event"] == "operation"] == [{"signals": 1}]
     assert (await client("GET", "/v1/activity")).json["actions"] == []
-
-
-@pytest.mark.machine_version(versions.SIGNALS - 1)
-async def test_both_calls_name_the_upgrade_while_a_node_is_older(client):
-    chained = {"body": 0, "then": [WAITING | {"queue": "jobs"}]}
-    for path, body in ("messages", WAITING), ("messages", chained), ("signals", {"name": "paid"}):
-        reply = await client("POST", f"{JOBS}/{path}", body)
-        assert (reply.status, "upgrade the older nodes" in reply.json["detail"]) == (409, True)
 
 
 async def test_a_signal_that_is_deleted_during_its_wake_keeps_its_messages_and_frees_its_name(client, monkeypatch):

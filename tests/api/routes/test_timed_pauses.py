@@ -7,8 +7,7 @@ from typing import Any
 import pytest
 
 from raftq import AsyncClient, Release
-from raftq.queues.commands import PauseQueueBy
-from tests.api.conftest import Client, Serve
+from tests.api.conftest import Client
 from tests.api.token_helpers import bearer
 
 QUEUE = "/v1/queues/jobs"
@@ -32,14 +31,6 @@ async def test_an_operator_pauses_a_queue_for_a_time(client: Client, settings: d
 async def test_an_invalid_length_pauses_nothing(client: Client, seconds: Any) -> None:
     await client("PUT", QUEUE)
     assert (await client("POST", f"{QUEUE}/pause", {"seconds": seconds})).status == 422
-    assert not (await client("GET", QUEUE)).json["paused"]
-
-
-@pytest.mark.machine_version(PauseQueueBy.since - 1)
-async def test_a_pause_with_an_end_is_refused_before_the_upgrade(serve: Serve) -> None:
-    client = await serve()
-    await client("PUT", QUEUE)
-    assert (await client("POST", f"{QUEUE}/pause", {"seconds": 60})).status == 409
     assert not (await client("GET", QUEUE)).json["paused"]
 
 

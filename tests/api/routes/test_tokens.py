@@ -9,7 +9,6 @@ from structlog.testing import capture_logs
 
 from raftq.api.http import token_format
 from raftq.queues import commands
-from raftq.replication.commands import SetVersion
 from raftq.replication.replica import OutcomeUnknown
 from tests.api.conftest import Client, Reply, Serve
 from tests.api.token_helpers import ALL, bearer, guarded
@@ -130,18 +129,6 @@ async def test_names_of_grants(client: Client, cluster: dict[str, str], names: s
     grants = [{"scope": "admin", "names": names}]
     reply = await client("POST", "/v1/tokens", {"name": "t", "grants": grants}, headers=cluster)
     assert (reply.status, reply.json["grants"], reply.json["namespace"]) == (201, grants, "default")
-
-
-@pytest.mark.parametrize(("version", "scope"), [(1, "produce"), (3, "read")])
-@pytest.mark.machine_version(1)
-async def test_tokens_need_every_node_upgraded(serve: Serve, version: int, scope: str) -> None:
-    client = await serve()
-    client.replica.apply(SetVersion(version))
-    before = client.replica.index
-    reply = await client("POST", "/v1/tokens", given(grants=[{"scope": scope, "names": "*"}]))
-    assert (reply.status, reply.json["reason"]) == (409, "version")
-    assert "upgrade the older nodes, and start the nodes that are down" in reply.json["detail"]
-    assert client.replica.index == before, "nothing was proposed"
 
 
 async def test_tokens_can_be_created_before_they_are_required(serve: Serve) -> None:

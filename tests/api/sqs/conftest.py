@@ -26,8 +26,7 @@ def aws_client(service: str, url: str, keys: tuple[str, str] = ("any", "any"), c
 class Served:
     """A node in a thread of its own, so that AWS's blocking client can ask it."""
 
-    def __init__(self, version: int | None = None) -> None:
-        self._version = version
+    def __init__(self) -> None:
         self.loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self.loop.run_forever)
         self._thread.start()
@@ -35,7 +34,7 @@ class Served:
         self.url = self.node.url
 
     async def _start(self) -> LocalNode:
-        node = LocalNode(limits=Limits(), machine_version=self._version)
+        node = LocalNode(limits=Limits())
         node.replica.clock_ms = round(time.time() * 1000)  # signatures name the time
         await node.start()
         return node
@@ -48,6 +47,10 @@ class Served:
             return await done if asyncio.iscoroutine(done) else done
 
         return asyncio.run_coroutine_threadsafe(run(), self.loop).result(60)
+
+    def apply(self, *commands: Any) -> Any:
+        """Apply the commands on the state machine, and return the last reply."""
+        return self.do(lambda: [self.node.replica.apply(command).reply for command in commands])[-1]
 
     def later(self, seconds: float) -> None:
         """Time passes for the node."""

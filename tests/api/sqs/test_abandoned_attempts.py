@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from raftq.queues import commands, versions
+from raftq.queues import commands
 from tests.api.conftest import Client
 from tests.api.routes.messages.helpers import Raw
 from tests.api.sqs.helpers import call, fill, receive, request
@@ -55,14 +55,6 @@ async def test_the_messages_of_a_receive_that_is_never_retried_are_released(clie
     await fill(client, name)
     await finish(client, await abandon_receive(client, monkeypatch, name))
     assert len(await receive(client, name)) == 1
-
-
-@pytest.mark.machine_version(versions.REVOKED_RELEASES - 1)
-async def test_nothing_is_released_while_an_older_node_may_serve_the_retry(client: Client, monkeypatch):
-    await fill(client, "jobs")
-    await finish(client, await abandon_receive(client, monkeypatch, "jobs"))
-    assert await receive(client, "jobs") == []
-    assert len(await receive(client, "jobs", "1")) == 1
 
 
 @QUEUES

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
+from raftq import Client
 from raftq.api.sqs.queue_attributes import TAG_PREFIX
-from raftq.queues import commands, versions
 from tests.api.sqs.conftest import Served
 from tests.api.sqs.sending_and_receiving_helpers import refused
 from tests.cluster.client import ask
@@ -146,20 +146,16 @@ def test_a_purged_queue_accepts_the_same_messages_again(sqs: Any) -> None:
     assert sqs.list_queue_tags(QueueUrl=queue)["Tags"] == {"a": "b"}
 
 
-@pytest.mark.parametrize("version", [versions.AWS - 1, versions.AWS])
-def test_a_repeated_purge_keeps_newer_messages(version: int) -> None:
-    served = Served(version)
-    try:
-        sqs = served.client()
-        sqs.meta.events.register("before-send.sqs.PurgeQueue", lambda request, **_: request.headers.update(ATTEMPT))
-        queue = sqs.create_queue(QueueName="jobs")["QueueUrl"]
-        sqs.send_message(QueueUrl=queue, MessageBody="old")
-        sqs.purge_queue(QueueUrl=queue)
-        sqs.send_message(QueueUrl=queue, MessageBody="new")
-        sqs.purge_queue(QueueUrl=queue)
-        assert [one["Body"] for one in sqs.receive_message(QueueUrl=queue)["Messages"]] == ["new"]
-    finally:
-        served.stop()
+def test_a_repeated_purge_keeps_newer_messages(served: Served) -> None:
+    sqs = served.client()
+    attempts = (ATTEMPT | {"amz-sdk-request": f"attempt={number}"} for number in (1, 2))
+    sqs.meta.events.register("before-send.sqs.PurgeQueue", lambda request, **_: request.headers.update(next(attempts)))
+    queue = sqs.create_queue(QueueName="jobs")["QueueUrl"]
+    sqs.send_message(QueueUrl=queue, MessageBody="old")
+    sqs.purge_queue(QueueUrl=queue)
+    sqs.send_message(QueueUrl=queue, MessageBody="new")
+    sqs.purge_queue(QueueUrl=queue)
+    assert [one["Body"] for one in sqs.receive_message(QueueUrl=queue)["Messages"]] == ["new"]
 
 
 def test_a_deleted_queue_can_be_made_again_at_once(sqs: Any) -> None:
@@ -171,35 +167,6 @@ def test_a_deleted_queue_can_be_made_again_at_once(sqs: Any) -> None:
     sqs.delete_queue(QueueUrl=queue)
     sqs.create_queue(QueueName="jobs")
     assert "Tags" not in sqs.list_queue_tags(QueueUrl=queue)
-
-
-def test_attributes_wait_until_every_node_runs_this_version() -> None:
-    served = Served(version=5)
-    try:
-        with pytest.raises(Exception, match="upgrade the older nodes") as refused:
-            served.client().create_queue(QueueName="jobs")
-        assert refused.value.response["ResponseMetadata"]["HTTPStatusCode"] == 503  # type: ignore[attr-defined]
-        served.do(lambda: served.node.replica.apply(commands.DefineQueue("default/jobs", commands.QueueSettings())))
-        sqs, queue = served.client(), f"{served.url}/000000000000/jobs"
-        sqs.send_message(QueueUrl=queue, MessageBody="a")
-        assert len(sqs.receive_message(QueueUrl=queue)["Messages"]) == 1
-    finally:
-        served.stop()
-
-
-def test_a_fifo_queue_is_read_before_every_node_runs_this_version() -> None:
-    """The nodes with older code know no lease that takes whole groups."""
-    served = Served(version=5)
-    try:
-        settings = commands.QueueSettings(max_leased_per_group=1)
-        served.do(lambda: served.node.replica.apply(commands.DefineQueue("default/jobs.fifo", settings)))
-        sqs, queue = served.client(), f"{served.url}/000000000000/jobs.fifo"
-        for body in "ab":
-            sqs.send_message(QueueUrl=queue, MessageBody=body, MessageGroupId="g", MessageDeduplicationId=body)
-        found = sqs.receive_message(QueueUrl=queue, MaxNumberOfMessages=10)["Messages"]
-        assert [message["Body"] for message in found] == ["a"]
-    finally:
-        served.stop()
 
 
 def test_a_dead_letter_queue_is_known_by_any_account_and_region(sqs: Any) -> None:
@@ -263,3 +230,32 @@ def test_changes_by_sdks_are_in_the_activity(served: Served, sqs: Any) -> None:
         ("purged", "queue", "jobs", {"messages": 1}),
         ("deleted", "queue", "jobs", {"messages": 0}),
     ]
+
+
+def test_implicit_dead_letters_that_inherit_no_retention_take_the_default_as_their_own(
+    served: Served, sqs: Any
+) -> None:
+    source = sqs.create_queue(QueueName="jobs")["QueueUrl"]
+    sqs.send_message(QueueUrl=source, MessageBody="a")
+    with Client(served.url) as client:
+        client.reject("jobs", [message.receipt for message in client.lease("jobs")])
+        sqs.set_queue_attributes(QueueUrl=f"{source}.dead", Attributes={"MessageRetentionPeriod": "345600"})
+        assert client.queue_settings("jobs.dead")["retention_seconds"] == 345_600
+
+
+def test_implicit_dead_letters_report_the_retention_that_they_follow_also_after_it_is_written_back(
+    served: Served, sqs: Any
+) -> None:
+    def period(seconds: int) -> dict[str, str]:
+        return {"MessageRetentionPeriod": str(seconds)}
+
+    source = sqs.create_queue(QueueName="jobs", Attributes=period(60))["QueueUrl"]
+    sqs.send_message(QueueUrl=source, MessageBody="a")
+    with Client(served.url) as client:
+        client.reject("jobs", [message.receipt for message in client.lease("jobs")])
+    dead = f"{source}.dead"
+
+    # Queue, the retention that is set, and the one that `jobs.dead` then has.
+    for queue, seconds, expected in (dead, 60, 60), (source, 90, 90), (dead, 120, 120), (source, 60, 120):
+        sqs.set_queue_attributes(QueueUrl=queue, Attributes=period(seconds))
+        assert attributes(sqs, dead)["MessageRetentionPeriod"] == str(expected)

@@ -10,6 +10,7 @@ from urllib.parse import urlencode
 
 import pytest
 
+from raftq.api.sqs.aws_identifiers import seeded_uuid
 from raftq.queues import versions
 from raftq.replication.commands import SetVersion
 from tests.api.sqs.helpers import call, fill, receive, request
@@ -117,7 +118,7 @@ async def test_the_retry_of_an_sdk_that_counts_from_zero_is_stored_once(client, 
 @BEFORE
 async def test_calls_that_began_before_the_upgrade_are_retried_after_it(client):
     sent, [held] = await send(client, "a", 1), await receive(client, "jobs", "2", 1)
-    client.replica.apply(SetVersion(versions.SDK_REQUESTS))
+    client.replica.apply(SetVersion(versions.VERSION_MAX))
     await send(client, "of a fork", 1)
     assert (await send(client, "a", 2)).json == sent.json
     assert await receive(client, "jobs", "2", 2) == [held]
@@ -127,8 +128,9 @@ async def test_calls_that_began_before_the_upgrade_are_retried_after_it(client):
 @BEFORE
 async def test_an_older_reply_for_another_number_of_messages_is_ignored(client):
     await send(client, "a", 1)
+    client.replica.apply(SetVersion(versions.VERSION_MAX))
     entries = [{"Id": body, "MessageBody": body} for body in "bc"]
-    assert (await call(client, "SendMessageBatch", "jobs", "1", 1, Entries=entries)).status == 200
+    assert (await call(client, "SendMessageBatch", "jobs", "1", 2, Entries=entries)).status == 200
     assert await stored(client) == list("abc")
 
 
@@ -148,8 +150,9 @@ async def test_a_publish_keeps_its_message_id_only_in_retries(client):
         Protocol="sqs",
         Endpoint="arn:aws:sqs:us-east-1:000000000000:jobs",
     )
-    first = await sns("Publish", "MessageId", TopicArn=topic, Message="a")
-    client.replica.apply(SetVersion(versions.SDK_REQUESTS))
+    await sns("Publish", "MessageId", TopicArn=topic, Message="a")
+    first = seeded_uuid("sqs Publish 0")  # the old release derived the id from the invocation id alone
+    client.replica.apply(SetVersion(versions.VERSION_MAX))
     others = [await sns("Publish", "MessageId", TopicArn=topic, Message=text) for text in "bc"]
     assert await sns("Publish", "MessageId", 2, TopicArn=topic, Message="a") == first
     assert len({first, *others}) == len(await stored(client)) == 3

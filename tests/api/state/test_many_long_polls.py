@@ -68,7 +68,7 @@ def test_waiters_get_their_positions_back_without_passing_all_older_waiters():
             return super().__getattribute__(name)
 
     local = long_poll_waiters._LocalWaiters()
-    arrived = [CountingWaiter(commands.Lease("default/jobs", 1, None), commands.VERSION_MAX) for _ in range(256)]
+    arrived = [CountingWaiter(commands.Lease("default/jobs", 1, None)) for _ in range(256)]
     for waiter in arrived:
         local.add(waiter)
     for _ in arrived:

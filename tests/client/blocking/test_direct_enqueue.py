@@ -81,6 +81,24 @@ def test_the_event_loop_reads_a_slow_response_and_returns_the_connection(site, m
     assert (site.bodies(), len(site.requests), len(site.direct)) == ([0, 1, 2], 3, 3)
 
 
+def test_the_event_loop_continues_a_response_that_the_caller_has_begun_to_read(site, monkeypatch):
+    queue = site.connect().queue("jobs")
+    recv = socket.socket.recv
+    caller = threading.get_ident()
+
+    def read_the_start(connected, size):
+        if threading.get_ident() != caller:
+            return recv(connected, size)
+        start = recv(connected, 30)  # this raises while the connection is idle
+        monkeypatch.setattr(DirectConnection, "awaits_response", False)
+        return start
+
+    with monkeypatch.context() as short_reads:
+        short_reads.setattr(socket.socket, "recv", read_the_start)
+        queue.enqueue("ada")
+    assert (site.bodies(), len(site.requests), len(site.direct)) == (["ada"], 1, 1)
+
+
 def test_the_event_loop_sends_what_the_socket_did_not_take(site, monkeypatch):
     queue = site.connect().queue("jobs")
     send = socket.socket.send
@@ -257,7 +275,7 @@ def call_with_interruption(call, position, interrupt):
     lines = itertools.count()
 
     def on_event(frame, event, _argument):
-        if not re.search(r"/(direct_(enqueue|attempt|connection|pool)|producer)\.py", frame.f_code.co_filename):
+        if not re.search(r"/(direct_\w+|plain_http|producer)\.py", frame.f_code.co_filename):
             return None
         if event == "line" and next(lines) == position:
             interrupt()

@@ -181,14 +181,6 @@ async def test_a_late_lease_of_the_lease_guard_takes_no_message(node, client, mo
     assert (await node.thaw(), await ready(client)) == ([412, 412], 1)
 
 
-async def test_a_cluster_that_is_being_upgraded_ignores_the_header():
-    node = DelayingNode(15)
-    async with AsyncClient(URL, transport=node, patience=IMPATIENT) as client:
-        node.delays = 1
-        await client.queue("jobs").enqueue("a")
-        assert await ready(client) == 1
-
-
 @pytest.mark.parametrize("header", ["", "1", "0-xyz-0", f"{10**20}-{'a' * 16}-0"])
 async def test_a_malformed_header_is_refused(node, client, header):
     write = node.writes[0]

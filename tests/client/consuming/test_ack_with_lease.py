@@ -5,16 +5,14 @@ from __future__ import annotations
 import asyncio
 import functools
 from collections.abc import Awaitable, Callable
-from types import SimpleNamespace
 from typing import Any
 
 import msgspec
 import pytest
 
 from raftq import AsyncClient, Busy, LeaseLost, NewMessage, NotFound, OutcomeUnknown, Refused, Unavailable, Worker
-from raftq.client.connection import ack_with_lease
 from raftq.client.connection.http.transport import Exchange, Lost, NotSent, Response
-from tests.client.fake_nodes import carried_acks, problem, unknown_ack_field
+from tests.client.fake_nodes import carried_acks, problem
 from tests.client.memory_node import URL, MemoryNode
 from tests.client.worker import virtual_time
 from tests.client.worker.virtual_time import now, until
@@ -49,10 +47,6 @@ class Network:
         )
 
     async def close(self) -> None: ...
-
-
-async def older_node(_network: Network, _exchange: Exchange) -> Response:
-    return unknown_ack_field()
 
 
 async def lost(network: Network, exchange: Exchange) -> Response:
@@ -98,11 +92,6 @@ def with_jobs(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
     return run
 
 
-@pytest.fixture(autouse=True)
-def _virtual_clock(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ack_with_lease, "time", SimpleNamespace(monotonic=now))
-
-
 async def counts(client: AsyncClient) -> tuple[int, int, int]:
     stats = await client.stats("jobs")
     return stats["ready"], stats["leased"], stats["totals"]["acked"]
@@ -112,10 +101,10 @@ async def one_receipt(client: AsyncClient, seconds: float = 600) -> list[str]:
     return [message.receipt for message in await client.lease("jobs", lease_seconds=seconds)]
 
 
-@pytest.mark.parametrize("faults", [[], [lost], [older_node], [lost, older_node], [only_acked(429)], [only_acked(503)]])
+@pytest.mark.parametrize("faults", [[], [lost], [only_acked(429)], [only_acked(503)]])
 @with_jobs
 async def test_lease_reports_the_ack_and_the_next_message(client, network, faults) -> None:
-    expired = await one_receipt(client, 1) if older_node not in faults[1:] else []
+    expired = await one_receipt(client, 1)
     await asyncio.sleep(2)
     receipts, network.faults = await one_receipt(client), list(faults)
     messages = await client.lease("jobs", ack=receipts + expired)
@@ -124,23 +113,6 @@ async def test_lease_reports_the_ack_and_the_next_message(client, network, fault
     assert statuses == [(receipts[0], "done"), *((each, "gone") for each in expired)]
     assert await counts(client) == (JOBS - 2, 1, 1)
     assert len({body["request_id"] for _, body in network.requests[network.verbs.index("both") :]}) == 1
-
-
-@with_jobs
-async def test_the_id_of_an_empty_poll_can_ack_other_receipts_at_an_older_node(client, network) -> None:
-    network.faults = [older_node]
-    for message in await client.lease("jobs", max=JOBS):
-        await client.lease("jobs", ack=[message.receipt], request_id="r")
-    assert await counts(client) == (0, 0, JOBS)
-
-
-@with_jobs
-async def test_a_refused_field_is_tried_again_only_after_a_minute(client, network) -> None:
-    messages, network.faults = await client.lease("jobs", lease_seconds=600), [older_node]
-    for pause_seconds in (0, 0, 61, 0):
-        await asyncio.sleep(pause_seconds)
-        messages = await client.lease("jobs", lease_seconds=600, ack=[messages[0].receipt])
-    assert network.verbs == ["lease", "both", "ack", "lease", "ack", "lease", "both", "both"]
 
 
 @pytest.mark.parametrize(("status", "kind"), [(404, NotFound), (429, Busy), (503, Unavailable)])
@@ -164,18 +136,7 @@ async def test_a_problem_that_does_not_report_on_the_ack_leaves_its_outcome_unkn
 
 
 @with_jobs
-async def test_an_older_node_cannot_tell_whether_a_lost_ack_came_too_late(client, network) -> None:
-    async def late_older_node(_network: Network, _exchange: Exchange) -> Response:
-        await asyncio.sleep(15)
-        return unknown_ack_field()
-
-    receipts, network.faults = await one_receipt(client, 1), [lost, late_older_node]
-    with pytest.raises(OutcomeUnknown):
-        await client.lease("jobs", ack=receipts)
-
-
-@with_jobs
-async def test_a_malformed_receipt_is_no_reason_to_fall_back(client, network) -> None:
+async def test_a_malformed_receipt_is_refused(client, network) -> None:
     with pytest.raises(Refused, match=r"ack\[0\]"):
         await client.lease("jobs", ack=["no receipt"])
     with pytest.raises(TypeError, match="ack"):
@@ -196,7 +157,7 @@ async def work(client: AsyncClient, stop_after: int = JOBS, **options: Any) -> N
     await worker.run(signals=False)
 
 
-@pytest.mark.parametrize("faults", [[], [lost, lost], [older_node], [only_acked(429)], [only_acked(409)]])
+@pytest.mark.parametrize("faults", [[], [lost, lost], [only_acked(429)], [only_acked(409)]])
 @with_jobs
 async def test_a_worker_acks_each_job_with_its_next_lease_and_the_last_one_alone(client, network, faults) -> None:
     network.faults = list(faults)
@@ -205,8 +166,6 @@ async def test_a_worker_acks_each_job_with_its_next_lease_and_the_last_one_alone
     assert all(not body["wait_seconds"] for verb, body in network.requests if verb == "both")
     if not faults:
         assert network.verbs == ["lease", *["both"] * (JOBS - 1), "ack"]
-    elif faults == [older_node]:
-        assert (network.verbs.count("both"), network.verbs.count("ack")) == (1, JOBS)
 
 
 @with_jobs

@@ -2,21 +2,16 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable
 
 import pytest
 
-from raftq.api.http.problems import invalid
-from raftq.api.routes.messages import settlements
 from raftq.client.client import AsyncClient
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.errors import Refused
 from raftq.client.models import LeasedMessage
 from raftq.client.transactions import Nack
 from raftq.client.worker.worker import Worker
-from raftq.queues import versions
-from raftq.requests import NackOperation, NackRequest
 from tests.client.fake_nodes import Node
 from tests.client.worker.helpers import QUEUE, at_work, enqueued
 from tests.support.waiting import until
@@ -109,20 +104,6 @@ async def test_a_message_that_has_failed_too_often_before_gets_a_last_attempt_al
     assert letter.dead_letter.reason == "rejected: ValueError: still no answer"
 
 
-@pytest.mark.machine_version(versions.EXPIRY_REASONS - 1)
-async def test_a_message_that_has_failed_too_often_before_is_given_up_with_its_last_reason_by_an_older_cluster(
-    node: Node, client: AsyncClient
-) -> None:
-    """For example, since its handler has fewer retries after a deployment."""
-    await enqueue_and_fail_three_times(node, client)
-    worker = Worker(client)
-    worker.handler(QUEUE, retries=1)(lambda delivery: None)
-    await worker.run(signals=False, until_empty=True)
-    [letter] = (await client.peek("dead")).messages
-    assert letter.dead_letter is not None
-    assert letter.dead_letter.reason == "rejected: no answer"
-
-
 async def test_a_long_reason_of_a_delivery_is_cut_between_two_characters(client: AsyncClient) -> None:
     await enqueued(client, 1)
     async for delivery in client.queue(QUEUE).consume():
@@ -136,20 +117,3 @@ async def test_a_long_reason_that_a_person_gives_is_refused(client: AsyncClient)
     [message] = await client.lease(QUEUE)
     with pytest.raises(Refused, match="reason: give at most 1,024 bytes"):
         await client.nack(QUEUE, [message.receipt], reason="é" * 513)
-
-
-def without_reasons(given: NackRequest | NackOperation) -> str:
-    """Refuse a reason as nodes up to version 0.2 do."""
-    if given.reason is not None:
-        raise invalid("reason", "there is no such field")
-    return ""
-
-
-@pytest.mark.parametrize("nack", [by_the_client, by_a_stream, by_a_transaction, by_a_delivery])
-async def test_a_node_that_knows_no_reasons_gets_the_nack_without_one(
-    client: AsyncClient, monkeypatch: pytest.MonkeyPatch, nack: Callable[[AsyncClient, LeasedMessage], Awaitable[None]]
-) -> None:
-    monkeypatch.setattr(settlements, "_reason", without_reasons)
-    await enqueued(client, 1)
-    await asyncio.wait_for(nack(client, *await client.lease(QUEUE)), 30)
-    assert await reason(client) is None

@@ -13,7 +13,6 @@ from msgspec import structs
 from raftq import AsyncClient, Client, Enqueue, NewMessage, NextMessage, Schedule, SyncDelivery, Worker, outbox
 from raftq.client.consuming import consumer
 from raftq.client.encoding.codec import for_another_process
-from raftq.client.transactions import to_api_operation, without_field
 from raftq.outbox import message_json
 from raftq.testing import Recorder
 from tests.client.memory_node import URL, MemoryNode
@@ -87,7 +86,6 @@ PATHS = {
     "more attributes": lambda client, message: client.transact(
         [structs.replace(message, attributes=message.attributes.copy() | {"language": "en"})]
     ),
-    "older node": lambda client, message: client.transact([without_field(to_api_operation(message), "results")]),
     "handler process": lambda client, message: client.transact(
         pickle.loads(pickle.dumps(for_another_process([message])))
     ),
@@ -143,13 +141,6 @@ def test_a_message_for_a_handler_is_refused_as_a_body():
 def test_a_message_compares_and_pickles_as_plain_data():
     message = handler_of(Worker(codec=Salted(b"a"))).message("text")
     assert message == NextMessage(queue="jobs", body="text") == pickle.loads(pickle.dumps(message))
-
-
-def test_a_batch_whose_callback_an_older_version_stored_without_the_codec_is_continued(raftq_server):
-    job = handler_of(Worker(codec=Salted(b"a")))
-    with Client(raftq_server.url) as client:
-        client.batch("old", then=NextMessage(queue="jobs", body="text")).create()
-        assert client.batch("old", then=job.message("text")).create().state == "open"
 
 
 @pytest.mark.parametrize("codecs", [(None, Salted(b"a")), (Salted(b"a"), None)])

@@ -15,7 +15,6 @@ from raftq.client.encoding.codec import MARK, PayloadCodec
 from raftq.client.encoding.tracebacks import traceback_of, truncate
 from raftq.client.models import FailedJob
 from raftq.client.worker.processes.remote_errors import RemoteError
-from raftq.queues.commands import RejectWithTraceback
 from raftq.requests import TRACEBACK_BYTES_MAX
 from raftq.testing import Recorder
 from tests.client.fake_nodes import Node
@@ -226,18 +225,6 @@ async def test_a_redrive_removes_the_traceback(client: AsyncClient) -> None:
     await client.redrive_messages("dead", [letter.id])
     await client.reject(QUEUE, [(await client.lease(QUEUE))[0].receipt])
     assert [origin.traceback for origin in await origins(client)] == [None]
-
-
-@pytest.mark.machine_version(RejectWithTraceback.since - 1)
-@pytest.mark.parametrize("verb", ["nack", "reject"])
-async def test_a_cluster_with_older_nodes_stores_only_the_reason(client: AsyncClient, verb: str) -> None:
-    await client.define_queue(QUEUE, {"dead_letter_queue": "dead", "max_failures": 1})
-    await enqueued(client, 1)
-    await getattr(client, verb)(QUEUE, [(await client.lease(QUEUE))[0].receipt], reason="no", traceback="here")
-    letters = (await client.peek("dead")).messages
-    assert [(each.nack_reason, each.dead_letter and each.dead_letter.traceback) for each in letters] == [
-        ("no" if verb == "nack" else None, None)
-    ]
 
 
 @pytest.mark.parametrize("is_recorded", [False, True])

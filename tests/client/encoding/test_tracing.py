@@ -19,8 +19,6 @@ from raftq import AsyncClient, Delivery, NewMessage, NextMessage, NotFound, Refu
 from raftq.client.encoding import tracing
 from raftq.client.encoding.body_encoding import ATTRIBUTES_MAX
 from raftq.client.models import Attribute
-from raftq.queues import versions
-from raftq.replication.commands import SetVersion
 from tests.client.fake_nodes import Node
 
 
@@ -202,15 +200,8 @@ async def test_what_follows_a_batch_is_in_the_trace_that_created_it(node: Node, 
         assert attributes["baggage"] == "tenant=acme"
 
 
-@pytest.mark.parametrize(
-    ("version", "count"), [(versions.BATCH_TRACES - 1, 0), (versions.BATCH_TRACES, ATTRIBUTES_MAX)]
-)
-@pytest.mark.machine_version(1)
-async def test_a_batch_has_no_trace_next_to_older_nodes_or_without_room(
-    node: Node, client: AsyncClient, version: int, count: int
-) -> None:
-    node.replica.apply(SetVersion(version))
-    batch = client.batch("import", then=after(attributes={str(number): number for number in range(count)}))
+async def test_a_batch_has_no_trace_if_its_follow_up_has_no_room(client: AsyncClient) -> None:
+    batch = client.batch("import", then=after(attributes={str(number): number for number in range(ATTRIBUTES_MAX)}))
     for _ in range(2):
         with web_request():
             await batch.create()

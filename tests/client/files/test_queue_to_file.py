@@ -416,3 +416,13 @@ async def test_a_long_line_needs_a_file_without_json_lines(mover: Mover) -> None
     with pytest.raises(FileRefused, match=r"message 2-0-1 is a line of more than 1 MiB: .* without --json-lines"):
         await mover.read("jobs", mover.folder / "lines", json_lines=True)
     assert await mover.content("jobs") == b"L" * 100
+
+
+@pytest.mark.quick
+@pytest.mark.usefixtures("usual_umask")
+async def test_a_new_file_is_private_and_an_existing_file_keeps_its_mode(mover: Mover) -> None:
+    (mover.folder / "shared").touch(0o640)
+    for name, mode in ("new", 0o600), ("shared", 0o640):
+        await filled(mover, name, SHORT)
+        await mover.read(name, mover.folder / name)
+        assert (mover.folder / name).stat().st_mode & 0o777 == mode

@@ -138,9 +138,17 @@ async def test_a_backup_keeps_the_mode_of_the_file_that_it_replaces(
     node: Node, client: AsyncClient, tmp_path: Path
 ) -> None:
     node.backup_body = b"new"
-    (tmp_path / "b").touch(mode=0o600)
+    (tmp_path / "b").touch()
+    (tmp_path / "b").chmod(0o640)
     await client.backup(tmp_path / "b")
-    assert ((tmp_path / "b").read_bytes(), (tmp_path / "b").stat().st_mode & 0o777) == (b"new", 0o600)
+    assert ((tmp_path / "b").read_bytes(), (tmp_path / "b").stat().st_mode & 0o777) == (b"new", 0o640)
+
+
+@pytest.mark.usefixtures("usual_umask")
+async def test_a_new_backup_is_private(client: AsyncClient, tmp_path: Path) -> None:
+    (tmp_path / "b.part").touch()  # left by a killed backup
+    await client.backup(tmp_path / "b")
+    assert (tmp_path / "b").stat().st_mode & 0o777 == 0o600
 
 
 async def test_the_name_of_a_backup_is_synced(
@@ -266,7 +274,7 @@ async def test_a_cut_off_stream_fails_although_a_proxy_ends_it_properly(tmp_path
 
 
 @pytest.mark.parametrize("size", [5, 100])
-async def test_a_backup_of_an_older_node_is_complete_without_a_marker(tmp_path: Path, size: int) -> None:
+async def test_a_backup_with_a_content_length_is_complete_without_a_marker(tmp_path: Path, size: int) -> None:
     body = os.urandom(size)
     transport = sending({"Content-Length": str(size)}, body)
     async with AsyncClient("http://127.0.0.1:1", patience=IMPATIENT, transport=transport) as client:

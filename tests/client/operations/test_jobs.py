@@ -8,8 +8,6 @@ from typing import Any
 
 import pytest
 
-from raftq.api.http.problems import invalid
-from raftq.api.routes.messages import settlements
 from raftq.client.client import AsyncClient
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.encoding.body_encoding import encode_limited
@@ -140,23 +138,3 @@ async def test_a_message_that_is_done_cannot_be_cancelled(client: AsyncClient) -
     await delivery.ack()
     with pytest.raises(Refused, match="done already"):
         await client.cancel_message(QUEUE, delivery.id)
-
-
-async def test_an_older_node_gets_acks_and_extensions_without_the_fields_that_it_does_not_know(
-    client: AsyncClient, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def old(field: str, make: Any) -> Any:
-        def checked(queue: str, given: Any, *others: Any) -> Any:
-            if getattr(given, field) not in (None, settlements.UNSET):
-                raise invalid(field, "there is no such field")
-            return make(queue, given, *others)
-
-        return checked
-
-    monkeypatch.setattr(settlements, "ack_factory", old("results", settlements.ack_factory))
-    monkeypatch.setattr(settlements, "extend_factory", old("progress", settlements.extend_factory))
-    await enqueued(client, 1)
-    delivery = await anext(client.queue(QUEUE).consume())
-    await delivery.report(1)
-    await delivery.ack(result=1)
-    assert (await client.job(QUEUE, delivery.id)).result is None

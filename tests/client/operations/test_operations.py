@@ -5,10 +5,9 @@ from __future__ import annotations
 import pytest
 
 from raftq.client.client import AsyncClient
-from raftq.client.connection.http.transport import Response
 from raftq.client.errors import NotFound, Refused
 from raftq.client.models import NewMessage
-from tests.client.fake_nodes import Node, ScriptedTransport
+from tests.client.fake_nodes import Node
 
 
 async def test_purge_pause_resume_delete(client: AsyncClient) -> None:
@@ -26,15 +25,6 @@ async def test_purge_pause_resume_delete(client: AsyncClient) -> None:
         await client.delete_message("jobs", enqueued.messages[0].id)
     assert await client.purge_queue("jobs", request_id="once") == 2
     assert await client.purge_queue("jobs", request_id="once") == 2
-
-
-@pytest.mark.parametrize("method", ["pause", "resume"])
-async def test_the_pause_of_a_group_on_an_older_node_names_the_version_that_it_needs(method: str) -> None:
-    problem = b'{"title": "Invalid request", "detail": "group: there is no such field", "applied": "no"}'
-    transport = ScriptedTransport(lambda _: Response(422, {"Content-Type": "application/problem+json"}, problem))
-    async with AsyncClient("http://a:1", transport=transport) as client:
-        with pytest.raises(Refused, match=r"needs raftq 0\.6\.0"):
-            await getattr(client, method)("crm", group="acme")
 
 
 async def test_a_newer_message_replaces_an_older_one(client: AsyncClient) -> None:

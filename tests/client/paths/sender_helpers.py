@@ -8,7 +8,6 @@ from raftq import Client, Enqueue, NewMessage, OutcomeUnknown, Unavailable
 from raftq.celery.broker import Broker
 from raftq.celery.settings import Settings
 from raftq.client.connection.direct_attempt import DirectAttempt
-from raftq.client.connection.http import transport
 
 #: Only aiohttp sends this.
 _OF_AIOHTTP = b"Accept-Encoding: gzip, deflate"
@@ -54,14 +53,6 @@ class CallingThread(Sender):
         return bool(self._attempts)
 
 
-class WithoutAiohttp(CallingThread):
-    """A web process that has not imported aiohttp. Its first enqueue and its probes go through `DirectPool`."""
-
-    def __init__(self, seeds, monkeypatch):
-        monkeypatch.setattr(transport, "_has_aiohttp", lambda: False)
-        super().__init__(seeds, monkeypatch)
-
-
 class LoneEnqueue(Sender):
     def send(self, number):
         self.client.enqueue("jobs", [NewMessage(body=number)])
@@ -76,15 +67,6 @@ class Pool(Sender):
 
     def has_sent(self, write):
         return _OF_AIOHTTP in write
-
-
-class DirectPool(Pool):
-    def __init__(self, seeds, monkeypatch):
-        monkeypatch.setattr(transport, "_has_aiohttp", lambda: False)
-        super().__init__(seeds, monkeypatch)
-
-    def has_sent(self, write):
-        return b"Accept-Encoding: gzip\r\n" in write
 
 
 class Stream(Sender):
@@ -115,10 +97,7 @@ class Stream(Sender):
 
 
 class CeleryProducer(Sender):
-    """A process that has not imported aiohttp, as Airflow's."""
-
     def __init__(self, seeds, monkeypatch):
-        monkeypatch.setattr(transport, "_has_aiohttp", lambda: False)
         self._broker = Broker(Settings(",".join(seeds), None, None, None))
         self.thread = self._broker._thread
 
@@ -143,10 +122,8 @@ class CeleryProducer(Sender):
 
 SENDERS = {
     "calling thread": CallingThread,
-    "without aiohttp": WithoutAiohttp,
     "lone enqueue": LoneEnqueue,
     "pool": Pool,
-    "direct pool": DirectPool,
     "stream": Stream,
     "celery": CeleryProducer,
 }

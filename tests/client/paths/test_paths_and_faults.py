@@ -19,14 +19,7 @@ from raftq.client.connection.http.transport import AiohttpTransport
 from raftq.replication.network.wire import Recovery
 from tests.client.blocking.direct_enqueue_helpers import http_response
 from tests.client.paths.network_helpers import Clock, Network
-from tests.client.paths.sender_helpers import (
-    SENDERS,
-    CallingThread,
-    CeleryProducer,
-    DirectPool,
-    LoneEnqueue,
-    WithoutAiohttp,
-)
+from tests.client.paths.sender_helpers import SENDERS, CallingThread, CeleryProducer, LoneEnqueue
 
 pytestmark = pytest.mark.sweep
 
@@ -292,9 +285,7 @@ DIVERTED = {
     # aiohttp sends after an unreadable response.
     LoneEnqueue: {response_is_not_http},
     CeleryProducer: {response_is_not_http},
-    DirectPool: {response_is_not_http},
 }
-DIVERTED[WithoutAiohttp] = DIVERTED[CallingThread]
 
 
 class Cell:
@@ -341,7 +332,7 @@ class Cell:
         """Lease the messages that were not returned before."""
 
         async def lease():
-            async with AsyncClient(node.url, transport=AiohttpTransport(defers_import=True)) as client:
+            async with AsyncClient(node.url, transport=AiohttpTransport()) as client:
                 with suppress(NotFound):
                     return await client.lease("jobs", max=1000)
             return []
@@ -462,7 +453,7 @@ def test_a_new_producer_does_not_wait_for_the_rest_of_a_recovered_cluster(start_
     assert cell.stored_at(cell.network.stranger) == [0]
 
 
-@pytest.mark.parametrize("start_cell", ["pool", "direct pool"], indirect=True)
+@pytest.mark.parametrize("start_cell", ["pool"], indirect=True)
 def test_a_write_without_an_id_is_not_repeated_after_the_refusal_of_a_proxy(start_cell):
     def proxy_loses_its_node(link):
         cell.network.leader.greeting = http_response(404, b"<html>", CLOSE)
@@ -502,7 +493,7 @@ def test_a_write_whose_bytes_keep_moving_is_not_repeated(start_cell, fault, padd
 
 
 @on_linux
-@pytest.mark.parametrize("start_cell", ["calling thread", "lone enqueue", "pool", "direct pool"], indirect=True)
+@pytest.mark.parametrize("start_cell", ["calling thread", "lone enqueue", "pool"], indirect=True)
 def test_a_call_ends_at_its_timeout_although_its_bytes_keep_moving(start_cell):
     cell = start_cell()
     cell.warm_up()

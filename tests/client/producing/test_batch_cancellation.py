@@ -192,9 +192,3 @@ async def test_an_interrupted_cancellation_never_says_that_nothing_happened() ->
     step = BatchCancellation(batch=BatchState(name="import", state="closed"), cursor="1")
     with pytest.raises(OutcomeUnknown, match="repeat the call"):
         await batch_with_responses(step, Unavailable("no leader")).cancel()
-
-
-async def test_a_node_without_the_route_does_not_look_like_a_missing_batch() -> None:
-    with pytest.raises(Refused, match="upgrade every node") as raised:
-        await batch_with_responses(NotFound(404, {"type": "/problems/not-found"})).cancel()
-    assert not isinstance(raised.value, NotFound)

@@ -215,7 +215,7 @@ async def test_a_conflict_reveals_no_plain_body(node: Node, client: AsyncClient)
     await client.batch("import", then=resize.message("secret")).create()
     async with AsyncClient(node.url, codec=Salted()) as other:
         with pytest.raises(Refused, match="another batch") as refusal:
-            await other.batch("import", then=resize.message("guess")).create()
+            await other.batch("import", then=NextMessage(queue="resize", body="guess")).create()
     assert refusal.value.fields["encoded_bodies"] == [None]
 
 
@@ -281,14 +281,21 @@ async def test_the_search_for_pending_parts_is_bounded(client: AsyncClient, monk
     assert await found("hidden") == (0, False)
 
 
-async def test_a_job_continues_the_batch_that_it_created_before_kinds_were_marked(client: AsyncClient) -> None:
-    @Worker(client).handler("books", kind="finish")
-    async def finish(book: int) -> None: ...
+async def test_a_batch_that_was_created_before_kinds_were_marked_completes(client: AsyncClient) -> None:
+    worker, finished = Worker(client), []
+
+    @worker.handler("books", kind="finish")
+    async def finish(book: int) -> None:
+        finished.append(book)
 
     def unmarked(book: int, **options: Any) -> NextMessage:
         return NextMessage(queue="books", body=book, attributes={"kind": "finish"}, **options)
 
     await client.batch("import", then=unmarked(1, then=unmarked(2))).create()
-    assert (await client.batch("import", then=finish.message(1, then=finish.message(2))).create()).state == "open"
     with pytest.raises(Refused, match="another batch"):
         await client.batch("import", then=finish.message(3)).create()
+
+    await finish.enqueue(0, batch="import")
+    await client.batch("import").close()
+    await worker.run(until_empty=True)
+    assert finished == [0, 1, 2]

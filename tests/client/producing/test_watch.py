@@ -15,7 +15,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftq import AsyncClient, Client, Delivery, NotFound, Refused, Rejected, SyncDelivery, Worker
-from raftq.api.request.context import RequestContext
 from raftq.api.routes.messages.large_json import BodyConverter
 from raftq.client.testing import simulated_routes
 from raftq.testing import Recorder
@@ -52,28 +51,18 @@ async def test_a_watch_yields_each_change_once_and_ends_with_the_outcome(client:
     assert [(job.state, job.result) async for job in states] == [("acked", 7)]
 
 
-@pytest.mark.parametrize("is_older_node", [False, True])
-async def test_a_watch_fetches_the_body_once_unless_the_node_is_older(
-    client: AsyncClient, monkeypatch: pytest.MonkeyPatch, is_older_node: bool
-) -> None:
-    parse_query, convert, refused, fetched = RequestContext.parse_query, BodyConverter.convert, [], []
-
-    def parse_without_body(ctx: RequestContext, allowed: Any, schema: Any) -> None:
-        refused.extend([1] * ("body=" in ctx.target))
-        parse_query(ctx, [name for name in allowed if name != "body"], schema)
-
+async def test_a_watch_fetches_the_body_once(client: AsyncClient, monkeypatch: pytest.MonkeyPatch) -> None:
+    convert, fetched = BodyConverter.convert, []
     await client.queue("jobs").define(result_seconds=60, dead_letter_queue="dead")
     states = client.watch("jobs", (await client.queue("jobs").enqueue(b"\xff")).id, poll_seconds=0.05)
     [leased], seen = await client.lease("jobs"), [await anext(states)]
     monkeypatch.setattr(BodyConverter, "convert", lambda *args: fetched.append(1) or convert(*args))
-    if is_older_node:
-        monkeypatch.setattr(RequestContext, "parse_query", parse_without_body)
     await client.extend("jobs", [leased.receipt], progress=5)
     seen.append(await anext(states))
     await client.reject("jobs", [leased.receipt])
     seen += [job async for job in states]
     assert [(job.state, job.body) for job in seen] == [(state, b"\xff") for state in ("leased", "leased", "dead")]
-    assert (bool(fetched), len(refused)) == (is_older_node, is_older_node)
+    assert not fetched
 
 
 async def test_a_watch_raises_for_an_unknown_id_and_for_an_outcome_that_is_not_stored(client: AsyncClient) -> None:

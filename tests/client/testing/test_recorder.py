@@ -369,7 +369,7 @@ def test_a_job_that_repeats_runs_for_the_simulated_time(recorder: Recorder, monk
         recorder.work(worker)
 
 
-def test_a_job_without_a_dead_letter_queue_is_retried_forever(recorder: Recorder) -> None:
+def test_a_job_ends_in_the_implicit_dead_letter_queue_after_its_retries(recorder: Recorder) -> None:
     worker, failures = Worker(NOWHERE), list[int]()
 
     @worker.handler("calls", retries=1)
@@ -377,10 +377,23 @@ def test_a_job_without_a_dead_letter_queue_is_retried_forever(recorder: Recorder
         failures.append(delivery.failures)
         raise ConnectionError("busy")
 
+    call.enqueue(7)
+    recorder.work(worker, follow_failures=True)
+    assert (failures, [message.body for message in recorder.enqueued("calls.dead")]) == ([0, 1], [7])
+
+
+def test_a_job_without_any_limit_is_retried_forever(recorder: Recorder) -> None:
+    worker, failures = Worker(NOWHERE), list[int]()
+
+    @worker.handler("calls")
+    def call(delivery: SyncDelivery) -> None:
+        failures.append(delivery.failures)
+        raise ConnectionError("busy")
+
     call.enqueue()
     recorder.work(worker, follow_failures=True, seconds=3)
     assert failures == [0, 1, 2]
-    with pytest.raises(RuntimeError, match=r"call of calls does not end .* busy.* dead_letter_queue"):
+    with pytest.raises(RuntimeError, match=r"call of calls does not end .* busy.* retries"):
         recorder.work(worker, follow_failures=True)
 
 

@@ -327,13 +327,13 @@ async def test_a_worker_that_has_lost_the_lease_saves_nothing_and_calls_nothing_
     assert sorted(map(str, seen)) == ["[]", "first", "next"]
 
 
-async def test_an_old_leader_that_refuses_the_size_names_the_upgrade(
+async def test_a_checkpoint_that_the_node_refuses_rejects_the_job(
     client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(settlements, "PROGRESS_BYTES_MAX", 1024)
 
     async def job(delivery: Delivery) -> list[str]:
-        with pytest.raises(Rejected, match=r"'large' cannot be saved.*upgrade every node"):
+        with pytest.raises(Rejected, match=r"'large' cannot be saved"):
             await acheckpoint("large", str, "x" * 2000)
         await acheckpoint("small", int)
         return (await client.job(QUEUE, delivery.id)).checkpoints

@@ -297,11 +297,11 @@ async def test_a_queue_that_is_created_again_gets_the_dead_letter_queue_of_its_h
 @pytest.mark.parametrize(
     ("before", "after", "says"),
     [
-        ({}, ("dead", 20), "jobs had no dead-letter queue: its dead letters now go to the queue dead"),
+        ({}, ("dead", 20), "jobs had no dead_letter_queue: its dead letters now go to the queue dead"),
         (
             {"max_failures": 40},
             ("dead", 40),
-            "jobs had no dead-letter queue: its dead letters now go to the queue dead",
+            "jobs had no dead_letter_queue: its dead letters now go to the queue dead",
         ),
         ({"dead_letter_queue": "dead"}, ("dead", 20), None),
         (
@@ -344,7 +344,7 @@ async def test_a_dead_letter_queue_is_a_warning_only_for_a_queue_that_was_in_use
     await worker.run(signals=False, until_empty=True)
     await client.change_queue(QUEUE, {"dead_letter_queue": None})
     await worker.run(signals=False, until_empty=True)
-    line = "jobs had no dead-letter queue: its dead letters now go to the queue dead"
+    line = "jobs had no dead_letter_queue: its dead letters now go to the queue dead"
     assert [(record.levelname, record.getMessage()) for record in caplog.records] == [("INFO", line), ("WARNING", line)]
 
 
@@ -398,7 +398,8 @@ async def test_a_rejected_message_is_dead_lettered_at_once(client: AsyncClient) 
     }
 
 
-async def test_without_a_dead_letter_queue_nothing_is_discarded(node: Node, caplog: pytest.LogCaptureFixture) -> None:
+@pytest.mark.machine_version(versions.IMPLICIT_DEAD_LETTERS - 1)
+async def test_before_the_upgrade_no_reject_discards_a_message(node: Node, caplog: pytest.LogCaptureFixture) -> None:
     async with AsyncClient(node.url, namespace="billing") as client:
         worker = Worker(client)
 
@@ -419,6 +420,7 @@ async def test_without_a_dead_letter_queue_nothing_is_discarded(node: Node, capl
     assert "is retried forever" in caplog.text
 
 
+@pytest.mark.machine_version(versions.IMPLICIT_DEAD_LETTERS - 1)
 async def test_the_warning_about_a_missing_dead_letter_queue_says_when_messages_are_discarded(
     client: AsyncClient, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -436,13 +438,7 @@ async def test_the_warning_about_a_missing_dead_letter_queue_says_when_messages_
     assert (await client.stats(QUEUE))["totals"]["discarded"] == 1
 
 
-@pytest.mark.parametrize(
-    ("outcome", "calls"),
-    [("acked", 1), pytest.param("rejected", 0, marks=pytest.mark.machine_version(versions.EXPIRY_REASONS - 1))],
-)
-async def test_a_message_whose_workers_died_is_given_up_unhandled_only_by_an_older_cluster(
-    node: Node, client: AsyncClient, outcome: str, calls: int
-) -> None:
+async def test_a_message_whose_workers_died_is_not_given_up_unhandled(node: Node, client: AsyncClient) -> None:
     await client.define_queue(QUEUE, {"dead_letter_queue": "dead"})
     await enqueued(client, 1)
     for _ in range(3):
@@ -451,8 +447,8 @@ async def test_a_message_whose_workers_died_is_given_up_unhandled_only_by_an_old
     worker, called = Worker(client), []
     worker.handler(QUEUE, retries=1)(called.append)
     async with at_work(worker):
-        await until(lambda: worker.counts.ended[QUEUE, outcome])
-    assert len(called) == calls
+        await until(lambda: worker.counts.ended[QUEUE, "acked"])
+    assert len(called) == 1
 
 
 @pytest.mark.parametrize("retries", [1, None])

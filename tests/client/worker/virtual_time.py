@@ -126,7 +126,7 @@ class MemoryClient(AsyncClient):
                 asyncio.get_running_loop().call_later(delay, self._make_ready, number)
         return [Settled(receipt=receipt, status="done") for receipt in receipts]
 
-    async def queue_settings(self, queue: str, *_: Any, **__: Any) -> Any:
+    async def _queue_details(self, queue: str, *_: Any, **__: Any) -> Any:
         return {"name": queue, "dead_letter_queue": "dead", "max_failures": None}
 
     async def stats(self, *_: Any, **__: Any) -> Any:

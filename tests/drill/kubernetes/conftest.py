@@ -29,7 +29,7 @@ cat /var/log/kept/*; rm -r /var/log/kept
 CLEAN_UP = """
 kubectl uncordon machine-1
 kubectl delete statefulset,deployment,cronjob,job,pod,pvc,pdb,secret --all --now
-kubectl delete configmap raftq --ignore-not-found
+kubectl delete configmap raftq raftq-ca --ignore-not-found
 """
 
 
@@ -38,7 +38,8 @@ class Operator(Shell):
 
     def __init__(self, home, lab):
         super().__init__(home, lab.environment, lab.enter)
-        self.lab, self.scheme = lab, "http"
+        self.lab = lab
+        self.use_tls(True)
         self.check_out(ROOT, labs.NEW)
 
     def check_out(self, sources, tag):
@@ -46,8 +47,13 @@ class Operator(Shell):
         self.run("git init --quiet && git add deploy")
         self.set("newTag", tag)
         self.edit("raftq.yaml", "cpu: 500m", "cpu: 300m")  # five pods must fit on two cores
-        if self.scheme == "https":
-            self.set("patches", "[{path: https.yaml}]")
+
+    def use_tls(self, enabled):
+        """Choose how the operator's commands and the producer connect."""
+        forward, export, *_ = Step.CONNECT.script.splitlines()
+        self.connect = f"{forward}\n{export}" if enabled else forward
+        address = "https://raftq:7701 RAFTQ_CA=$HOME/raftq-keys/tls/ca.crt" if enabled else "http://raftq:7701"
+        self.as_client = f"{WITH_CLUSTER_DNS} env RAFTQ_URL={address}"
 
     def edit(self, name, pattern, replacement):
         file = self.clone / "deploy" / "kubernetes" / name
@@ -56,24 +62,26 @@ class Operator(Shell):
         file.write_text(text)
 
     def set(self, key, value):
-        self.edit("kustomization.yaml", rf"{key}: (\[.*\]|[^}}]+)", f"{key}: {value}")
+        self.edit("kustomization.yaml", rf"{key}: [^}}]+", f"{key}: {value}")
 
-    def deploy(self, create_certificates=""):
+    def set_patches(self, patches):
+        self.edit("kustomization.yaml", r"(?ms)^patches:.*", f"patches: {patches}\n")
+
+    def create_secret(self):
         # The machine has the images already.
-        self.token = re.search(r"rq_\S+", self.run("docker() { :; }\n" + Step.CREATE_SECRET.script))[0]
-        if self.scheme == "https":
-            self.run(create_certificates)
-            ca = self.home / "raftq-keys/tls/ca.crt"
-            self.environment |= {"RAFTQ_URL": "https://localhost:7701", "RAFTQ_CA": str(ca)}
-        self.as_client = f"{WITH_CLUSTER_DNS} env RAFTQ_URL={self.scheme}://raftq:7701"
+        return re.search(r"rq_\S+", self.run("docker() { :; }\n" + Step.CREATE_SECRET.script))[0]
+
+    def deploy(self, before_certificates=""):
+        token = self.create_secret()
+        self.run(before_certificates + Step.CREATE_CERTIFICATES.script)
         self.run(Step.START.script)
-        self.run(Step.CONNECT.script, f"{self.token}\n")
+        self.run(Step.CONNECT.script, f"{token}\n")
         with self.load("first messages"):
             self.check_health()
 
     def connected(self, script):
         """Run commands while the port is forwarded."""
-        return self.run(f"{Step.CONNECT.script.splitlines()[0]}\n{script}")
+        return self.run(f"{self.connect}\n{script}")
 
     def pods(self):
         printed = subprocess.check_output(self.command("kubectl get pod -l app=raftq -o json"), env=self.environment)

@@ -20,6 +20,17 @@ _PATH = f"{Path(sys.executable).parent}:{images.ROOT}/.venv/kubernetes/bin:/usr/
 _NAMESPACES = ("--net", "--mount", "--uts", "--pid")
 #: The tags of the newest release and of these sources.
 OLD, NEW = "drill-old", "drill-new"
+#: An application's image, with the task `double`.
+SHOP = "registry.example/shop:1"
+_TASKS = """
+from raftq import Worker
+
+worker = Worker()
+
+@worker.task(queue="jobs", result_seconds=3600)
+def double(number: int) -> int:
+    return 2 * number
+"""
 
 
 class Lab(NamedTuple):
@@ -62,7 +73,15 @@ def _save_images(folder: Path) -> None:
         images.build(folder / "sources", new)
         sleeper = f'FROM {new}\nENTRYPOINT ["sleep", "infinity"]\n'
         subprocess.run(["docker", "build", "--quiet", f"--tag={pause}", "-"], input=sleeper, text=True, check=True)
-        subprocess.run(["docker", "save", f"--output={folder / 'images.tar'}", old, new, pause], check=True)
+        _build_shop(folder / "shop", new)
+        subprocess.run(["docker", "save", f"--output={folder / 'images.tar'}", old, new, pause, SHOP], check=True)
+
+
+def _build_shop(context: Path, base_image: str) -> None:
+    context.mkdir()
+    (context / "tasks.py").write_text(_TASKS)
+    (context / "Dockerfile").write_text(f"FROM {base_image}\nWORKDIR /shop\nCOPY tasks.py .\n")
+    subprocess.run(["docker", "build", "--quiet", f"--tag={SHOP}", context], check=True)
 
 
 @contextmanager

@@ -9,7 +9,7 @@ import pytest
 import yaml
 
 from tests.docs.blocks import ROOT
-from tests.drill.kubernetes.lab import NEW, OLD
+from tests.drill.kubernetes.lab import NEW, OLD, SHOP
 from tests.drill.steps import KubernetesStep as Step
 
 pytestmark = [pytest.mark.drill, pytest.mark.timeout(2400)]
@@ -29,6 +29,11 @@ for ip in $(kubectl get pod -l app=raftq -o jsonpath='{.items[*].status.podIP}')
     grep -qF -- "$(tail -n 3 ~/served.crt | head -n 1)" ~/raftq-keys/tls/*.crt; do sleep 3; done
 done
 """
+RUN_JOB = "from tasks import double; print(double.enqueue(21).result(wait_seconds=120))"
+
+
+def read_secret(name, key):
+    return f"""kubectl get secret {name} -o go-template='{{{{index .data "{key}" | base64decode}}}}'"""
 
 
 def issue_like_cert_manager(operator):
@@ -49,10 +54,67 @@ def schedule_backups(operator):
     operator.connected(Step.SCHEDULE_BACKUPS.script)
 
 
-def test_an_upgrade_from_the_newest_release_and_both_rollbacks(operator):
-    operator.scheme = "https"
+def commands_in_comments(file):
+    """Return the indented commands in the comments of a manifest."""
+    return "".join(re.findall(r"(?m)^#   (.*\n)", (ROOT / "deploy" / file).read_text()))
+
+
+def test_a_worker_and_the_scrape_jobs_reach_a_new_cluster_through_tls(operator):
+    operator.deploy()
+    assert "raftq-2" in operator.run("kubectl exec raftq-0 -- env RAFTQ_TOKEN=$RAFTQ_TOKEN raftq cluster")
+
+    operator.edit("../workers/kubernetes.yaml", "image: shop", f"image: {SHOP}")
+    operator.connected(Step.RUN_WORKERS.script)
+    assert operator.run(f"kubectl exec deployment/jobs-worker -- python -c '{RUN_JOB}'").split() == ["42"]
+
+    # This Kubernetes has no Prometheus operator, so curl sends the requests that the manifest describes.
+    operator.connected(commands_in_comments("kubernetes/monitoring.yaml"))
+    operator.edit("kustomization.yaml", "# - monitoring.yaml", "- monitoring.yaml")
+    rendered = yaml.safe_load_all(operator.run("kubectl kustomize deploy/kubernetes"))
+    [monitor] = [one for one in rendered if one["kind"] == "ServiceMonitor"]
+    for endpoint in monitor["spec"]["endpoints"]:
+        tls = endpoint["tlsConfig"]
+        ca = read_secret(**tls["ca"]["secret"])
+        token = read_secret(**endpoint["authorization"]["credentials"])
+        url = f"{endpoint['scheme']}://{tls['serverName']}:7701{endpoint.get('path', '/metrics')}"
+        for pod in operator.pods():
+            options = f"--connect-to ::{pod['status']['podIP']}: --cacert <({ca}) --oauth2-bearer $({token})"
+            operator.run(f"curl --fail --silent --show-error --output /dev/null {options} {url}")
+
+
+def test_a_cluster_without_tls_survives_the_shipped_manifests_and_turns_tls_on_later(operator):
     operator.check_out(operator.lab.folder / "release", OLD)
-    operator.deploy(f"export PYTHONPATH={operator.lab.folder}/release/src\n{Step.CREATE_CERTIFICATES.script}")
+    operator.set_patches("[]")
+    operator.use_tls(False)
+    operator.run(f"export RAFTQ_TOKEN={operator.create_secret()}\n{Step.START.script}")
+
+    operator.check_out(ROOT, NEW)
+    with operator.load("apply manifests with TLS by mistake"):
+        assert "set `patches: []`" in operator.connected(f"exec 2>&1\n{Step.UPGRADE_ONE.script}true")
+        assert operator.tags() == [OLD] * 3
+
+        operator.run("kubectl apply -k deploy/kubernetes")
+        operator.run("until kubectl describe pod raftq-2 | grep 'raftq-2.crt.*No such file'; do sleep 2; done")
+        assert operator.tags() == [OLD, OLD, NEW]
+
+        operator.set_patches("[]")
+        operator.run(
+            "sh deploy/check-tls.sh && kubectl apply -k deploy/kubernetes && sh deploy/restart-pods.sh raftq-2"
+        )
+        operator.check_health()
+
+    operator.check_out(ROOT, NEW)
+    operator.run(Step.CREATE_CERTIFICATES.script)
+    operator.run(Step.TURN_ON_TLS.script)
+    operator.use_tls(True)
+    with operator.load("with TLS"):
+        operator.check_health()
+
+
+def test_an_upgrade_from_the_newest_release_and_both_rollbacks(operator):
+    operator.check_out(operator.lab.folder / "release", OLD)
+    operator.set_patches("[{path: https.yaml}]")
+    operator.deploy(f"export PYTHONPATH={operator.lab.folder}/release/src\n")
     operator.check_out(ROOT, NEW)
     with operator.load("upgrade one pod, and roll it back"):
         operator.connected(Step.UPGRADE_ONE.script)
@@ -78,13 +140,11 @@ def test_an_upgrade_from_the_newest_release_and_both_rollbacks(operator):
 
 
 def test_certificates_are_renewed_and_replaced_by_a_secret_of_cert_manager(operator):
-    operator.scheme = "https"
-    operator.check_out(ROOT, NEW)
-    operator.deploy(Step.CREATE_CERTIFICATES.script)
+    operator.deploy()
     with operator.load("change the certificates"):
         operator.run(Step.CREATE_CERTIFICATES.script + SERVED_CERTIFICATE)
         issue_like_cert_manager(operator)
-        operator.set("patches", "[{path: https.yaml}, {path: tls-secret.yaml}]")
+        operator.edit("kustomization.yaml", "# - {path: tls-secret", "- {path: tls-secret")
         operator.run("kubectl apply -k deploy/kubernetes")
         operator.check_health()
         operator.run(SERVED_CERTIFICATE)

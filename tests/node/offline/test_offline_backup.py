@@ -103,6 +103,17 @@ def test_the_most_up_to_date_log_is_replayed_beyond_its_commit_index(tmp_path: P
     assert (result["failed"], result["warnings"]) == (None, [])
 
 
+@pytest.mark.usefixtures("usual_umask")
+def test_a_new_backup_is_private_and_a_replaced_one_keeps_its_mode(tmp_path: Path, backup: Backup) -> None:
+    folder = folder_of(tmp_path / "n1", entry(put(b"1")))
+    file = tmp_path / "backup"
+    backup(folder)
+    assert file.stat().st_mode & 0o777 == 0o600
+    file.chmod(0o640)
+    backup(folder)
+    assert file.stat().st_mode & 0o777 == 0o640
+
+
 def test_a_minority_of_folders_gets_a_warning(tmp_path: Path, backup: Backup) -> None:
     [warning] = backup(folder_of(tmp_path / "n1", entry(put(b"1"))))[1]["warnings"]
     assert warning.endswith("acknowledged changes may be missing: add the data folders of n2, n3")

@@ -271,14 +271,12 @@ def test_a_recovery_updates_the_settings_file(tmp_path: Path, members: str, enco
     assert ("# mine" in file.read_text(), file.stat().st_mode & 0o777) == (True, 0o640)
 
 
-def test_settings_that_cannot_be_edited_safely_are_left_to_the_operator(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_settings_with_a_quoted_key_are_edited(tmp_path: Path) -> None:
     folder, file = standby_folder(tmp_path / "n1"), tmp_path / "raftq.toml"
     text = f'node_id = "n1"\n"cluster_id" = "c1"\npeer_address = "h:1"\ndata = "{folder}"\n'
     file.write_text(text)
     assert run(["recover", "--config", str(file), "--cluster-id", "c2", "--yes"]) == 0
-    assert (file.read_text(), 'set cluster_id = "c2"' in capsys.readouterr().out) == (text, True)
+    assert file.read_text() == text.replace('"c1"', '"c2"') + '\n[members]\nn1 = "h:1"\n'
 
 
 def joining_settings(folder: Path) -> Path:

@@ -64,6 +64,15 @@ def test_a_node_begins_with_the_tables_and_nothing_else_of_the_old_cluster(file:
     environment.close()
 
 
+@pytest.mark.usefixtures("usual_umask")
+def test_snapshots_and_restored_folders_are_private(tmp_path: Path) -> None:
+    file = backup_in(tmp_path)
+    lock = FolderLock(tmp_path / "a")
+    lock.unlock()
+    make(file, tmp_path / "a")
+    assert [path for path in (file, tmp_path / "a", *(tmp_path / "a").rglob("*")) if path.stat().st_mode & 0o077] == []
+
+
 def test_the_logs_of_all_nodes_are_equal(file: Path, tmp_path: Path) -> None:
     logs, uuids = [], []
     for name in NEW:

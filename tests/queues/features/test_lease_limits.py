@@ -82,7 +82,7 @@ def test_each_end_of_a_lease_wakes_one_long_poll(driver: Driver, how: str) -> No
     first = driver.lease(1, 1_000)
     assert (count(driver.lease()), count(driver.lease())) == (2, 0)
     LEASE_ENDS[how](driver, first)
-    assert driver.effects == [QueueReady(QUEUE, 1)]
+    assert [effect for effect in driver.effects if effect.queue == QUEUE] == [QueueReady(QUEUE, 1)]
     assert count(driver.lease()) == 1
 
 

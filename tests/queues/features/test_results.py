@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from raftq.queues import versions
 from raftq.queues.commands import (
     TOO_EARLY,
     Ack,
@@ -39,6 +40,7 @@ from raftq.queues.views.view import MessageOutcome
 from raftq.replication.commands import Incarnate, SetVersion
 from tests.queues.conftest import QUEUE, Driver, blob
 
+DISCARDS_FAILURES = pytest.mark.machine_version(versions.IMPLICIT_DEAD_LETTERS - 1)
 DEAD = "default/dead"
 KEEP_MS = 60_000
 
@@ -224,7 +226,7 @@ def test_a_redriven_message_that_was_purged_has_no_end(driver: Driver) -> None:
 @pytest.mark.parametrize(
     ("way", "reason"),
     [
-        ("failures", "max_failures"),
+        pytest.param("failures", "max_failures", marks=DISCARDS_FAILURES),
         ("retention", "retention"),
         ("delete", "deleted"),
         ("manage", "deleted"),
@@ -359,6 +361,7 @@ def test_a_step_forgets_fewer_ends_with_large_results(driver: Driver) -> None:
     assert 10 < len(driver.keys(OUTCOME)) < 20
 
 
+@DISCARDS_FAILURES
 @pytest.mark.parametrize("kind", [Nack, Reject])
 def test_messages_that_die_together_share_a_record(driver: Driver, kind: Any) -> None:
     set_up(driver, QueueSettings(max_failures=1))

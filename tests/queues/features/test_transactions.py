@@ -59,9 +59,9 @@ def test_the_operations_of_a_transaction_are_applied_in_order(driver: Driver, le
     )
     number = driver.info(NEXT).number
     assert reply == Transacted([Enqueued(number, [(0, 1, 2)]), Enqueued(leased.queue_number, [(0, 5, 1)])])
-    assert driver.effects == [QueueReady(QUEUE, 3), QueueReady(NEXT, 2)]
+    assert driver.effects == [QueueReady(QUEUE, 3), QueueReady(NEXT, 2), QueueReady(f"{QUEUE}.dead", 1)]
     info = driver.info()
-    assert (info.acked, info.released, info.nacked, info.discarded, info.leased) == (1, 1, 1, 1, 0)
+    assert (info.acked, info.released, info.nacked, info.dead_lettered, info.leased) == (1, 1, 1, 1, 0)
 
 
 def test_one_receipt_that_holds_nothing_refuses_all(driver: Driver, leased: Leased) -> None:

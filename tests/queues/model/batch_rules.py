@@ -19,6 +19,7 @@ from raftq.queues.commands import (
     CancelMessages,
     CloseBatch,
     CreateBatch,
+    DeadStep,
     DefineQueue,
     DefineQueueWithOptions,
     DeleteMessage,
@@ -215,6 +216,30 @@ class BatchRules(RuleBasedStateMachine):
         for what, which in [("reject", 0), ("reject", 0), ("ack", 0), *steps]:
             self.work(name, what, which, data)
             self.end_entry()  # compares the views
+
+    @rule(
+        version=st.sampled_from([versions.PURGED_CHAINS - 1, versions.PURGED_CHAINS]),
+        steps=WORKS,
+        end=st.sampled_from([PurgeQueue, DeleteQueue]),
+        data=st.data(),
+    )
+    def chains_are_purged(self, version: int, steps: list[tuple[str, int]], end: Any, data: st.DataObject) -> None:
+        """Purge steps with error callbacks, of which one is a part, one is cancelled, and some may be dead steps."""
+        self.do(SetVersion(version))
+        name = f"default/p{len(self.model.batches.stored)}"
+        self.do(CreateBatch(name, [], 600_000, 0))
+
+        message = EnqueuePart(0, None, message_format.pack([message_format.pack_message(b"1")]))
+        callback = [FollowUp("default/b", message, [raw(SendCondition("failed"))])]
+        self.add_parts(InBatch(None, callback), 2)
+        self.add_parts(InBatch(name, callback), 1)
+        self.add_parts(DeadStep(data.draw(st.sampled_from([None, None, name])), data.draw(then_of((name,), True))), 2)
+        for what, which in steps[:3]:
+            self.work(name, what, which, data)
+
+        self.lease("default/a", 1_000, None, None, 8 << 20, False)
+        self.work(name, "cancel", 0, data)
+        self.do(end("default/a"))
 
     def add_parts(self, option: InBatch, count: int) -> None:
         self.do(EnqueueWithOptions("default/a", small(b"part", count), options=[AppliedOption(raw(option))]))

@@ -79,7 +79,7 @@ def define(load: Workload, kind: Any, queue: str | None = None) -> Any:
 
 def any_queue(load: Workload) -> str:
     """Return a queue of the workload, or one that has only dead letters."""
-    return load.pick(load.queue(), load.queue(), "default/dead1", "default/dead2")
+    return load.pick(load.queue(), load.queue(), "default/dead1", "default/dead2", "default/a.dead")
 
 
 @generates(c.PurgeQueue, c.PurgeQueueAndIds, weight=0.3)

@@ -40,6 +40,7 @@ class Workload:
         self.random, self.replicas, self.mixes_waits = random, replicas, mixes_waits
         self.queues = [f"default/{name}" for name in "abc"[: random.randint(1, 3)]]
         self.queues += self.pick([], [], ["default/parted", "default/parted.0"])
+        self.queues += self.pick([], [], ["default/a.dead"])
         self.group_count, self.bulk_max = self.pick(2, 5, 40), self.pick(2, 4, 8, 20)
         self.leases: list[HeldLease] = []
         self.message_ids: list[MessageId] = []

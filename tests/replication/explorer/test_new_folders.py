@@ -58,14 +58,15 @@ def test_a_new_folder_that_an_older_release_has_let_lead_is_not_overwritten():
 
 
 def test_a_new_folder_does_not_win_with_the_vote_of_a_lagging_follower():
-    cluster = WORLDS["new-disk"].start()
-    cluster.change("a", "remove", "d")
-    cluster.propose("a")
-    cluster.replicate("a", "c")
+    cluster = WORLDS["new-disk"]._replace(spares="de").start()
+    without_b = [("replicate", "a", "c"), ("replicate", "a", "d")]
+    cluster.play([("change", "a", "standby", "e"), *without_b])  # b admits a folder that has a newer configuration
+    cluster.play([("change", "a", "promote", "d"), ("propose", "a"), *without_b])
     cluster.lose_disk("c")
-    cluster.change("a", "replace", "c")
+    cluster.play([("change", "a", "replace", "c"), *without_b, ("next_step", "a"), *without_b[1:]])
     cluster.replicate("a", "c", cluster.nodes["b"].last)
-    assert "c" in cluster.nodes["c"].voters
+    assert cluster.nodes["c"].voters == ("a", "b", "c")
+    assert cluster.can_connect("b", "c")
     cluster.elect("c", "b")
     assert not cluster.nodes["c"].is_leader
     cluster.heal()

@@ -369,7 +369,9 @@ def test_old_responses_confirm_no_read(restarts):
 def test_a_non_voter_replicates_but_neither_counts_nor_campaigns(kind):
     cluster = ScriptedCluster(empty="d").elect("a")
     assert cluster.change("a", kind, "d")
+    assert cluster.change("a", "next")
     assert cluster.converges()
+    assert "d" not in cluster["a"].voters
     cluster.connect_only("ad")
     assert not cluster.write("a")
     assert not cluster.confirms_read("a")
@@ -392,6 +394,7 @@ def test_a_learner_that_missed_its_promotion_votes():
     cluster = ScriptedCluster("ab", "c").elect("a")
     assert cluster.change("a", "add", "c")
     assert cluster.change("a", "next")
+    assert cluster.converges()
     cluster.connect_only("ab")
     assert cluster.change("a", "next")
     cluster.connect_only("bc")
@@ -447,6 +450,7 @@ def test_a_snapshot_replaces_the_log_and_an_uncommitted_configuration(kind):
     cluster.change("a", "remove", "b")
     cluster.elect("b").write("b", 5)
     assert not kind or cluster.change("b", kind, "a")
+    assert kind != "replace" or cluster.change("b", "next")
     cluster.compact("b")
     snapshot = snapshot_of(cluster["b"])
     cluster.write("b")

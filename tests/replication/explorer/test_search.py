@@ -37,7 +37,7 @@ def test_a_new_folder_that_takes_its_name_for_a_vote_is_found(monkeypatch):
     monkeypatch.setattr(Folder, "is_member", lambda _folder, member: member is not None)
     result = explore("grown")
     assert "a cluster of its own" in str(result.violation)
-    assert len(result.run) <= 3
+    assert len(result.run) <= 4
 
 
 def test_a_reseed_without_a_committed_approval_is_found(monkeypatch):

@@ -7,7 +7,7 @@ from unittest.mock import MagicMock, Mock
 import pytest
 
 from raftq.queues import commands, message_format
-from raftq.queues.commands import VERSION_MAX, CreateToken, Grant, RevokeToken
+from raftq.queues.commands import CreateToken, Grant, RevokeToken
 from raftq.replication import replica
 from raftq.replication.forwarding import outcome_sender
 from raftq.replication.network import wire
@@ -413,19 +413,6 @@ async def test_the_outcome_is_unknown_if_a_follower_gets_neither_the_reply_nor_t
     async with pair(tmp_path) as (_, leader, follower), standstill(leader, follower), asyncio.timeout(20):
         with pytest.raises(OutcomeUnknown, match="too slow"):
             await follower.propose(lease())
-
-
-@pytest.mark.slow
-async def test_an_older_leader_takes_no_commands_and_is_soon_replaced(tmp_path):
-    async with replicas(tmp_path, 3, machine_version=4) as cluster:
-        await cluster.kill("n2")
-        newer = await cluster.start("n2", machine_version=VERSION_MAX)
-        await until(lambda: newer.status().leader is not None)
-        if newer.status().leader == "n1":
-            with pytest.raises(NotLeader):
-                newer.propose(enqueue(b"1"))
-        await until(lambda: newer.status().role == "leader")
-        await newer.propose(enqueue(b"1"))
 
 
 async def test_followers_pass_changes_of_the_cluster_on(tmp_path):

@@ -259,7 +259,7 @@ async def test_a_version_switch_among_the_voided_commands_is_proposed_again(tmp_
         cluster.plant()
         node = cluster.running["n1"]
         failing = node.propose(Put("jobs", BAD))
-        node._members.machine_version = lambda: 99  # type: ignore[method-assign]
+        node._members.machine_version = lambda **_: 99  # type: ignore[method-assign]
         node._applier.switch_version()
         with pytest.raises(OutcomeUnknown):
             await failing
@@ -391,16 +391,13 @@ async def test_below_the_version_of_void_a_node_halts_without_a_promise(tmp_path
         await cluster.agree_on("first", BAD)
 
 
-async def test_a_halted_node_knows_that_a_leader_of_an_older_release_has_passed(tmp_path: Path) -> None:
+async def test_a_halted_node_knows_that_its_leader_has_passed_at_a_version_without_void(tmp_path: Path) -> None:
     async with cluster_in(tmp_path, machine_version=12) as cluster:
         cluster.plant("n2")
-        cluster.running["n1"]._applier.halts._send_report = lambda: None  # type: ignore[method-assign]
         await cluster.running["n1"].propose(Put("jobs", BAD))
-        await until(lambda: cluster.running["n2"].status().halt is not None)
-        summary = cluster.running["n2"].status().halt
-        assert summary is not None
-        assert "n1" in summary.passed
-        assert "Keep n1" in summary.advice
+        halted = cluster.running["n2"]
+        await until(lambda: (summary := halted.status().halt) is not None and "n1" in summary.passed)
+        assert "Keep n1" in halted.status().halt.advice
 
 
 @pytest.mark.parametrize("error", [EnvironmentDamaged, OSError, UnknownCommand])

@@ -15,7 +15,7 @@ from raftq.replication.halts.halt_state import Halts
 from tests.replication.halts.model import caches, decision_conformance, step_conformance
 from tests.replication.halts.model.invariants import Violation
 from tests.replication.halts.model.search import search
-from tests.replication.halts.model.worlds import HOLES, RULES, WORLDS
+from tests.replication.halts.model.worlds import RULES, WORLDS
 
 pytestmark = [pytest.mark.slow, pytest.mark.plants_defects, pytest.mark.timeout(1800)]
 
@@ -36,6 +36,8 @@ NEEDED_RULES = {
         "retry-for-others": "progress",
     },
     "remove": {"former": "no loss"},
+    "undone-add": {"recorded": "no loss", "halted-records": "progress"},
+    "learner-wipe": {"record-committed": "no loss"},
     "add-void-fails": {"learner": "no loss", "first-sendable": "no loss", "snapshot-has-void": "no exit"},
     "standby": {"settled": "no loss", "before-range": "no loss", "look-ahead": "no loss", "peek": "no loss"},
     "standby-one": {"voided-by-wait": "no loss", "standby-first-sendable": "no loss"},
@@ -98,13 +100,6 @@ def test_an_invariant_breaks_without_a_rule(name, rule):
 
     with pytest.raises(Violation, match=f"^{invariant}:"):
         search(WORLDS[name].without(rule), progress_every=1 if invariant == "progress" else None)
-
-
-@pytest.mark.parametrize("name", list(HOLES))
-def test_a_known_hole_about_a_new_learner_breaks_an_invariant(name):
-    """If the protocol closes a hole, move its world to the others, and remove it from replication/DESIGN.md."""
-    with pytest.raises(Violation, match=r"^no loss:"):
-        search(HOLES[name], progress_every=None)
 
 
 def plant(monkeypatch, method, old, new):

@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 import raftq.replication
 from raftq.replication.network import peers, wire
 from raftq.replication.peer_messages import MESSAGES
-from tests.replication.helpers import WIRES
+from tests.replication.helpers import PREVIOUS_WIRE
 from tests.replication.network.wire_helpers import NUMBER_MAX, WHOLE
 from tests.replication.replicas import Replicas, enqueue, replicas
 from tests.support.waiting import until
@@ -95,8 +95,7 @@ async def test_all_messages_between_replicas_arrive_as_they_were_sent(
             kind = value["type"]
             payload = memoryview(bytes(data))[4:]
             assert wire.message(payload) == value
-            for released in WIRES:
-                assert (released.message(payload) is not None) == (kind in released.MESSAGES)
+            assert (PREVIOUS_WIRE.message(payload) is not None) == (kind in PREVIOUS_WIRE.MESSAGES)
             said[kind] = said.get(kind, 0) + 1
         return data
 

@@ -45,7 +45,7 @@ WHOLE: dict[str, dict[str, Any]] = {
     "waiting": {"queues": {"default/jobs": (1, 0)}},
     "wake": {"queues": {"default/jobs": 1}},
     "sources": {},
-    "snapshot_offer": {"term": 3, "index": 8, "snapshot_term": 3, "bytes": 100, "id": "x"},
+    "snapshot_offer": {"term": 3, "index": 8, "snapshot_term": 3, "bytes": 100, "tables_bytes": 200, "id": "x"},
     "snapshot_refused": {"missing_bytes": 1, "error": "", "waits": True},
     "snapshot_size": {"tables_bytes": 1},
     "snapshot_ask": {"term": 3, "id": "x", "offset": 0},

@@ -1,4 +1,4 @@
-"""The three rules that `ExtendedRaft` adds to Raft, with a controlled network and clock."""
+"""The four rules that `ExtendedRaft` adds to Raft, with a controlled network and clock."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from raftq.replication.raft import membership
 from tests.replication.raft_harness import Member, Network
 
 STANDBY = "dr"
+LEARNER = "new"
 
 
 @pytest.fixture
@@ -116,6 +117,64 @@ def test_a_paused_standby_gets_heartbeats_but_takes_part_in_no_other_round(netwo
     leader.pause_replication(STANDBY, paused=False)
     network.settle(0.3)
     assert network[STANDBY].raft.commit_index == index
+
+
+def add_learner(network, uuid=None):
+    """Add an empty node as a learner, and wait until that is committed."""
+    leader = network[network.leader].raft
+    network.add(LEARNER)
+    network.change(leader.id, leader.configuration.with_member(LEARNER, membership.Member("new:1", False, uuid)))
+    network.settle(0.3)
+    return leader
+
+
+def record(network, uuid):
+    leader = network[network.leader].raft
+    return network.change(leader.id, membership.record_folders(leader.configuration, {LEARNER: uuid}))
+
+
+def test_a_learner_is_sent_nothing_until_the_record_of_its_folder_is_committed(network):
+    voters = followers(network)
+    leader = add_learner(network)
+    for name in voters:
+        network.isolate(name)
+    index = record(network, "first")
+    network.unlink(leader.id, LEARNER)
+    network.link(leader.id, LEARNER)
+    network.settle(0.2)
+    assert (leader.is_leader, network[LEARNER].raft.leader) == (True, None)
+
+    network.heal()
+    network.settle(0.3)
+    assert network[LEARNER].raft.commit_index >= index
+
+
+def test_a_learner_whose_record_was_truncated_waits_for_that_of_the_next_leader(network):
+    deposed = add_learner(network)
+    network.isolate(deposed.id)
+    record(network, "first")
+    network.settle(1.5)
+    network.heal()
+    network.settle(0.3)
+    assert (deposed.configuration.members[LEARNER].uuid, network[LEARNER].raft.leader) == (None, None)
+
+    index = record(network, "first")
+    network.settle(0.3)
+    assert network[LEARNER].raft.commit_index == index
+
+
+def test_the_record_of_a_learner_does_not_count_for_its_next_folder(network):
+    leader = add_learner(network, "first")
+    last = network[LEARNER].journal.last_index
+    assert last == leader.journal.last_index
+
+    network.change(leader.id, membership.add_member(leader.configuration, LEARNER, "new:1", LEARNER, network.names))
+    network.settle(0.3)
+    assert network[LEARNER].journal.last_index == last
+
+    index = record(network, "second")
+    network.settle(0.3)
+    assert network[LEARNER].raft.commit_index == index
 
 
 def test_a_standby_that_is_cut_off_forgets_the_leader_and_never_campaigns(network):

@@ -83,7 +83,6 @@ class Pair:
         self.sent: list[tuple[str, dict[str, Any], bool]] = []
         self.given: list[bool] = []
         self.queued = 0
-        self.is_leader_older = False
         self.sender = self.new_sender()
         self.receiver = self.new_receiver()
 
@@ -143,11 +142,8 @@ class Pair:
             data = bytearray(message["data"])
             data[self.chance.randrange(len(data))] ^= 1
             message["data"] = bytes(data)
-        if self.is_leader_older:
-            message.pop("tables_bytes", None)
         if message["type"] == "snapshot_refused":
-            if not self.is_leader_older:
-                self.sender.on_refused(sender, message)
+            self.sender.on_refused(sender, message)
         elif message["type"] == "snapshot_size":
             self.receiver.on_size(sender, message)
         elif node == "n1":
@@ -444,6 +440,7 @@ async def test_a_loaded_snapshot_is_not_installed_if_the_follower_has_caught_up(
 async def test_an_invalid_id_never_becomes_a_file_name(pair: Pair) -> None:
     pair.lacking = []
     offer = {"type": "snapshot_offer", "term": 4, "index": 500, "snapshot_term": 3, "bytes": 100_000}
+    offer["tables_bytes"] = 100_000
     pair.receiver.on_offer("n1", offer | {"id": "../../outside"})
     await pair.step()
     assert pair.receiver.progress() is None
@@ -540,18 +537,10 @@ async def test_no_snapshot_is_made_for_a_follower_until_its_tables_fit(
     assert (pair.receiver.refused_bytes(), pair.receiver.problem, pair.sender.problems()) == (None, None, {})
 
 
-async def test_the_file_is_freed_during_the_load_if_the_leader_states_no_size(pair: Pair) -> None:
-    pair.is_leader_older = True
-    await pair.until(pair.receiver.ready)
-    assert list(pair.follower.folder.glob("incoming.*.part")) == []
-
-
-@pytest.mark.parametrize("is_leader_older", [False, True])
 @pytest.mark.parametrize("error", [OSError(errno.ENOSPC, "full"), StorageFull("full")])
 async def test_a_load_that_runs_out_of_room_is_a_refusal_until_there_is_more(
-    pair: Pair, monkeypatch: pytest.MonkeyPatch, error: Exception, is_leader_older: bool
+    pair: Pair, monkeypatch: pytest.MonkeyPatch, error: Exception
 ) -> None:
-    pair.is_leader_older = is_leader_older
     add_jobs(pair, monkeypatch, 1.2)
     load = fail_loads(monkeypatch, error)
     await pair.until(pair.receiver.refused_bytes)

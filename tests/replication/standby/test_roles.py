@@ -11,7 +11,7 @@ import pytest
 from raftq.queues import versions
 from raftq.replication.replica import ChangeRefused, NotLeader
 from tests.replication.halts.faulty_machine import Put
-from tests.replication.replicas import replicas, wall_time
+from tests.replication.replicas import wall_time
 from tests.replication.standby.standby_cluster import cluster_with_standby, peer
 from tests.support.waiting import until
 
@@ -48,21 +48,11 @@ async def test_a_standby_is_not_promoted_before_it_has_the_configuration_that_le
             await leader.promote(["dr1"])
 
 
-async def test_standbys_are_refused_until_every_node_knows_them(tmp_path: Path) -> None:
-    async with replicas(tmp_path, 2, machine_version=versions.STANDBYS - 1) as cluster:
-        await cluster.leader()
-        for node in cluster.running.values():
-            with pytest.raises(ChangeRefused, match="upgrade the older nodes"):
-                await node.add_standby("dr1", "127.0.0.1:1")
-            with pytest.raises(ChangeRefused, match="upgrade the older nodes"):
-                await node.demote(["n2"])
-
-
 async def test_an_older_release_is_not_admitted_to_a_cluster_with_standbys(tmp_path: Path) -> None:
     async with cluster_with_standby(tmp_path, 1) as cluster:
         await cluster.kill("dr1")
         refusals = []
-        older = await cluster.start("dr1", machine_version=versions.STANDBYS - 1)
+        older = await cluster.start("dr1", machine_version=versions.VERSION_MAX - 1)
         older._members.on_refusal = refusals.append
         await until(lambda: bool(refusals))
         assert "upgrade it" in refusals[0].reason

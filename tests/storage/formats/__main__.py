@@ -194,6 +194,7 @@ class Story:
         await self._left()
         await self._held_by_workers()
         await self._ended()
+        await self._failed_elsewhere()
         await self._within_rates()
         await self._continued()
         await self._with_options()
@@ -225,6 +226,7 @@ class Story:
         await self._dropped_result()
         await self._deployed()
         await self._linked_steps()
+        await self._purged_chains()
         await self._named()
         await self._large()
         await self._do(SkipIds())
@@ -328,6 +330,16 @@ class Story:
         number, lease = await self._lease(name, 2)
         await self._do(Ack(name, number, [Slots(lease, [0])]))
         await self._do(Reject(name, number, [Slots(lease, [1])]))
+
+    async def _purged_chains(self) -> None:
+        """A purged step, whose error callback is dropped, and the copy of a dead letter with its next step."""
+        refund = FollowUp("default/refunds", _part("refund"), [_raw(SendCondition("failed"))])
+        chain = AppliedOption(_raw(InBatch(None, [refund])))
+        await self._do(EnqueueWithOptions("default/purged-steps", [_part("charge")], options=[chain]))
+        await self._do(commands.PurgeQueue("default/purged-steps"))
+
+        dead_step = AppliedOption(_raw(commands.DeadStep(None, [FollowUp("default/parcels", _part("ship"))])))
+        await self._do(EnqueueWithOptions("default/dead-steps", [_part("charge")], options=[dead_step]))
 
     async def _named(self) -> None:
         """Jobs with external ids: one is acked, one is an edited copy, and one is a dropped duplicate."""
@@ -619,6 +631,15 @@ class Story:
         for place in (10, 11):
             await self._do(CancelMessageBy(WORK, number, 0, place, "ops"))
         await self._do(ExtendAndReport(WORK, number, held))
+
+    async def _failed_elsewhere(self) -> None:
+        """An outcome whose error arose in another queue."""
+        settings = QueueSettings(dead_letter_queue="default/strayed")
+        await self._do(DefineQueueWithOptions("default/strays", settings, options={"result_ms": MONTH_MS}))
+        await self._do(Enqueue("default/strays", [_part("stray")]))
+        for queue in "default/strays", "default/strayed":
+            number, lease = await self._lease(queue, 1)
+            await self._do(Reject(queue, number, [Slots(lease, [0])], f"it failed in {queue}"))
 
     async def _within_rates(self) -> None:
         """A queue with rate limits, whose window has leases of two group keys. One of them is at its limit."""

@@ -121,7 +121,7 @@ def _run_timers(model: ModelState, meta: Meta, step: _Step, turn: int | None) ->
         step.reads_left -= size_of(returned)
         done.leases += len(returned)
         done.dead += len(dead)
-        step.bytes_left -= size_of(dead) if queue.settings.dead_letter_queue else 0
+        step.bytes_left -= size_of(dead) if model.dead_letters_to(queue) else 0
         dead_letter(model, meta, queue, dead, "max_failures")
     while not step.is_exhausted and (found := list(filter(is_chosen, due_by_wall_time(model, meta)))):
         _, owner, record = min(found, key=lambda due: due[0])

@@ -13,6 +13,7 @@ import msgspec
 
 from raftq.chaos.simulation.reference import message_history_audit, queue_state
 from raftq.chaos.simulation.reference.queue_model.enqueue import add_moved
+from raftq.chaos.simulation.reference.queue_model.implicit_dead_letters import update_inheritances
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.pauses import pause_by_worker
 from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import create_queue
@@ -130,7 +131,7 @@ def settle_messages(
         return TOO_EARLY
     named = list(named_slots(command, queue))
     dead_letters = dead_letters_of(
-        command, queue, {slot for slots in named for slot in slots if slot and slot.state == "held"}
+        model, command, queue, {slot for slots in named for slot in slots if slot and slot.state == "held"}
     )
     if size_of(dead_letters) > retries.MOVED_BYTES_MAX:
         return Refused("too_large")
@@ -295,7 +296,7 @@ def dead_letter(
 
     They must not be leased.
     """
-    key = queue.settings.dead_letter_queue
+    key = queue.settings.dead_letter_queue if reason == "retention" else model.dead_letters_to(queue)
     for m in dead:
         queue.end(m, "dead", reason, is_dead_letter=key is not None)
         if key is None:
@@ -304,12 +305,22 @@ def dead_letter(
         queue.counts["dead_lettered"] += 1
         key = model.partitioned[key].keys[0] if key in model.partitioned else key
         key = model.receiver(key)
-        target = model.queues.get(key) or create_queue(model, meta, key, QueueSettings())
+        target = _dead_letter_queue(model, meta, queue, key)
         counted = m.failures, m.deliveries, m.enqueued_at_ms, meta.wall_ms
         origin = message_format.DeadLetter(queue.key, queue.number, m.priority, m.number, reason, *counted)
         redriven = message_format.extension_of(m.data).redriven
         data = message_format.for_move(m.data, origin, redriven, m.nack_reason, traceback)
         add_moved(model, meta, target, data, (queue, m), origin)
+
+
+def _dead_letter_queue(model: ModelState, meta: Meta, queue: Queue, key: str) -> Queue:
+    if key not in model.queues:
+        created = create_queue(model, meta, key, QueueSettings())
+        if queue.settings.dead_letter_queue is None and key == model.dead_letters_to(queue):
+            created.source = model.whole_key(queue.key)
+            created.inherited_retention_ms = queue.retention_ms
+    update_inheritances(model, queue)
+    return model.queues[key]
 
 
 def requeue_delay_ms(model: ModelState, queue: Queue, message: Message, requested_ms: int | None) -> int:
@@ -356,8 +367,8 @@ def is_last_failure(queue: Queue, message: Message) -> bool:
     return most is not None and message.failures + 1 >= most
 
 
-def dead_letters_of(command: Any, queue: Queue, held: set[Slot]) -> list[Message]:
+def dead_letters_of(model: ModelState, command: Any, queue: Queue, held: set[Slot]) -> list[Message]:
     """Return those of the leased messages in `held` that the command would move to the dead-letter queue."""
-    if queue.settings.dead_letter_queue is None or not isinstance(command, Nack | Reject):
+    if model.dead_letters_to(queue) is None or not isinstance(command, Nack | Reject):
         return []
     return [slot.message for slot in held if isinstance(command, Reject) or is_last_failure(queue, slot.message)]

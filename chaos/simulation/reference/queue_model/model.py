@@ -209,6 +209,7 @@ class Model(ModelState):
                 self.version = max(self.version, command.version)
                 self.outcomes.records_history = self.version >= 10
                 self.outcomes.dead_letter_stays_dead = self.version >= 11
+                self.outcomes.names_error_queues = self.version >= versions.ERROR_QUEUES
                 return replies.VersionSet(self.version, changed=self.version > before)
             case Incarnate():
                 return incarnate(self, meta)

@@ -9,7 +9,7 @@ from raftq.chaos.simulation.reference import queue_state
 from raftq.chaos.simulation.reference.batch_model import Batches
 from raftq.chaos.simulation.reference.message_options import MessageOptions
 from raftq.chaos.simulation.reference.queue_state import Message, MessageId, Partitioned, Queue, Topic
-from raftq.queues import commands, replies
+from raftq.queues import commands, replies, retries, versions
 from raftq.queues.features.backups import BackupRecord
 from raftq.queues.features.external_ids import Rank, Source
 from raftq.queues.features.quarantine.quarantines import Quarantine, holding_queue
@@ -78,9 +78,19 @@ class ModelState(ABC):
         #: Owner, such as "queue default/a" -> its quarantine.
         self.quarantines: dict[str, Quarantine] = {}
 
+    def whole_key(self, key: str) -> str:
+        """Return the key of the partitioned queue if `key` is one of its partitions, else `key`."""
+        return next((name for name, whole in self.partitioned.items() if key in whole.keys), key)
+
+    def dead_letters_to(self, queue: Queue) -> str | None:
+        """Return the key of the queue that gets the failed messages of `queue`, or None if they are discarded."""
+        has_implicit_queue = self.version >= versions.IMPLICIT_DEAD_LETTERS
+        implicit = retries.implicit_key(self.whole_key(queue.key)) if has_implicit_queue else None
+        return queue.settings.dead_letter_queue or implicit
+
     def owner_of_queue(self, key: str) -> str:
         """Return the name under which a queue is quarantined. All partitions of a queue have the same."""
-        return f"queue {next((name for name, whole in self.partitioned.items() if key in whole.keys), key)}"
+        return f"queue {self.whole_key(key)}"
 
     def receiver(self, key: str) -> str:
         """Return the queue that receives dead letters and other indirect messages for `key`: its holding queue, if

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from raftq.chaos.simulation.reference.queue_model.implicit_dead_letters import update_inheritances
 from raftq.chaos.simulation.reference.queue_model.leases import lease_messages
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import (
@@ -99,5 +100,6 @@ def _define_partitions(
         return Refused("not_empty")
     for queue in partitions:
         apply_settings(queue, settings, command)
+    update_inheritances(model, partitions[0])
     take_from_workers(model, command)
     return QueueDefined(partitioned.number, created=False, settings=settings)

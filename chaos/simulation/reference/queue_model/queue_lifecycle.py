@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
+from raftq.chaos.simulation.reference.queue_model.implicit_dead_letters import update_inheritances
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.refusals import TOO_EARLY
 from raftq.chaos.simulation.reference.queue_state import Queue
@@ -21,11 +22,12 @@ def create_queue(model: ModelState, meta: Meta, key: str, settings: QueueSetting
     number = model.last_queue
     queue = model.queues[key] = Queue(key, number, settings, meta.index, model.outcomes, number, meta.wall_ms)
     queue.next_number = model.first_number
+    update_inheritances(model, queue)
     return queue
 
 
 def delete_queue(model: ModelState, queue: Queue) -> Reply:
-    _orphan_parts(model, queue)
+    model.batches.on_purge(queue.messages)
     del model.queues[queue.key]
     model.metadata.pop(queue.key, None)
     model.archive_modes.pop(queue.key, None)
@@ -48,7 +50,7 @@ def purge_queue(model: ModelState, command: commands.PurgeQueue, queue: Queue) -
         queue.dedup_from_number = queue.next_number
     count = len(queue.messages)
     if count:
-        _orphan_parts(model, queue)
+        model.batches.on_purge(queue.messages)
         model.last_queue += 1
         _forget_outcomes(model, queue.number)
         queue.number = model.last_queue
@@ -60,10 +62,6 @@ def purge_queue(model: ModelState, command: commands.PurgeQueue, queue: Queue) -
         queue.copies = []
         queue.counts["removed"] += count
     return replies.Purged(count)
-
-
-def _orphan_parts(model: ModelState, queue: Queue) -> None:
-    model.batches.orphaned_parts += [message.part for message in queue.messages if message.part is not None]
 
 
 def _forget_outcomes(model: ModelState, number: int) -> None:

@@ -10,6 +10,7 @@ from typing import Any
 
 import msgspec
 
+from raftq.chaos.simulation.reference.queue_model.implicit_dead_letters import update_inheritances
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.partitions import create_partitions
 from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import (
@@ -45,6 +46,7 @@ def define_queue(model: ModelState, meta: Meta, command: DefineQueue, queue: Que
     if settings.max_leased_per_group is None and "group_rate" in queue.options:
         return INVALID
     apply_settings(queue, settings, command)
+    update_inheritances(model, queue)
     take_from_workers(model, command)
     return QueueDefined(queue.number, created=False, settings=settings)
 

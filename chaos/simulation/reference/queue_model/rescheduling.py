@@ -40,7 +40,7 @@ def reschedule_message(model: ModelState, meta: Meta, command: RescheduleMessage
 
 
 def _is_past_retention(queue: Queue, message: Message, at_ms: int) -> bool:
-    retention_ms = queue.settings.retention_ms
+    retention_ms = queue.retention_ms
     if retention_ms is None or not message.deliveries:
         return False
     return at_ms >= max(message.age_start_ms + retention_ms, queue.restarted_retention_end_ms)

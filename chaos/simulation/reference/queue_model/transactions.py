@@ -142,7 +142,7 @@ def _operation_failures(model: ModelState, command: commands.Transact) -> list[O
             if any(map(any, results)):
                 failures.append(OperationFailure(at, "gone", "", [bytes(result) for result in results]))
                 continue
-            dead += dead_letters_of(operation, queue, held)
+            dead += dead_letters_of(model, operation, queue, held)
             if isinstance(operation, Nack | Reject) and size_of(dead) > retries.MOVED_BYTES_MAX:
                 failures.append(OperationFailure(at, "too_large"))
     return failures

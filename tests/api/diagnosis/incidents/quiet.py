@@ -19,7 +19,7 @@ from tests.api.diagnosis.incidents.run import Simulation
 
 #: Incident -> the cause that names it.
 QUIET_INCIDENTS = {
-    "discards": "discarded-jobs",
+    "rejects": "dead-letters",
     "expiry": "discarded-jobs",
     "flood": "long-wait",
     "starvation": "starved-priority",
@@ -84,7 +84,7 @@ class QuietRun(Simulation):
             self._send("import", count=round(self._capacity * self._rng.uniform(30, 300)))
         elif self.event == "blocked group":
             self._send("web-0", b"bad", count=2)
-        elif self.event == "discards":
+        elif self.event == "rejects":
             self._send("web-0", b"unknown")
         elif self.event == "starvation":
             self._overload(self._rng.uniform(1.1, 2))

@@ -7,7 +7,7 @@ import pytest
 
 from raftq.api.coalescing.job_rounds import JobRounds
 from raftq.api.interfaces import Limits
-from raftq.queues import commands, versions
+from raftq.queues import commands
 from raftq.replication.replica import OutcomeUnknown, Overloaded
 from tests.api.conftest import Client, Serve
 from tests.api.routes.messages.helpers import LEASE, proposed
@@ -66,13 +66,6 @@ async def test_one_request_acks_a_job_and_leases_the_next_and_can_be_repeated(cl
     await client("POST", "/v1/queues/jobs/ack", {"receipts": [first.json["messages"][0]["receipt"]]})
     repeated = await client("POST", LEASE, request)
     assert (repeated.json["acked"], bodies(repeated)) == (done(receipt), [])
-
-
-@pytest.mark.machine_version(versions.RECEIPT_CHECKS - 1)
-async def test_the_field_needs_no_machine_version(client: Client) -> None:
-    [receipt] = await leased_receipts(client, "a", "b")
-    reply = await client("POST", LEASE, {"ack": [receipt]})
-    assert (reply.json["acked"], bodies(reply)) == (done(receipt), ["b"])
 
 
 async def test_both_commands_are_proposed_before_either_is_committed(client: Client) -> None:

@@ -9,7 +9,6 @@ from urllib.parse import quote
 import pytest
 
 from raftq.api.routes.messages import bulk_actions
-from raftq.queues import versions
 from tests.api.conftest import Client
 
 
@@ -73,14 +72,6 @@ async def test_a_wrong_list_of_ids_is_refused(client: Client, fields: Any, field
     await client.enqueue("a")
     reply = await client("POST", "/v1/queues/jobs/messages/delete", fields)
     assert (reply.status, reply.json["field"]) == (422, field)
-
-
-@pytest.mark.machine_version(versions.BULK_ACTIONS - 1)
-async def test_a_cluster_with_older_nodes_refuses_the_actions(serve: Any) -> None:
-    client = await serve()
-    [message] = await client.enqueue("a")
-    reply = await client("POST", "/v1/queues/jobs/messages/delete", {"ids": [message]})
-    assert (reply.status, reply.json["reason"]) == (409, "version")
 
 
 async def search(client: Client, queue: str = "jobs", **query: str) -> list[Any]:

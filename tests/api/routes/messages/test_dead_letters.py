@@ -60,13 +60,14 @@ async def test_a_dead_letter_says_where_it_comes_from_and_why(client: Client) ->
     assert await totals(client) == {"enqueued": 1, "delivered": 1, "rejected": 1, "dead_lettered": 1}
 
 
-async def test_a_message_that_fails_too_often_is_dead_lettered_or_discarded(client: Client) -> None:
+async def test_a_message_that_fails_too_often_is_dead_lettered(client: Client) -> None:
     await client("PUT", JOBS, {"max_failures": 2, "backoff": {"initial_seconds": 10}})
     await client.enqueue("a")
     for _ in range(2):
         assert await settled(client, "nack", *await client.lease()) == ["done"]
         client.replica.later(10)
-    assert await totals(client) == {"enqueued": 1, "delivered": 2, "nacked": 2, "discarded": 1}
+    assert await totals(client) == {"enqueued": 1, "delivered": 2, "nacked": 2, "dead_lettered": 1}
+    assert [letter["body"] for letter in await client.lease("jobs.dead")] == ["a"]
     await client("PATCH", JOBS, {"dead_letter_queue": "dead"})
     await client.enqueue("b")
     for _ in range(2):
@@ -145,7 +146,7 @@ async def test_reject_takes_a_request_id(client: Client) -> None:
     [leased] = await client.lease()
     for _ in range(2):
         assert await settled(client, "reject", leased, request_id="r") == ["done"]
-    assert await totals(client) == {"enqueued": 1, "delivered": 1, "rejected": 1, "discarded": 1}
+    assert await totals(client) == {"enqueued": 1, "delivered": 1, "rejected": 1, "dead_lettered": 1}
 
 
 async def test_messages_of_every_kind_are_valid_json(client: Client) -> None:

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from raftq.queues import versions
 from raftq.queues.commands import Release
-from tests.api.conftest import Client, Serve
+from tests.api.conftest import Client
 from tests.api.routes.messages.nack_reasons_helpers import JOBS, each_way, nack
 
 
@@ -19,22 +18,6 @@ async def test_a_released_message_comes_again_after_the_delay_without_a_failure(
     client.replica.later(1)
     [again] = await client.lease()
     assert (again["deliveries"], again["failures"]) == (2, 0)
-
-
-@each_way
-@pytest.mark.machine_version(versions.DELAYED_RELEASES - 1)
-async def test_until_every_member_has_the_version_only_a_release_with_a_delay_is_refused(
-    serve: Serve, way: str
-) -> None:
-    client = await serve()
-    await client.enqueue("a")
-    leased = await client.lease()
-    answer = await nack(client, way, *leased, verb="release", delay_seconds=60)
-    problem = answer.get("problem", answer)
-    assert (problem["status"], problem["reason"], problem["applied"]) == (409, "version", "no")
-    assert problem["detail"].startswith("Releases with a delay need this version on every node")
-    await nack(client, way, *leased, verb="release", delay_seconds=0)
-    assert [message["failures"] for message in await client.lease()] == [0]
 
 
 @pytest.mark.parametrize("fields", [{}, {"delay_seconds": None}, {"delay_seconds": 0}, {"delay_seconds": 0.0001}])

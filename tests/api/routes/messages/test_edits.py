@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 
-from raftq.queues import versions
 from tests.api.conftest import Client, Serve
 from tests.api.token_helpers import bearer
 
@@ -181,9 +180,3 @@ async def test_an_edit_needs_admin_here_and_produce_on_the_target(serve: Serve, 
     client.node.tokens_required = True
     reply = await client("POST", f"/v1/queues/dead/messages/{letter}/edit", {}, headers=bearer(client, *grants))
     assert reply.status == status
-
-
-@pytest.mark.machine_version(versions.MESSAGE_EDITS - 1)
-async def test_an_edit_is_refused_until_every_node_is_upgraded(client: Client) -> None:
-    refused = await edit(client, "jobs", await send(client), body="new")
-    assert (refused.status, "upgrade the older nodes" in refused.json["detail"]) == (409, True)

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from raftq.queues import commands
+from raftq.queues import commands, versions
 from raftq.queues.commands import Release
 from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client, Serve
@@ -91,7 +91,7 @@ async def test_a_lease_that_began_after_the_request_is_not_ended(
 async def test_a_lease_from_before_an_upgrade_can_be_ended(client: Client) -> None:
     [message] = await client.enqueue("a")
     await client.lease()
-    client.replica.apply(SetVersion(8))
+    client.replica.apply(SetVersion(versions.VERSION_MAX))
     assert await end(client, ids=[message]) == [message]
 
 

@@ -6,8 +6,6 @@ from typing import Any
 
 import pytest
 
-from raftq.queues.commands import VERSION_MAX
-from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client
 from tests.api.routes.helpers import BATCH, JOBS, work
 
@@ -22,12 +20,7 @@ REQUESTS = [
 
 
 @pytest.mark.parametrize(("method", "path", "body"), REQUESTS)
-@pytest.mark.machine_version(10)
-async def test_when_is_refused_until_all_nodes_know_it(client: Client, method: str, path: str, body: Any) -> None:
-    reply = await client(method, path, body)
-    assert reply.status == 409
-    assert reply.json["detail"].startswith("Messages with `when` need this version on every node")
-    client.replica.apply(SetVersion(VERSION_MAX))
+async def test_each_route_with_follow_ups_accepts_when(client: Client, method: str, path: str, body: Any) -> None:
     assert (await client(method, path, body)).status in (200, 201)
 
 

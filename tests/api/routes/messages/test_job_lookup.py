@@ -7,7 +7,6 @@ from urllib.parse import urlencode
 
 import pytest
 
-from raftq.queues import versions
 from tests.api.conftest import Client
 
 JOBS = "/v1/queues/jobs"
@@ -36,7 +35,6 @@ async def holder(client: Client, **query: str) -> str | None:
 
 @each_key
 @pytest.mark.parametrize("end", ["ack", "reject"])
-@pytest.mark.machine_version(versions.RESCHEDULING - 1)  # the lookup needs no upgrade of the other nodes
 async def test_a_job_is_found_until_it_finishes(client: Client, key: dict[str, str], end: str) -> None:
     await client("PUT", JOBS, {"result_seconds": 60, "dead_letter_queue": "dead"})
     assert await holder(client, **key) is None

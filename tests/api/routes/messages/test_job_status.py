@@ -10,10 +10,9 @@ import pytest
 
 from raftq.api.http.responses import JSON as JSON_TYPE
 from raftq.api.http.responses import MSGPACK
-from raftq.queues import versions
-from raftq.queues.commands import CancelMessage, DefineQueueWithOptions, RevokeToken
+from raftq.queues.commands import RevokeToken
 from raftq.replication.replica import DiskReserve
-from tests.api.conftest import Client, Serve
+from tests.api.conftest import Client
 from tests.api.streams.stream_handler_helpers import JSON, opener
 from tests.api.token_helpers import bearer
 
@@ -162,13 +161,6 @@ async def test_an_outcome_says_that_its_worker_has_dropped_the_result(client: Cl
     assert (first["state"], first["result"]) == ("acked", None)
     assert first["reason"].startswith("the job has succeeded")
     assert "reason" not in second
-
-
-@pytest.mark.machine_version(versions.DROPPED_RESULTS - 1)
-async def test_during_an_upgrade_a_job_with_a_dropped_result_is_acked(client: Client) -> None:
-    [message] = await client.enqueue("a")
-    await ack(client, "route", *await client.lease(), results_dropped=True)
-    assert (await status(client, message))["state"] == "acked"
 
 
 async def test_results_in_msgpack_are_read_in_both_formats(client: Client) -> None:
@@ -356,22 +348,6 @@ async def test_a_queue_forgets_its_option_with_a_put_without_it(client: Client) 
     assert (await client("PUT", JOBS)).json["result_seconds"] == 60
     assert (await client("GET", "/v1/queues")).json["queues"][0]["result_seconds"] == 60
     assert (await client("PUT", JOBS, {"lease_seconds": 5})).json["result_seconds"] is None
-
-
-@pytest.mark.machine_version(versions.RESULTS - 1)
-async def test_until_every_member_has_the_version_results_are_refused_and_acks_succeed(serve: Serve) -> None:
-    client = await serve()
-    reply = await client("PUT", JOBS, {"result_seconds": 60})
-    assert (reply.status, reply.json["reason"]) == (409, "version")
-    assert (await client("PUT", JOBS, {"lease_seconds": 5})).json["result_seconds"] is None
-    [message] = await client.enqueue("a")
-    [leased] = await client.lease()
-    reply = await client("POST", f"{JOBS}/messages/{message}/cancel")
-    assert (reply.status, reply.json["reason"]) == (409, "version")
-    reply = await client("POST", f"{JOBS}/extend", {"receipts": [leased["receipt"]], "progress": 1})
-    assert reply.json["results"][0]["status"] == "done"
-    assert (await ack(client, "route", leased, results=[1]))["results"][0]["status"] == "done"
-    assert not any(isinstance(one, DefineQueueWithOptions | CancelMessage) for one in client.replica.applied)
 
 
 async def test_a_queue_with_a_rate_gives_no_more_messages_in_its_time(client: Client) -> None:

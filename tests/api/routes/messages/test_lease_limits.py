@@ -11,19 +11,14 @@ import pytest
 
 from raftq.api.http.identifiers import parse_receipts
 from raftq.api.state import long_poll_waiters
-from raftq.queues.commands import VERSION_MAX, Ack, PurgeQueue
-from raftq.queues.features.queue_options import OPTIONS
+from raftq.queues.commands import Ack, PurgeQueue
 from raftq.queues.replies import QueueReady
 from tests.api.conftest import Client, Serve
 from tests.api.routes.messages.helpers import LEASE
 from tests.support.waiting import until
 
 
-@pytest.mark.machine_version(OPTIONS["max_leased"].since - 1)
-async def test_the_setting_is_refused_until_every_node_supports_it(client: Client) -> None:
-    early = await client("PUT", "/v1/queues/jobs", {"max_leased": 2})
-    assert (early.status, early.json["reason"], early.json["applied"]) == (409, "version", "no")
-    assert early.json["detail"].startswith("Queues with max_leased need this version on every node")
+async def test_the_setting_may_be_null_but_not_zero(client: Client) -> None:
     assert (await client("PUT", "/v1/queues/jobs", {"max_leased": None})).status == 201
     assert (await client("PUT", "/v1/queues/jobs", {"max_leased": 0})).json["field"] == "max_leased"
 
@@ -102,7 +97,7 @@ async def test_a_partition_that_does_not_use_its_turn_passes_it_on(client: Clien
     for queue in ("jobs.1", "jobs.2"):
         polls.append(_poll(client, queue))
         await until(lambda: waiters.waiting() == len(polls))
-    number, leases = next(iter(parse_receipts([first["receipt"]], VERSION_MAX).items()))
+    number, leases = next(iter(parse_receipts([first["receipt"]]).items()))
     client.replica.apply(Ack("default/jobs", number, leases))
     assert waiters.waiting() == 1
     if why == "empty":

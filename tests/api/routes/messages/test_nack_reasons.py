@@ -8,9 +8,7 @@ import pytest
 
 from raftq.api.http.responses import JSON as JSON_TYPE
 from raftq.api.http.responses import MSGPACK
-from raftq.queues import versions
-from raftq.queues.commands import NackWithReason
-from tests.api.conftest import Client, Serve
+from tests.api.conftest import Client
 from tests.api.routes.messages.nack_reasons_helpers import JOBS, each_way, nack
 
 REASON = 'TimeoutError: "x" took 100 %, länger'
@@ -26,18 +24,6 @@ async def test_the_message_shows_the_reason_of_its_nack(client: Client, way: str
     await nack(client, way, *await client.lease(), reason=REASON)
     assert await shown(client, f"{JOBS}/messages") == [REASON, None]
     assert (await client("GET", f"{JOBS}/messages/{first}")).json["nack_reason"] == REASON
-
-
-@each_way
-@pytest.mark.machine_version(versions.NACK_REASONS - 1)
-async def test_until_every_member_has_the_version_the_nack_succeeds_without_its_reason(serve: Serve, way: str) -> None:
-    client = await serve()
-    await client.enqueue("a")
-    [leased] = await client.lease()
-    await nack(client, way, leased, reason=REASON)
-    assert not any(isinstance(one, NackWithReason) for one in client.replica.applied)
-    [message] = (await client("GET", f"{JOBS}/messages")).json["messages"]
-    assert (message["failures"], message["nack_reason"]) == (1, None)
 
 
 @each_way

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from typing import Any
 
-import msgspec
 import pytest
 
 from raftq.api.http import identifiers
@@ -87,28 +86,14 @@ async def test_an_ack_removes_only_the_message_that_its_worker_received(
 async def test_receipts_from_before_the_upgrade_stay_valid_next_to_checked_ones(serve: Serve) -> None:
     client = await serve()
     await client.enqueue("a", "b", "c")
-    [old] = await client.lease()
-    client.replica.apply(SetVersion(versions.RECEIPT_CHECKS))
+    old = client.replica.apply(commands.Lease("default/jobs", 1, None)).reply
+    client.replica.apply(SetVersion(versions.VERSION_MAX))
     new = await client.lease(max=2)
-    receipts = [new[1]["receipt"], old["receipt"], new[0]["receipt"]]
-    assert [identifiers.has_check([receipt]) for receipt in receipts] == [True, False, True]
-    assert [message["fence"] for message in (old, *new)] == [1, 2, 2]
+    receipts = [new[1]["receipt"], f"{old.queue_number}.{old.lease_id}.0", new[0]["receipt"]]
+    assert [receipt.startswith(f"{old.queue_number}.") for receipt in receipts] == [False, True, False]
+    assert [old.lease_id, *(message["fence"] for message in new)] == [1, 2, 2]
     reply = await client("POST", f"{JOBS}/ack", {"receipts": receipts, "request_id": "r"})
     assert reply.json["results"] == [{"receipt": receipt, "status": "done"} for receipt in receipts]
-
-
-@pytest.mark.parametrize("way", ACK_WAYS)
-@pytest.mark.machine_version(versions.RECEIPT_CHECKS - 1)
-async def test_a_check_never_enters_the_log_while_older_nodes_may_read_it(
-    client: Client, serve: Serve, way: str
-) -> None:
-    client.replica.apply(SetVersion(versions.RECEIPT_CHECKS))
-    receipt = await lease_by(client, "json")
-    older = await serve()
-    await older.enqueue("a")
-    await older.lease()
-    assert not await ack_by(older, way, receipt)
-    assert b"check" not in msgspec.msgpack.encode(older.replica.applied)
 
 
 @pytest.mark.parametrize("way", ["json", "stream", "transaction"])
@@ -125,7 +110,7 @@ async def test_a_follower_that_has_not_applied_the_upgrade_accepts_a_check(
 def test_the_longest_receipt_matches_the_published_pattern() -> None:
     for first in range(1, 200):
         leased = Leased(keys.QUEUE_MAX, 2**53, [LeasedRange(0, first, 1_000, 1, 0)], 0)
-        receipt = f"{identifiers.receipt_prefix(leased, versions.RECEIPT_CHECKS)}.999"
+        receipt = f"{identifiers.receipt_prefix(leased)}.999"
         assert re.match(RECEIPT_PATTERN, receipt)
-        [(number, [lease])] = identifiers.parse_receipts([receipt], versions.RECEIPT_CHECKS).items()
+        [(number, [lease])] = identifiers.parse_receipts([receipt]).items()
         assert (number, identifiers.original_receipts(number, lease)) == (keys.QUEUE_MAX, [receipt])

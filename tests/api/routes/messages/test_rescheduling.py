@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from raftq.queues import commands, versions
+from raftq.queues import commands
 from tests.api.conftest import Client
 from tests.api.token_helpers import bearer
 
@@ -166,8 +166,3 @@ async def test_the_token_needs_admin_or_the_scopes_to_cancel_and_enqueue(
 @pytest.mark.parametrize("seconds", [None, -1, "5", 367 * 86_400])
 async def test_an_invalid_delay_is_refused(client: Client, seconds: Any) -> None:
     assert (await reschedule(client, await send(client), seconds)).json["field"] == "delay_seconds"
-
-
-@pytest.mark.machine_version(versions.RESCHEDULING - 1)
-async def test_rescheduling_is_refused_until_every_node_is_upgraded(client: Client) -> None:
-    assert (await reschedule(client, await send(client), 5)).json["reason"] == "version"

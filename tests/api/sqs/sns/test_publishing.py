@@ -9,10 +9,10 @@ from urllib.parse import urlencode
 
 import pytest
 import urllib3
-from structlog.testing import capture_logs
 
-from raftq.queues import versions
-from raftq.queues.commands import DefineTopic, Subscribe
+from raftq.api.sqs import message_codec
+from raftq.queues import commands, message_format, versions
+from raftq.queues.commands import DefineTopic, DefineTopicWithMetadata, Subscribe
 from raftq.queues.features.topics.topics import SUBSCRIPTIONS_MAX
 from raftq.queues.replies import Refused
 from raftq.replication.commands import SetVersion
@@ -84,20 +84,11 @@ def test_a_condition_selects_messages(sqs: Any, sns: Any, topic: str, condition:
     assert shown["anything-but"][0].keys() == condition.keys()
 
 
-def test_a_condition_waits_until_every_node_has_it() -> None:
-    served = Served(version=versions.AWS - 1)
-    try:
-        served.do(lambda: served.node.replica.apply(DefineTopic("default/news")))
-        url = f"{served.url}/v1/topics/news/subscriptions/jobs"
-        for condition in ({"suffix": "b"}, {"anything_but": {"prefix": "a"}}):
-            given = {"filter": {"a": [condition]}}
-            assert ask("PUT", url, given).status == 409
-            stored = Subscribe("default/news", "default/jobs", json.dumps(given["filter"]).encode())
-            refused = served.do(partial(served.node.replica.apply, stored))  # an older node may have proposed it
-            assert isinstance(refused.reply, Refused)
-        assert ask("PUT", url, {"filter": {"a": [{"prefix": "a"}]}}).status == 201
-    finally:
-        served.stop()
+@pytest.mark.machine_version(versions.AWS - 1)
+@pytest.mark.parametrize("condition", [{"suffix": "b"}, {"anything_but": {"prefix": "a"}}])
+def test_an_old_entry_with_a_later_condition_stays_refused(served: Served, condition: dict[str, Any]) -> None:
+    subscribe = Subscribe("default/news", "default/jobs", json.dumps({"a": [condition]}).encode())
+    assert isinstance(served.apply(DefineTopic("default/news"), subscribe), Refused)
 
 
 def test_subscribing_again_changes_nothing(sqs: Any, sns: Any, topic: str) -> None:
@@ -141,22 +132,29 @@ def test_a_notification_keeps_the_form_of_its_publish(served: Served, sqs: Any, 
         assert found.get("MessageAttributes") == first.get("MessageAttributes")
 
 
-@pytest.mark.machine_version(1)
-def test_an_upgrade_keeps_messages_and_topics() -> None:
-    served = Served(versions.AWS - 1)
-    try:
-        sqs, sns = served.client(), served.client("sns")
-        given: dict[str, Any] = {"Name": "news", "Attributes": {"DisplayName": "News"}}
-        topic = sns.create_topic(**given)["TopicArn"]
-        queue, _ = subscribed(sqs, sns, topic, "jobs", RawMessageDelivery="true")
-        sns.publish(TopicArn=topic, Message="before")
-        served.do(partial(served.node.replica.apply, SetVersion(versions.AWS)))
-        sns.publish(TopicArn=topic, Message="after")
-        assert bodies(receive(sqs, queue)) == ["before", "after"]
-        sns.create_topic(**given)
-        assert sns.get_topic_attributes(TopicArn=topic)["Attributes"]["DisplayName"] == "News"
-    finally:
-        served.stop()
+@pytest.mark.machine_version(versions.AWS - 1)
+@pytest.mark.parametrize("raw", ["raw", None])
+def test_an_upgrade_keeps_messages_and_topics(served: Served, raw: str | None) -> None:
+    message = message_codec.encode("before", {}, "", message_codec.SqsExtras(topic="news", subject="Old"))
+    served.apply(
+        DefineTopic("default/news"),
+        commands.DefineQueueWithMetadata("default/jobs", commands.QueueSettings(), metadata={"sns.news": raw}),
+        Subscribe("default/news", "default/jobs", b"{}"),
+        commands.Publish("default/news", [commands.EnqueuePart(0, None, message_format.pack([message]))]),
+        SetVersion(versions.VERSION_MAX),
+    )
+    sqs, sns = served.client(), served.client("sns")
+
+    topic = sns.create_topic(Name="news", Attributes={"DisplayName": "News"})["TopicArn"]
+    assert sns.get_topic_attributes(TopicArn=topic)["Attributes"]["DisplayName"] == "News"
+
+    sns.publish(TopicArn=topic, Message="after", Subject="New")
+    received = bodies(receive(sqs, sqs.get_queue_url(QueueName="jobs")["QueueUrl"]))
+    if raw:
+        assert received == ["before", "after"]
+    else:
+        envelopes = [(item["TopicArn"], item["Subject"], item["Message"]) for item in map(json.loads, received)]
+        assert envelopes == [(topic, "Old", "before"), (topic, "New", "after")]
 
 
 def test_a_topic_keeps_the_attributes_that_sns_has(sns: Any) -> None:
@@ -190,7 +188,7 @@ def test_ids_count_for_the_topic_or_for_their_group(sqs: Any, sns: Any, scope: s
 
 
 def test_a_message_is_delivered_once_when_its_publish_is_repeated(served: Served, sqs: Any, sns: Any) -> None:
-    topic = sns.create_topic(Name="news.fifo", Attributes={"FifoTopic": "true"})["TopicArn"]
+    topic = sns.create_topic(Name="news.fifo", Attributes={"ContentBasedDeduplication": "true"})["TopicArn"]
     queue, _ = subscribed(sqs, sns, topic, "jobs", RawMessageDelivery="true")
     ids = []
     for invocation, body in (("1", "a"), ("1", "a"), ("2", "a"), ("3", "b")):  # a retry, and the same content again
@@ -211,8 +209,31 @@ def test_a_standard_topic_delivers_all_messages_with_one_dedup_id(sqs: Any, sns:
     assert bodies(receive(sqs, queue)) == ["paid", "packed", "shipped"]
 
 
-def test_a_fifo_topic_reports_whether_it_deduplicates_by_content(sns: Any) -> None:
+def test_a_new_fifo_topic_refuses_a_message_without_a_dedup_id(sqs: Any, sns: Any) -> None:
+    topic = sns.create_topic(Name="news.fifo", Attributes={"FifoTopic": "true"})["TopicArn"]
+    queue, _ = subscribed(sqs, sns, topic, "jobs", RawMessageDelivery="true")
+    assert sns.get_topic_attributes(TopicArn=topic)["Attributes"]["ContentBasedDeduplication"] == "false"
+    assert refused(sns.publish, TopicArn=topic, Message="paid", MessageGroupId="a") == "InvalidParameter"
+    for dedup_id in "112":
+        sns.publish(TopicArn=topic, Message="paid", MessageGroupId="a", MessageDeduplicationId=dedup_id)
+    assert bodies(receive(sqs, queue)) == ["paid", "paid"]
+
+
+@pytest.mark.parametrize("metadata", [{}, {"FifoTopic": "true"}, {"ContentBasedDeduplication": "true"}])
+def test_an_existing_fifo_topic_still_deduplicates_by_content(
+    served: Served, sqs: Any, sns: Any, metadata: dict[str, str | None]
+) -> None:
+    served.do(lambda: served.node.replica.apply(DefineTopicWithMetadata("default/news.fifo", metadata=metadata)))
+    topic = sns.create_topic(Name="news.fifo", Attributes={"FifoTopic": "true"})["TopicArn"]
+    queue, _ = subscribed(sqs, sns, topic, "jobs", RawMessageDelivery="true")
+    for _ in range(2):
+        sns.publish(TopicArn=topic, Message="paid", MessageGroupId="a")
+    assert bodies(receive(sqs, queue)) == ["paid"]
+
+
+def test_a_fifo_topic_reports_whether_it_deduplicates_by_content(served: Served, sns: Any) -> None:
     name = "ContentBasedDeduplication"
+    served.do(lambda: served.node.replica.apply(DefineTopic("default/news.fifo")))
     topic = sns.create_topic(Name="news.fifo")["TopicArn"]
     for value in ("true", "false"):  # the first is what the topic reports, the second what AWS would
         assert sns.create_topic(Name="news.fifo", Attributes={name: value})["TopicArn"] == topic
@@ -301,70 +322,43 @@ def test_a_group_id_that_cannot_be_stored_is_refused(sns: Any, topic: str) -> No
     assert refused(sns.publish, TopicArn=topic, Message="a", MessageGroupId="é" * 128) == "InvalidParameter"
 
 
-@pytest.mark.parametrize(
-    ("version", "expected"), [(versions.TOPIC_DEDUP_IDS - 1, ["paid"]), (versions.TOPIC_DEDUP_IDS, ["paid", "sent"])]
-)
-def test_fifo_topics_do_not_share_dedup_ids_in_a_standard_queue(version: int, expected: list[str]) -> None:
-    served = Served(version)
-    try:
-        sqs, sns = served.client(), served.client("sns")
-        for name in ("paid", "sent", "paid"):
-            topic = sns.create_topic(Name=f"{name}.fifo")["TopicArn"]
-            queue, _ = subscribed(sqs, sns, topic, "audit", RawMessageDelivery="true")
-            sns.publish(TopicArn=topic, Message=name, MessageDeduplicationId="order-7")
-        assert bodies(receive(sqs, queue)) == expected
-    finally:
-        served.stop()
+def test_fifo_topics_do_not_share_dedup_ids_in_a_standard_queue(served: Served) -> None:
+    sqs, sns = served.client(), served.client("sns")
+    for name in ("paid", "sent", "paid"):
+        topic = sns.create_topic(Name=f"{name}.fifo")["TopicArn"]
+        queue, _ = subscribed(sqs, sns, topic, "audit", RawMessageDelivery="true")
+        sns.publish(TopicArn=topic, Message=name, MessageDeduplicationId="order-7")
+    assert bodies(receive(sqs, queue)) == ["paid", "sent"]
 
 
-@pytest.mark.parametrize(("version", "count"), [(versions.LONE_SURROGATES - 1, 0), (versions.LONE_SURROGATES, 1)])
-def test_half_an_emoji_does_not_hide_a_message_from_filters(version: int, count: int) -> None:
-    served = Served(version)
-    try:
-        sqs, sns = served.client(), served.client("sns")
-        topic, policy = sns.create_topic(Name="news")["TopicArn"], json.dumps({"tags": ["😀\\ud83d"]})
-        by_body, _ = subscribed(sqs, sns, topic, "body", FilterPolicy=policy, FilterPolicyScope="MessageBody")
-        by_array, _ = subscribed(sqs, sns, topic, "array", FilterPolicy=policy)
-        tags = ["😀\\ud83d", "cut \ud83d", "\ude00 cut", "\\ud83d\ude00", "\ud83d😀\ude00"]
-        attributes = {"tags": {"DataType": "String.Array", "StringValue": json.dumps(tags)}}
-        sns.publish(TopicArn=topic, Message=json.dumps({"tags": tags}), MessageAttributes=attributes)
-        assert (len(receive(sqs, by_body)), len(receive(sqs, by_array))) == (count, 1)
-    finally:
-        served.stop()
+def test_half_an_emoji_does_not_hide_a_message_from_filters(served: Served) -> None:
+    sqs, sns = served.client(), served.client("sns")
+    topic, policy = sns.create_topic(Name="news")["TopicArn"], json.dumps({"tags": ["😀\\ud83d"]})
+    by_body, _ = subscribed(sqs, sns, topic, "body", FilterPolicy=policy, FilterPolicyScope="MessageBody")
+    by_array, _ = subscribed(sqs, sns, topic, "array", FilterPolicy=policy)
+    tags = ["😀\\ud83d", "cut \ud83d", "\ude00 cut", "\\ud83d\ude00", "\ud83d😀\ude00"]
+    attributes = {"tags": {"DataType": "String.Array", "StringValue": json.dumps(tags)}}
+    sns.publish(TopicArn=topic, Message=json.dumps({"tags": tags}), MessageAttributes=attributes)
+    assert (len(receive(sqs, by_body)), len(receive(sqs, by_array))) == (1, 1)
 
 
 #: Topic and group. All have one dedup id.
 PUBLISHES = [("paid", "a"), ("sent", "b"), ("paid", "c"), ("billed", "a"), ("billed", "d")]
 
 
-@pytest.mark.parametrize(
-    ("version", "scope", "groups", "warns"),
-    [
-        (versions.QUEUE_DEDUP_SCOPE - 1, "Topic", "a", True),
-        (versions.QUEUE_DEDUP_SCOPE - 1, "MessageGroup", "abcd", False),
-        (versions.QUEUE_DEDUP_SCOPE, "Topic", "ab", False),
-        (versions.QUEUE_DEDUP_SCOPE, "MessageGroup", "abcd", False),
-    ],
-)
-def test_a_topic_and_its_queue_each_deduplicate_in_their_own_scope(version, scope, groups, warns) -> None:
-    served = Served(version)
-    try:
-        sqs = served.client()
-        sns = served.client("sns")
-        attributes = {"FifoQueue": "true", "DeduplicationScope": "messageGroup"}
-        queue = sqs.create_queue(QueueName="audit.fifo", Attributes=attributes)["QueueUrl"]
-        arn = sqs.get_queue_attributes(QueueUrl=queue, AttributeNames=["QueueArn"])["Attributes"]["QueueArn"]
-        with capture_logs() as logs:
-            for name, group in PUBLISHES:
-                topic = sns.create_topic(Name=f"{name}.fifo", Attributes={"FifoThroughputScope": scope})["TopicArn"]
-                sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=arn, Attributes={"RawMessageDelivery": "true"})
-                sns.publish(TopicArn=topic, Message=group, MessageGroupId=group, MessageDeduplicationId="order-7")
-        if not warns:
-            sqs.send_message(QueueUrl=queue, MessageBody="b", MessageGroupId="b", MessageDeduplicationId="order-7")
-        assert sorted(bodies(receive(sqs, queue))) == list(groups)
-        assert ("FifoThroughputScope to" in str(logs)) == warns
-    finally:
-        served.stop()
+@pytest.mark.parametrize(("scope", "groups"), [("Topic", "ab"), ("MessageGroup", "abcd")])
+def test_a_topic_and_its_queue_each_deduplicate_in_their_own_scope(served: Served, scope: str, groups: str) -> None:
+    sqs = served.client()
+    sns = served.client("sns")
+    attributes = {"FifoQueue": "true", "DeduplicationScope": "messageGroup"}
+    queue = sqs.create_queue(QueueName="audit.fifo", Attributes=attributes)["QueueUrl"]
+    arn = sqs.get_queue_attributes(QueueUrl=queue, AttributeNames=["QueueArn"])["Attributes"]["QueueArn"]
+    for name, group in PUBLISHES:
+        topic = sns.create_topic(Name=f"{name}.fifo", Attributes={"FifoThroughputScope": scope})["TopicArn"]
+        sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=arn, Attributes={"RawMessageDelivery": "true"})
+        sns.publish(TopicArn=topic, Message=group, MessageGroupId=group, MessageDeduplicationId="order-7")
+    sqs.send_message(QueueUrl=queue, MessageBody="b", MessageGroupId="b", MessageDeduplicationId="order-7")
+    assert sorted(bodies(receive(sqs, queue))) == list(groups)
 
 
 @pytest.mark.parametrize("scopes", [("queue", "messageGroup"), ("messageGroup", "queue")])

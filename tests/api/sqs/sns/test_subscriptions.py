@@ -10,7 +10,8 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 from botocore.exceptions import ClientError
 
-from raftq.queues.commands import PublishWithOptions, Subscribe, SubscribeDurable
+from raftq.queues import commands
+from raftq.queues.commands import Subscribe, SubscribeDurable
 from raftq.replication.commands import SetVersion
 from tests.api.sqs.conftest import Served
 from tests.api.sqs.sending_and_receiving_helpers import bodies, receive
@@ -175,44 +176,36 @@ def test_an_envelope_has_the_fields_of_sns(served: Served, sqs: Any, sns: Any, t
     assert sns.list_subscriptions_by_topic(TopicArn=topic)["Subscriptions"] == []
 
 
-@pytest.mark.machine_version(1)
-def test_an_upgrade_keeps_subscriptions() -> None:
+@pytest.mark.machine_version(SubscribeDurable.since - 1)
+def test_an_upgrade_keeps_subscriptions(served: Served) -> None:
     """A program that subscribes at each start goes on, and attributes that were forgotten have an effect."""
-    served = Served(SubscribeDurable.since - 1)
-    try:
-        sqs, sns = served.client(), served.client("sns")
-        topic = sns.create_topic(Name="news", Tags=[{"Key": "a", "Value": "b"}])["TopicArn"]
-        given = {"RawMessageDelivery": "true", "FilterPolicy": '{"a":["b"]}'}
-        queue, before = subscribed(sqs, sns, topic, "jobs", **given)
-        sqs.create_queue(QueueName="dead")
-        policy = json.dumps({"deadLetterTargetArn": f"{ARN}dead"})
-        wanted = {"TopicArn": topic, "Protocol": "sqs", "Endpoint": f"{ARN}jobs"}
-        body = {"FilterPolicyScope": "MessageBody", "FilterPolicy": '{"a":["b"]}'}
-        sqs.create_queue(QueueName="other")
-        for early in ({"RedrivePolicy": policy}, body):
-            asked = wanted | {"Endpoint": f"{ARN}other", "Attributes": early}
-            with pytest.raises(ClientError, match="need this version"):
-                sns.subscribe(**asked)
-        with pytest.raises(ClientError, match="need this version"):
-            sns.publish(TopicArn=topic, Message="x", MessageAttributes=attribute("String.Array", "[]"))
-        others, _ = subscribed(sqs, sns, topic, "other", RawMessageDelivery="true")
-        sns.unsubscribe(SubscriptionArn=f"{topic}:other")
-        served.do(partial(served.node.replica.apply, SetVersion(PublishWithOptions.since)))
-        subscribed(sqs, sns, topic, "other")
-        after = sns.subscribe(**wanted, Attributes=given | {"RedrivePolicy": policy})["SubscriptionArn"]
-        for arn in (before, after):
-            found = sns.get_subscription_attributes(SubscriptionArn=arn)["Attributes"]
-            assert found.items() >= (given | {"RedrivePolicy": policy}).items()
-        sns.publish(TopicArn=topic, Message="a", MessageAttributes=attribute("String", "b"))
-        assert bodies(receive(sqs, queue)) == ["a"]
-        assert json.loads(receive(sqs, others)[0]["Body"])["Message"] == "a"
-        sns.set_subscription_attributes(
-            SubscriptionArn=before, AttributeName="RawMessageDelivery", AttributeValue="false"
-        )
-        sns.publish(TopicArn=topic, Message="a", MessageAttributes=attribute("String", "b"))
-        assert json.loads(receive(sqs, queue)[0]["Body"])["Message"] == "a"
-    finally:
-        served.stop()
+    sqs, sns = served.client(), served.client("sns")
+    queue, others, _ = (sqs.create_queue(QueueName=name)["QueueUrl"] for name in ("jobs", "other", "dead"))
+    raw_delivery = partial(commands.DefineQueueWithMetadata, only=[], metadata={"sns.news": "raw"})
+    served.apply(
+        commands.DefineTopic("default/news"),
+        raw_delivery("default/jobs", commands.QueueSettings()),
+        commands.Subscribe("default/news", "default/jobs", b'{"a":["b"]}'),
+        raw_delivery("default/other", commands.QueueSettings()),  # its subscription has ended
+        SetVersion(commands.VERSION_MAX),
+    )
+
+    topic = sns.create_topic(Name="news", Tags=[{"Key": "a", "Value": "b"}])["TopicArn"]
+    before = f"{topic}:jobs"
+    policy = json.dumps({"deadLetterTargetArn": f"{ARN}dead"})
+    given = {"RawMessageDelivery": "true", "FilterPolicy": '{"a":["b"]}', "RedrivePolicy": policy}
+    subscribed(sqs, sns, topic, "other")
+    after = sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=f"{ARN}jobs", Attributes=given)["SubscriptionArn"]
+    for arn in (before, after):
+        assert sns.get_subscription_attributes(SubscriptionArn=arn)["Attributes"].items() >= given.items()
+
+    sns.publish(TopicArn=topic, Message="a", MessageAttributes=attribute("String", "b"))
+    assert bodies(receive(sqs, queue)) == ["a"]
+    assert json.loads(receive(sqs, others)[0]["Body"])["Message"] == "a"
+
+    sns.set_subscription_attributes(SubscriptionArn=before, AttributeName="RawMessageDelivery", AttributeValue="false")
+    sns.publish(TopicArn=topic, Message="a", MessageAttributes=attribute("String", "b"))
+    assert json.loads(receive(sqs, queue)[0]["Body"])["Message"] == "a"
 
 
 def test_a_filter_of_another_client_is_shown_as_a_policy(served: Served, sqs: Any, sns: Any, topic: str) -> None:

@@ -14,8 +14,7 @@ import aiohttp
 import pytest
 from yarl import URL
 
-from raftq.client.connection.http import direct_pool, plain_http
-from raftq.client.connection.http.direct_connection import DirectConnection
+from raftq.client.connection.http import direct_pool, plain_http, resolver
 from raftq.client.connection.http.transport import AiohttpTransport, Exchange, Lost, NotSent
 from tests.support.direct_enqueues import idle_connections
 from tests.support.waiting import until
@@ -77,13 +76,12 @@ async def test_the_cookie_of_a_load_balancer_is_sent_back(server):
     assert b"Cookie: node=1" in server.requests[-1]
 
 
-@pytest.mark.parametrize("has_aiohttp", [True, False])
-async def test_the_first_cookies_of_a_load_balancer_reach_the_second_request(server, monkeypatch, has_aiohttp):
-    monkeypatch.setattr("raftq.client.connection.http.transport._has_aiohttp", lambda: has_aiohttp)
+async def test_the_cookies_of_a_response_to_a_lone_enqueue_reach_the_next_request(server):
+    await server.send(host="localhost")
     cookies = b"Set-Cookie: a=1; Expires=Fri, 01 Jan 2100 00:00:00 GMT; Path=/\r\nset-cookie: b=2; Path=/"
     server.response = CREATED.replace(b"Created", b"Created\r\n" + cookies + b"\r\nSet-Cookie: c=3; Path=/other")
     await server.send(host="localhost")
-    assert (b"aiohttp" in server.requests[0]) == has_aiohttp
+    assert b"aiohttp" not in server.requests[-1]
 
     server.response = CREATED
     for path in "lease", "messages":
@@ -94,17 +92,6 @@ async def test_the_first_cookies_of_a_load_balancer_reach_the_second_request(ser
 async def test_a_library_that_traces_aiohttp_sees_each_enqueue(server, monkeypatch):
     monkeypatch.setattr(aiohttp, "ClientSession", partial(aiohttp.ClientSession, trace_configs=[aiohttp.TraceConfig()]))
     assert not await server.is_direct()
-
-
-async def test_a_library_that_begins_to_trace_aiohttp_later_sees_each_enqueue(server, monkeypatch):
-    with monkeypatch.context() as before_the_import:
-        before_the_import.delitem(sys.modules, "aiohttp")
-        assert await server.is_direct()
-
-    monkeypatch.setattr(aiohttp, "ClientSession", partial(aiohttp.ClientSession, trace_configs=[aiohttp.TraceConfig()]))
-    assert server.transport.take_direct(f"http://127.0.0.1:{server.port}") is None
-    await server.send()
-    assert b"aiohttp" in server.requests[-1]
 
 
 async def test_a_library_that_patches_aiohttp_sees_each_enqueue(server, monkeypatch):
@@ -279,13 +266,12 @@ def test_a_proxy_gets_the_same_host_header_as_from_aiohttp(origin):
     assert f"\r\nHost: {URL(origin).host_port_subcomponent}\r\n".encode() in head
 
 
-async def test_a_connection_that_has_ended_while_the_event_loop_was_blocked_is_not_reused(server, monkeypatch):
-    monkeypatch.delitem(sys.modules, "aiohttp")
-    await server.send(path="lease")
+async def test_a_connection_that_has_ended_while_the_event_loop_was_blocked_is_not_reused(server):
+    assert await server.is_direct()
     [first] = idle_connections(server.transport)
-    server.writers[0].write_eof()
+    server.writers[-1].write_eof()
     assert first.wait_for_data(90)
-    assert (await server.send(path="lease")).status == 201
+    assert (await server.send()).status == 201
 
 
 @pytest.mark.parametrize(
@@ -304,44 +290,46 @@ async def test_after_an_unreadable_response_aiohttp_sends_the_retry(server, resp
     assert not await server.is_direct()
 
 
-@pytest.mark.parametrize("path", ["lease", "messages"])
-async def test_without_aiohttp_a_request_does_not_search_the_busy_connections(server, monkeypatch, path):
-    monkeypatch.delitem(sys.modules, "aiohttp")
+@pytest.mark.parametrize(
+    "response",
+    [
+        b"HTTP/1.1 100 Continue\r\n\r\n" + CREATED,
+        b"HTTP/1.1 201 Created\r\nTransfer-Encoding: chunked\r\n\r\n1\r\no\r\n1;x\r\nk\r\n0\r\nA: b\r\n\r\n",
+    ],
+    ids=["interim", "chunks"],
+)
+async def test_a_proxys_form_of_a_response_keeps_the_connection(server, response):
+    server.response = response
+    assert [await server.is_direct() for _ in range(2)] == [True] * 2
+    assert len(server.writers) == 2
+
+
+@pytest.mark.parametrize(
+    ("response", "is_complete"), [(b"HTTP/1.0 201 Created\r\n\r\nok", True), (CREATED[:-1], False), (b"", False)]
+)
+async def test_the_end_of_the_connection_completes_only_a_response_without_a_length(server, response, is_complete):
+    assert await server.is_direct()
+    server.response = response
+    sending = asyncio.create_task(server.send())
+    await until(lambda: len(server.requests) == 3)
+
+    server.writers[-1].close()
+
+    if is_complete:
+        assert (await sending).body == b"ok"
+    else:
+        with pytest.raises(Lost, match="Server disconnected"):
+            await sending
+
+
+async def test_a_proxys_farewell_on_an_idle_connection_is_not_the_next_response(server):
     await server.send()
-    server.response = b""
-    waiting = []
-    while len(waiting) < 30:
-        waiting.append(asyncio.create_task(server.send(path=path)))
-        await until(lambda: len(server.requests) > len(waiting))
-
-    touched = set()
-    look_up = DirectConnection.__getattribute__
-    monkeypatch.setattr(DirectConnection, "__getattribute__", lambda c, name: touched.add(c) or look_up(c, name), False)
-    server.response = CREATED
-    for _ in range(3):
-        await server.send(path=path)
-    assert len(touched) <= 2
-
-    for task in waiting:
-        task.cancel()
-    await asyncio.wait(waiting)
+    server.response = CREATED + b"HTTP/1.1 408 Request Timeout\r\nContent-Length: 0\r\n\r\n"
+    assert [(await server.send()).status for _ in range(2)] == [201, 201]
+    assert len(server.writers) == 3
 
 
-async def test_without_aiohttp_all_small_requests_and_a_calling_thread_share_one_connection(server, monkeypatch):
-    monkeypatch.delitem(sys.modules, "aiohttp")
-    for path in "messages", "lease", "messages", "ack", "messages":
-        await server.send(path=path)
-        server.transport.take_direct(f"http://127.0.0.1:{server.port}").release()
-    assert len(server.writers) == 1
-
-
-async def test_a_borrowed_connection_serves_no_other_request_and_stays_in_the_pool(server, monkeypatch):
-    monkeypatch.delitem(sys.modules, "aiohttp")
-    await server.send(path="lease")
-    borrowed = server.transport.take_direct(f"http://127.0.0.1:{server.port}")
-    await server.send(path="lease")
-    assert len(server.writers) == 2
-
-    borrowed.release()
-    await asyncio.gather(server.send(path="lease"), server.send(path="lease"))
-    assert len(server.writers) == 2
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems get no flag")
+async def test_a_lookup_asks_only_for_the_ip_versions_that_this_machine_has(monkeypatch):
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, flags, **__: flags)
+    assert await resolver.addresses_of("localhost", 1) == socket.AI_ADDRCONFIG

@@ -128,16 +128,6 @@ async def test_a_leader_that_must_not_be_asked_is_looked_up_once() -> None:
     assert views.asked == ["https://proxy"]
 
 
-async def test_many_requests_go_to_the_leader_alone_while_a_node_of_0_1_is_there() -> None:
-    """It would pass them on to the leader."""
-    view = cluster(B, A, B, C)
-    discovery = Discovery([A], Views(a=view))
-    for version, asked in (("0.1.0", {B}), ("0.2.0", {A, B, C})):
-        view.nodes[2] = ClusterNode(id=C, api_url=C, version=version)
-        await discovery.refresh()
-        assert {discovery.choose(spread=True) for _ in range(3)} == asked
-
-
 async def test_many_requests_are_spread_evenly_over_five_nodes_without_the_leader() -> None:
     urls = [f"http://{name}:1" for name in "abcde"]
     discovery = Discovery([A], Views(a=cluster(B, *urls)))

@@ -18,7 +18,7 @@ from tests.client.worker.virtual_time import now
 
 @pytest.fixture
 def nodes(monkeypatch):
-    for module in ("failure_detector", "request_retries"):
+    for module in ("nodes.failure_detector", "request_retries"):
         monkeypatch.setattr(f"raftq.client.connection.{module}.random", random.Random(1))
     return Nodes()
 

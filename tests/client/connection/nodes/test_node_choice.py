@@ -35,7 +35,6 @@ tables = st.builds(
     members=st.lists(urls, unique=True),
     records=st.dictionaries(urls, records).map(Records),
     leader=st.none() | urls,
-    can_spread=st.booleans(),
 )
 
 

@@ -2,11 +2,9 @@
 
 import asyncio
 import math
-import sys
 from contextlib import suppress
 from itertools import permutations
 
-import aiohttp
 import pytest
 
 from raftq import AsyncClient, Patience, RaftqError, Unavailable
@@ -175,20 +173,6 @@ async def test_the_warning_names_the_node_of_the_running_attempt(nodes, caplog):
     nodes.routes = {A: NotSent("refused"), B: NotSent("refused")}
     nodes.commit_seconds = 4
     assert await warning_of(AsyncClient(NODES, transport=nodes), caplog) == f"{C} has not answered yet"
-
-
-@pytest.mark.parametrize(("commit_seconds", "warns"), [(3, False), (4.5, True)])
-@virtual
-async def test_the_import_of_aiohttp_restarts_the_time_until_the_warning(
-    nodes, caplog, monkeypatch, commit_seconds, warns
-):
-    monkeypatch.delitem(sys.modules, "aiohttp")
-    asyncio.get_running_loop().call_later(1.9, sys.modules.setdefault, "aiohttp", aiohttp)
-    nodes.commit_seconds = commit_seconds
-
-    await AsyncClient(NODES, transport=nodes).enqueue("jobs", HELLO)
-
-    assert ("has not answered yet" in caplog.text) == warns
 
 
 @virtual

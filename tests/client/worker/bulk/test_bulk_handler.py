@@ -46,10 +46,10 @@ class Memory(MemoryClient):
             self.reasons |= dict.fromkeys(map(int, receipts), options["reason"])
         return await super()._settle(queue, verb, receipts, options)
 
-    async def queue_settings(self, queue: str, *_: Any, **__: Any) -> Any:
+    async def _queue_details(self, queue: str, *_: Any, **__: Any) -> Any:
         self.requests.append("settings")
         await asyncio.sleep(virtual_time.LATENCY_SECONDS)
-        return await super().queue_settings(queue)
+        return await super()._queue_details(queue)
 
     def bodies(self, state: str) -> list[Any]:
         return [message.body for message in self.having(state)]
@@ -187,7 +187,7 @@ async def test_messages_that_fail_together_share_their_requests(memory: Memory, 
     memory.add(*range(50))
     async with at_work(worker):
         await virtual_time.until(lambda: len(memory.having("delayed")) == 50)
-        assert memory.requests == ["settings", "settings", "nack"]  # the worker also reads them at its start
+        assert memory.requests == ["settings", "nack"]
 
 
 @in_virtual_time

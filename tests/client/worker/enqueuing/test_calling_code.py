@@ -430,34 +430,30 @@ def test_a_signal_handler_enqueues_while_the_program_creates_another_client(jobs
     assert jobs.ready() == 1
 
 
-def test_a_blocking_call_that_interrupts_the_import_of_aiohttp_does_without_it(jobs, monkeypatch):
-    monkeypatch.setattr(sys.modules["aiohttp"].__spec__, "_initializing", True, raising=False)
-    assert jobs.plain.enqueue(1).id
-    with pytest.raises(RuntimeError, match="write `import aiohttp` at the top"):
-        transport.AiohttpTransport()
+def test_a_call_that_interrupts_the_import_of_aiohttp_fails_at_once_and_the_next_one_works(jobs, monkeypatch):
+    with monkeypatch.context() as during_the_import:
+        during_the_import.setattr(sys.modules["aiohttp"].__spec__, "_initializing", True, raising=False)
+        with pytest.raises(RuntimeError, match="write `import aiohttp` at the top"):
+            jobs.plain.enqueue(1)
+
+    jobs.plain.enqueue(2)
+    assert jobs.ready() == 1
 
 
-def test_a_blocking_producer_never_imports_aiohttp_and_yet_sends_from_its_own_thread(url):
+def test_a_producer_loads_aiohttp_only_to_send_and_never_the_server_or_the_command_line(url):
     program = f"""
 import sys
 from raftq import Worker
 task = Worker({url!r}).task(name="task")(lambda number: None)
+assert "aiohttp" not in sys.modules
 for number in range(5):
     task.enqueue(number)
-transport = task._definition.client._separate_client()._wrapped._transport
-assert transport.take_direct({url!r}) and "aiohttp" not in sys.modules
+assert "aiohttp" in sys.modules
+assert not {{"lmdb", "click", "tomlkit", "dotenv"}} & set(sys.modules)
 """
     subprocess.run([sys.executable, "-c", program], check=True)
 
 
-@pytest.mark.parametrize("tracer", [None, "ddtrace", "newrelic"])
-def test_a_tracer_that_waits_for_the_import_of_aiohttp_and_a_consumer_get_it(monkeypatch, tracer):
-    imports = []
-    monkeypatch.setattr(transport, "import_aiohttp", lambda: imports.append("client"))
-    monkeypatch.setattr("raftq.client.blocking.sync_base.import_aiohttp", lambda: imports.append("consumer"))
-    if tracer is not None:
-        monkeypatch.setitem(sys.modules, tracer, sys)
-
-    with Client("http://127.0.0.1:1") as client:
-        client.queue("jobs").consume()
-    assert imports == (["consumer"] if tracer is None else ["client", "consumer"])
+def test_a_blocking_client_imports_aiohttp_in_the_calling_thread_before_any_timeout_runs(url):
+    program = f"import sys, raftq; raftq.Client({url!r}); assert 'aiohttp' in sys.modules"
+    subprocess.run([sys.executable, "-c", program], check=True)

@@ -9,8 +9,6 @@ import pytest
 
 from raftq import AsyncClient, Client, NewMessage, QueueSettings, Worker
 from raftq.client.worker.failures import circuit_breaker, decision
-from raftq.queues.commands import VERSION_MAX, ReleaseLater, ReleaseWithReason
-from raftq.replication.commands import SetVersion
 from raftq.testing import Recorder
 from tests.client.fake_nodes import Node
 from tests.client.worker.helpers import QUEUE, at_work, enqueued
@@ -55,14 +53,11 @@ def sync(number: int) -> None:
     assert sorted(message.body for message in (await client.queue("dead").peek()).messages) == [0, 1, 2, 3, 6]
 
 
-@pytest.mark.parametrize("version", [VERSION_MAX, ReleaseLater.since - 1], ids=["new", "without delayed releases"])
-@pytest.mark.machine_version(1)
 async def test_a_group_keeps_its_order_through_an_outage(
-    node: Node, client: AsyncClient, monkeypatch: pytest.MonkeyPatch, version: int
+    node: Node, client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(decision, "RELEASE_SECONDS_MAX", 0.001)
     monkeypatch.setattr(circuit_breaker, "START_INTERVAL_SECONDS", 0.001)
-    node.replica.apply(SetVersion(version))
     worker, failed, done = Worker(client, concurrency=1), list[int](), list[int]()
 
     @worker.handler(QUEUE, retries=0, dead_letter_queue="dead", circuit_breaker_seconds=600)
@@ -125,13 +120,10 @@ def test_a_recorder_raises_errors_or_follows_a_long_breaker_until_it_expires() -
     assert len(recorder.enqueued("dead")) == 6
 
 
-@pytest.mark.parametrize("version", [VERSION_MAX, ReleaseWithReason.since - 1])
-@pytest.mark.machine_version(1)
 async def test_a_failure_behind_an_open_breaker_is_in_the_statistics_and_the_history_but_uses_no_retry(
-    node: Node, client: AsyncClient, monkeypatch: pytest.MonkeyPatch, version: int
+    node: Node, client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(circuit_breaker, "FAILURES_TO_OPEN", 1)
-    node.replica.apply(SetVersion(version))
     worker = Worker(client)
 
     @worker.handler(QUEUE, circuit_breaker_seconds=600)
@@ -142,6 +134,6 @@ async def test_a_failure_behind_an_open_breaker_is_in_the_statistics_and_the_his
     async with at_work(worker):
         await until(lambda: worker.counts.ended[QUEUE, "released"])
     [message] = (await client.peek(QUEUE, state="delayed")).messages
-    totals, is_upgraded = (await client.stats(QUEUE))["totals"], version == VERSION_MAX
-    assert (message.failures, totals["nacked"], totals["released"]) == (0, is_upgraded, not is_upgraded)
-    assert ("ConnectionError: 503" in str(await client.story(message.id))) == is_upgraded
+    totals = (await client.stats(QUEUE))["totals"]
+    assert (message.failures, totals["nacked"], totals["released"]) == (0, 1, 0)
+    assert "ConnectionError: 503" in str(await client.story(message.id))

@@ -8,7 +8,6 @@ import pytest
 
 from raftq import AsyncClient, Client, Delivery, PauseQueue, Refused, Worker
 from raftq.client import pauses
-from raftq.queues.commands import PauseGroup
 from raftq.testing import Recorder
 from tests.client.fake_nodes import Node
 from tests.client.worker.helpers import QUEUE, at_work
@@ -117,12 +116,7 @@ async def test_each_release_pauses_the_group(node: Node, client: AsyncClient, ho
 
 
 @pytest.mark.parametrize(
-    ("groups", "limit", "reason"),
-    [
-        ("aaa", None, "has no max_leased_per_group"),
-        ("   ", 4, "has no group key"),
-        pytest.param("aaa", 4, "before 0.6.0", marks=pytest.mark.machine_version(PauseGroup.since - 1)),
-    ],
+    ("groups", "limit", "reason"), [("aaa", None, "has no max_leased_per_group"), ("   ", 4, "has no group key")]
 )
 async def test_a_group_that_cannot_pause_delays_the_message_with_one_warning(
     node: Node,
@@ -140,23 +134,6 @@ async def test_a_group_that_cannot_pause_delays_the_message_with_one_warning(
     assert (stats["paused"], stats["delayed"]) == (False, 2)
     [warning] = warnings(caplog)
     assert reason in warning
-
-
-@pytest.mark.parametrize("unknown", ["pause_group", "pause_seconds"])
-async def test_an_older_node_gets_a_delay_and_never_a_pause_of_the_queue(
-    client: AsyncClient, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, unknown: str
-) -> None:
-    sent = []
-
-    async def send(_queue: str, _verb: str, fields: dict[str, Any], _request: object) -> Any:
-        sent.append(fields)
-        raise Refused(422, {"title": "invalid", "detail": f"{unknown}: there is no such field"})
-
-    monkeypatch.setattr(client, "_send", send)
-    with pytest.raises(Refused):
-        await client.release(QUEUE, ["1.1.0"], pause_seconds=600, pause_group="a")
-    assert sent[1:] == [{"receipts": ["1.1.0"], "delay_seconds": 600}]
-    assert len(warnings(caplog)) == 1
 
 
 @pytest.mark.parametrize("is_bulk", [False, True])

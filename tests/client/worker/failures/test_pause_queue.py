@@ -13,11 +13,7 @@ from typing import Any
 import pytest
 
 from raftq import AsyncClient, Delivery, PauseQueue, Release, Worker
-from raftq.client.transactions import fields_for_older_node
 from raftq.client.worker.failures.circuit_breaker import FAILURES_TO_OPEN
-from raftq.queues.commands import ReleaseLater
-from raftq.queues.versions import VERSION_MAX
-from raftq.replication.commands import SetVersion
 from raftq.testing import Recorder
 from tests.client.fake_nodes import Node
 from tests.client.worker import virtual_time
@@ -96,12 +92,7 @@ from raftq import Delivery, PauseQueue
 
 
 @pytest.mark.parametrize("how", ["client", "stream", "transaction", "delivery", "block"])
-@pytest.mark.parametrize("version", [VERSION_MAX, ReleaseLater.since])
-@pytest.mark.machine_version(1)
-async def test_each_release_pauses_the_queue_or_delays_the_message_before_an_upgrade(
-    node: Node, client: AsyncClient, how: str, version: int
-) -> None:
-    node.replica.apply(SetVersion(version))
+async def test_each_release_pauses_the_queue(node: Node, client: AsyncClient, how: str) -> None:
     await enqueued(client, 1)
     async with client.queue(QUEUE).consume(prefetch=0) as consumer:
         delivery = await anext(consumer)
@@ -118,8 +109,8 @@ async def test_each_release_pauses_the_queue_or_delays_the_message_before_an_upg
         with pytest.raises(PauseQueue):
             async with delivery:
                 raise PauseQueue(86_400)
-    stats, is_upgraded = await client.stats(QUEUE), version == VERSION_MAX
-    assert (stats["paused"], stats["delayed"]) == (is_upgraded, not is_upgraded)
+    stats = await client.stats(QUEUE)
+    assert (stats["paused"], stats["delayed"]) == (True, 0)
     node.replica.later(3_000)
     assert await client.lease(QUEUE) == []
     node.replica.later(600)
@@ -163,25 +154,24 @@ async def test_a_subclass_or_a_group_of_only_pauses_pauses_the_queue(
     assert seconds is None or await pause_ms(client) == seconds * 1000
 
 
-def test_a_node_that_does_not_know_pauses_gets_a_delay() -> None:
-    fields = {"receipts": ["1.1.0"], "delay_seconds": 5, "pause_seconds": 86_400}
-    assert fields_for_older_node(fields, "pause_seconds") == {"receipts": ["1.1.0"], "delay_seconds": 3_600}
-
-
-@pytest.mark.machine_version(ReleaseLater.since)  # without real pauses, the next messages arrive at once
 async def test_pauses_neither_open_nor_close_the_circuit_breaker(node: Node, client: AsyncClient) -> None:
     worker, states = Worker(client), list[bool]()
     steps = ["pause"] * FAILURES_TO_OPEN + ["fail"] * FAILURES_TO_OPEN + ["pause", "succeed"]
 
     @worker.handler(QUEUE, concurrency=1, backoff_seconds=600, circuit_breaker_seconds=600)
-    async def sync(step: str, delivery: Delivery) -> None:
+    async def sync(_body: str, delivery: Delivery) -> None:
+        step = steps[min(len(states), len(steps) - 1)]
         states.append(delivery.circuit_breaker_open)
         if step != "succeed":
-            raise PauseQueue(600) if step == "pause" else ConnectionError("503")
+            raise PauseQueue(0.001) if step == "pause" else ConnectionError("503")
+
+    def has_succeeded() -> bool:
+        node.replica.later(0.001)
+        return worker.counts.ended[QUEUE, "acked"] > 0
 
     await enqueued(client, *steps)
     async with at_work(worker):
-        await until(lambda: worker.counts.ended[QUEUE, "acked"])
+        await until(has_succeeded)
     assert states[: len(steps)] == [False] * 2 * FAILURES_TO_OPEN + [True, True]
 
 

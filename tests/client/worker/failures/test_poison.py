@@ -8,7 +8,6 @@ import pytest
 
 from raftq import Busy, Delivery, LeaseLost, Refused, Unavailable, Worker
 from raftq.client.worker.failures.settings_cache import SettingsCache
-from raftq.queues.commands import VERSION_MAX, ExtendWithReason
 from raftq.requests import DIED_ALONE
 from tests.client.memory_node import MemoryNode
 from tests.client.worker.failures.poison_helpers import crash
@@ -16,9 +15,8 @@ from tests.client.worker.helpers import QUEUE, enqueued
 from tests.client.worker.memory_worker import dead_bodies, drain, with_memory_node
 
 
-@pytest.mark.parametrize(("version", "dead"), [(VERSION_MAX, []), (ExtendWithReason.since - 1, [1])])
 @with_memory_node
-async def test_the_count_of_failures_gives_up_a_message_only_with_older_nodes(client, version, dead):
+async def test_the_count_of_failures_alone_gives_up_no_message(client):
     worker = Worker(client, retries=1, dead_letter_queue="dead")
 
     @worker.handler(QUEUE)
@@ -27,12 +25,11 @@ async def test_the_count_of_failures_gives_up_a_message_only_with_older_nodes(cl
     await enqueued(client, 1)
     await crash(client, 5)
     await drain(worker)
-    assert await dead_bodies(client) == dead
+    assert await dead_bodies(client) == []
 
 
-@pytest.mark.parametrize("version", [VERSION_MAX, ExtendWithReason.since - 1])
 @with_memory_node
-async def test_a_poison_message_runs_retries_plus_two_times_and_keeps_its_progress(client, version):
+async def test_a_poison_message_runs_retries_plus_two_times_and_keeps_its_progress(client):
     worker, seen = Worker(client, retries=1, dead_letter_queue="dead"), []
 
     @worker.handler(QUEUE, lease_seconds=1)
@@ -178,23 +175,13 @@ async def test_no_job_starts_while_the_cluster_holds_the_lease_of_a_lone_attempt
     assert (is_early, await dead_bodies(client)) == ([False], [])
 
 
-@pytest.mark.parametrize(
-    ("missing_headers", "reason", "is_shown"),
-    [
-        (["Prefer", "Rq-Attempt"], DIED_ALONE + QUEUE, False),
-        (["Prefer", "Rq-Attempt"], "out of memory", True),
-        (["Prefer"], DIED_ALONE + QUEUE, True),
-        (["Rq-Attempt"], DIED_ALONE + QUEUE, True),
-    ],
-)
 @with_memory_node
-async def test_released_workers_see_a_crashed_lone_attempt_as_an_expired_lease(
-    client, monkeypatch, missing_headers, reason, is_shown
-):
+async def test_a_plain_http_worker_gets_the_reason_of_a_crashed_lone_attempt(client, monkeypatch):
+    reason = DIED_ALONE + QUEUE
     send = MemoryNode.send
 
     async def drop_headers(node, exchange):
-        headers = {name: value for name, value in exchange.headers.items() if name not in missing_headers}
+        headers = {name: value for name, value in exchange.headers.items() if name not in ("Prefer", "Rq-Attempt")}
         return await send(node, exchange._replace(headers=headers))
 
     await enqueued(client, 1)
@@ -202,7 +189,7 @@ async def test_released_workers_see_a_crashed_lone_attempt_as_an_expired_lease(
     await client._settle(QUEUE, "extend", [message.receipt], {"lease_seconds": 1, "expiry_reason": reason})
     monkeypatch.setattr(MemoryNode, "send", drop_headers)
     [message] = await client.lease(QUEUE, wait_seconds=2)
-    assert (message.failures, message.nack_reason) == (1, reason if is_shown else None)
+    assert (message.failures, message.nack_reason) == (1, reason)
 
 
 @with_memory_node

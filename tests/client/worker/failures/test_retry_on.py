@@ -187,12 +187,6 @@ def test_an_unusable_retry_on_is_refused_at_the_declaration(retry_on, text):
         Worker(dead_letter_queue="dead").handler(QUEUE, retry_on=retry_on)
 
 
-@pytest.mark.parametrize("dead_letter_queue", [None, QUEUE])
-def test_retry_on_is_refused_without_a_dead_letter_queue(dead_letter_queue):
-    with pytest.raises(ValueError, match="needs a dead-letter queue"):
-        Worker(dead_letter_queue=dead_letter_queue).bulk_handler(QUEUE, size=2, retry_on=OSError)
-
-
 @pytest.mark.parametrize(
     ("options", "settings", "expected"),
     [
@@ -202,7 +196,7 @@ def test_retry_on_is_refused_without_a_dead_letter_queue(dead_letter_queue):
         ({"retries": 5}, {"dead_letter_queue": "dead", "max_failures": 2}, [False, True]),
         ({}, {"dead_letter_queue": "dead", "max_failures": 1}, [True]),
         ({}, {"dead_letter_queue": "dead"}, [False] * 19 + [True]),
-        ({"retries": 1}, {"max_failures": 3}, [False, False, True]),
+        ({"retries": 1}, {"max_failures": 3}, [False, True]),
     ],
 )
 @with_memory_node

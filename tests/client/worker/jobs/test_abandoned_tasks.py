@@ -153,7 +153,7 @@ async def test_a_program_ends_although_the_coroutine_never_does(
     client: AsyncClient, node: Node, tmp_path: Path
 ) -> None:
     program = """
-from raftq.client.worker import thread_pool
+from raftq.client.worker.threads import thread_pool
 from raftq.client.worker.delivery import WorkerLoop
 
 async def ask():

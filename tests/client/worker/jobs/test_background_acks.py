@@ -5,12 +5,11 @@ import math
 import pytest
 
 from raftq import Worker
-from raftq.client.connection.ack_with_lease import AckFieldSupport
 
 
 @pytest.mark.parametrize("situation", ["plain", "lease ends", "stopping", "failed before", "explicit"])
 async def test_only_the_ack_of_an_ordinary_job_may_wait(node, client, monkeypatch, situation):
-    monkeypatch.setattr(AckFieldSupport, "is_likely", False)  # no lease request takes the ack over
+    monkeypatch.setattr("raftq.client.consuming.consumer.CARRY_MESSAGES_MAX", 0)  # no lease request takes the ack over
     worker = Worker(client)
 
     @worker.handler("jobs", lease_seconds=3600)

@@ -159,7 +159,7 @@ async def test_no_checkpoint_begins_between_a_timeout_and_the_settlement(client,
     worker = Worker(client, retries=0, dead_letter_queue="dead")
     leftovers = []
 
-    async def slow_settings(queue, read=client.queue_settings):
+    async def slow_settings(queue, read=client._queue_details):
         await asyncio.sleep(1)
         return await read(queue)
 
@@ -168,7 +168,7 @@ async def test_no_checkpoint_begins_between_a_timeout_and_the_settlement(client,
         await acheckpoint("pay", lambda: pytest.fail("the step has begun"))
 
     async def job(_delivery):
-        monkeypatch.setattr(client, "queue_settings", slow_settings)
+        monkeypatch.setattr(client, "_queue_details", slow_settings)
         leftovers.append(asyncio.create_task(outlive()))
         await asyncio.sleep(600)
 

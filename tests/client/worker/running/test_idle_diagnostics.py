@@ -91,7 +91,7 @@ async def test_a_worker_that_gets_messages_asks_nothing(client: AsyncClient, lin
     watching.cancel()
 
 
-class OlderNode(AiohttpTransport):
+class NoDiagnosis(AiohttpTransport):
     """The node has no route for causes."""
 
     async def send(self, exchange: Exchange) -> Response:
@@ -100,8 +100,8 @@ class OlderNode(AiohttpTransport):
         return await super().send(exchange)
 
 
-async def test_an_older_node_gives_no_reason(node: Node) -> None:
-    async with AsyncClient(node.url, patience=IMPATIENT, transport=OlderNode()) as client:
+async def test_a_refused_diagnosis_gives_no_reason(node: Node) -> None:
+    async with AsyncClient(node.url, patience=IMPATIENT, transport=NoDiagnosis()) as client:
         await client.define_queue("jobs")
         assert await idle_diagnostics.known_causes(client, "jobs") is None
         assert idle_diagnostics.blocking_cause(None) is None

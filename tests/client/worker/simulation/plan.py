@@ -87,7 +87,6 @@ SHAPES = {
     "trickle": "messages arrive five at a time",
     "bursts": "requests reach the node together, so that those of two workers share a round",
     "batch": "the messages of each queue are a batch with a callback",
-    "older-node": "at first, half of the lease requests with `ack` reach a node that refuses the field",
     "chain": "every third message has a follow-up message",
     "checkpoints": "ordinary jobs save a checkpoint and report progress",
     "threads": "a job that is interrupted goes on, like a thread, and asks whether it still has its messages",
@@ -98,6 +97,7 @@ SHAPES = {
     "group-rate": "with `slow-rate`, the limit is that of a group",
     "gaps": "with `two-queues`, waves of the first queue's jobs take all slots, with idle gaps between them",
     "periodic": "with `gaps` and `slow-rate`, the waves have the period of the rate limit",
+    "implicit-dead": "unless tasks or `no-retries` need it, nobody sets a `dead_letter_queue`",
     "no-retries": "the handlers have no `retries`, so the queue's `max_failures` applies",
 }
 #: The kinds of message besides "good".
@@ -223,6 +223,7 @@ class Plan:
         #: All messages, by number.
         self.messages = []
         self.total_concurrency = Random(seed).randint(1, 4) if "total" in features else None
+        self.has_implicit_dead_letters = "implicit-dead" in features and not features & {"tasks", "no-retries"}
         self.queues = [self._queue(name) for name in "ab"[: 1 + bool(features & {"two-queues", "two-clusters"})]]
         self.deploys = any(message.release for message in self.messages)
 
@@ -235,6 +236,9 @@ class Plan:
         rng, features = Random(f"{self._seed}/{name}"), self._features
         size = rng.choice([4, 20, 50] if name == "a" else [0, 10]) * ("bulk" in features)
         options, settings = self._choose(name, HANDLER_OPTIONS), self._choose(name, QUEUE_SETTINGS)
+        if self.has_implicit_dead_letters:
+            options.pop("dead_letter_queue", None)
+            del settings["dead_letter_queue"]
         batch = name if features & {"batch", "cancel-batch"} else None
         queue = QueuePlan(name, size, rng.choice([0.01, 0.2, 1.0]), options, settings, batch)
         queue.is_task = "tasks" in features and not size and "no-retries" not in features

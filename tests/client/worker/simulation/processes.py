@@ -20,15 +20,12 @@ from raftq.client.connection.http.transport import Lost, NotSent, Response
 from raftq.client.errors import OutcomeUnknown, Unavailable
 from raftq.client.worker.calls.hanging_jobs import HangWatch
 from raftq.client.worker.processes import pool  # noqa: F401 - imported before its clocks are replaced
-from tests.client.fake_nodes import carried_acks, unknown_ack_field
 from tests.client.memory_node import EPOCH_SECONDS, URL, MemoryConnection
 from tests.client.worker.simulation.child_processes import SimulatedChild
 from tests.client.worker.simulation.plan import RELEASES
 
 #: A second address of the node, which stands for the rest of the cluster while `URL` is silent.
 OTHER_URL = "http://y"
-#: With the feature `older-node`, the time at which all nodes are upgraded.
-UPGRADE_SECONDS = 30.0
 #: With the feature `bursts`, requests arrive only at multiples of this time.
 BURST_SECONDS = 1 / 32
 
@@ -124,10 +121,7 @@ class Network:
 
     async def _serve(self, exchange, connection, future):
         world, process = self._world, self._process
-        if "older-node" in world.features and carried_acks(exchange) and self._strikes(UPGRADE_SECONDS, 0.5):
-            response = unknown_ack_field()
-        else:
-            response = await self._cluster.node.send(exchange, connection)
+        response = await self._cluster.node.send(exchange, connection)
         world.safety.on_response(process, exchange, response)
         for log in msgspec.msgpack.decode(exchange.body)["logs"] if exchange.url.endswith("/logs") else ():
             world.check(log["log"] == f"{log['id']} {log['delivery']}\n", "foreign-log", log)
@@ -188,7 +182,6 @@ def deterministic(scheduler):
         # Small steps let leases run while the parts of a cancelled batch are being removed.
         "raftq.api.routes.batch_cancellation.PAGE_PARTS": 2,
         "raftq.api.routes.batch_cancellation.PAGES_MAX": 1,
-        "raftq.client.connection.ack_with_lease.RETRY_FIELD_SECONDS": 2.0,  # so that short runs switch back and forth
         "raftq.client.consuming.leases.suspended_seconds": _suspended_seconds,
         "raftq.client.worker.processes.pool.ChildProcess": SimulatedChild,
         "raftq.client.worker.processes.pool.WorkerLocation.of": lambda worker: worker,

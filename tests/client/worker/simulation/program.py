@@ -89,6 +89,7 @@ async def enqueue(client, queue, messages):
 
 async def work(process):
     world = process.world
+    names_dead_letter_queue = "late-queue" not in world.features and not world.plan.has_implicit_dead_letters
     try:
         async with AsyncExitStack() as stack:
             clients = [await stack.enter_async_context(process.client(cluster)) for cluster in world.clusters]
@@ -99,7 +100,7 @@ async def work(process):
                 total_concurrency=world.plan.total_concurrency,
                 grace_seconds=plan.GRACE_SECONDS,
                 cleanup_seconds=plan.CLEANUP_SECONDS if "cleanup" in world.features else 0,
-                dead_letter_queue=None if "late-queue" in world.features else "dead",
+                dead_letter_queue="dead" if names_dead_letter_queue else None,
             )
             for queue in world.plan.queues:
                 Handler(process, queue).register()

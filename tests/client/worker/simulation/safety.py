@@ -268,7 +268,7 @@ class Safety:
         may_expire = features & {*plan.LOSES_LEASES, "poison"} or (stops and "outage" in features)
         for queue in self._world.plan.queues:
             client = self._world.client_of(queue)
-            dead = Counter(each.body["number"] for each in (await client.peek("dead", limit=500)).messages)
+            dead = await self._count_dead_letters(client, queue)
             sent = Counter(each.body for each in (await client.peek("out", limit=500)).messages)
             if "results" in features:
                 await self._check_results(client, queue)
@@ -286,6 +286,11 @@ class Safety:
                 may_repeat = may_expire or stops or features & {"outage", "delete", "child-dies", "failed-start"}
                 check(message.successes < 2 or may_repeat, "succeeded-twice", message)
                 self._check_attempts(message, queue.options["retries"], is_dead=dead[message.number])
+
+    async def _count_dead_letters(self, client, queue):
+        name = f"{queue.name}.dead" if self._world.plan.has_implicit_dead_letters else "dead"
+        letters = (await client.peek(name, limit=500)).messages if await client.queues(prefix=name) else []
+        return Counter(each.body["number"] for each in letters)
 
     async def _check_results(self, client, queue):
         acked = [each for each in queue.messages if each.count("ack") and not each.may_be_removed]

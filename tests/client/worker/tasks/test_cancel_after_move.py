@@ -1,8 +1,11 @@
 """Without `result_seconds`, only its history leads from a job's first id to the id after a redrive or an edit."""
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from raftq import Forbidden, NotFound, OutcomeUnknown, Unavailable, Worker
+from raftq.api.http import identifiers
 from raftq.client.errors import NODE_TYPES
 from raftq.testing import Recorder
 from tests.client.worker.memory_worker import with_memory_node
@@ -126,6 +129,29 @@ async def test_a_cancellation_that_may_have_happened_is_reported_as_unknown(clie
     monkeypatch.setattr(client, "cancel_message", raising(OutcomeUnknown("no response", "request-1")))
     with pytest.raises(OutcomeUnknown):
         await job.acancel()
+
+
+@with_memory_node
+async def test_cancel_refuses_an_external_id_but_a_read_finds_nothing(client):
+    @Worker(client).task(queue="jobs", result_seconds=60)
+    async def remind(user: int) -> None: ...
+
+    job = await remind.using(external_id="ticket-7").aenqueue(7)
+    with pytest.raises(ValueError, match=r"'ticket-7' is no message id.*job_by_external_id"):
+        await remind.job("ticket-7").acancel()
+    with pytest.raises(NotFound):
+        await remind.job("ticket-7").astatus()
+    assert (await ids(client), await remind.job(job.id.encode()).acancel(), await job.acancel()) == (
+        [job.id],
+        True,
+        False,
+    )
+
+
+@given(st.text(max_size=12).filter(lambda text: identifiers.parse_message_id(text) is None))
+def test_cancel_refuses_any_text_that_is_no_message_id(text):
+    with Recorder(), pytest.raises(ValueError, match="job_by_external_id"):
+        task(Worker()).job(text).cancel()
 
 
 def test_a_recorder_cancels_no_unknown_job():

@@ -5,9 +5,8 @@ from datetime import date
 
 import pytest
 
-from raftq import AsyncClient, Client, JobFailed, NotFound, Refused, Rejected, Worker
+from raftq import AsyncClient, Client, JobFailed, NotFound, Rejected, Worker
 from raftq.testing import Recorder
-from tests.client.fake_nodes import ScriptedTransport, answer
 from tests.client.memory_node import URL, MemoryNode
 from tests.client.worker.helpers import at_work
 from tests.client.worker.memory_worker import drain, with_memory_node
@@ -115,13 +114,6 @@ async def test_results_and_errors_of_later_steps_pass_through_the_codec():
         "ship(…)",
         "failed: rejected: the carrier is down",
     )
-
-
-async def test_a_node_that_cannot_follow_chains_gives_no_answer_about_the_first_step():
-    refusal = answer({"title": "invalid", "reason": "unknown_field", "field": "query.chain"}, 422)
-    async with AsyncClient(URL, transport=ScriptedTransport(lambda _: refusal)) as client:
-        with pytest.raises(Refused, match="upgrade every node"):
-            await client.job("jobs", "1-0-1", chain=True)
 
 
 async def play(client, shop, work):

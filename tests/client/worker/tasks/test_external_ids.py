@@ -5,8 +5,7 @@ from uuid import uuid4
 
 import pytest
 
-from raftq import Client, NotFound, Refused, Worker, current_async_delivery
-from raftq.queues import versions
+from raftq import Client, NotFound, Worker, current_async_delivery
 from raftq.testing import Recorder
 from tests.client.worker.memory_worker import drain, with_memory_node
 
@@ -46,19 +45,6 @@ async def test_the_lookup_waits_for_the_job_to_arrive(client):
     lookup = asyncio.create_task(export.ajob_by_external_id(7, wait_seconds=60))
     await asyncio.sleep(5)
     assert await export.using(external_id=7).aenqueue(1) == await lookup
-
-
-@pytest.mark.parametrize("version", [versions.EXTERNAL_IDS - 1])
-@with_memory_node
-async def test_an_older_cluster_runs_the_job_and_refuses_the_lookup(client, version):
-    worker = Worker(client)
-    export = task(worker)
-    job = await export.using(external_id=7).aenqueue(1)
-    await drain(worker)
-    assert await job.aresult() == 1
-    with pytest.raises(Refused, match="upgrade") as raised:
-        await export.ajob_by_external_id(7)
-    assert raised.value.status == 409
 
 
 @with_memory_node

@@ -61,10 +61,10 @@ async def test_a_token_that_cannot_set_up_the_queue_discards_nothing_and_logs_th
 
     monkeypatch.setattr(client, "change_queue", forbid)
     worker, attempts = Worker(client, retries=0), Counter()
-    job = await failing(worker, attempts, "job").aenqueue()
+    await failing(worker, attempts, "job").aenqueue()
     async with at_work(worker):
         await asyncio.sleep(5)
-    assert (await client.job(TASKS, job.id)).failures == attempts["job"] > 1
+    assert (attempts["job"], len(await dead_reasons(client))) == (1, 1)
     assert "raftq queues set raftq.tasks --dead-letter-queue raftq.tasks.dead" in caplog.text
 
 

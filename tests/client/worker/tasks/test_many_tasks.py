@@ -61,7 +61,7 @@ async def test_a_start_reads_the_settings_of_a_queue_as_often_for_many_tasks_as_
     async def reads(count):
         worker = Worker(client, task_queue=f"tasks{count}", timeout_seconds=60)
         declare(worker, range(count))
-        with mock.patch.object(client, "queue_settings", wraps=client.queue_settings) as read:
+        with mock.patch.object(client, "_queue_details", wraps=client._queue_details) as read:
             await drain(worker)
         return read.call_count
 

@@ -164,6 +164,8 @@ def test_a_part_that_is_removed_has_ended(driver: Driver, way: str) -> None:
         driver.do(CancelMessage(QUEUE, number, 0, 2))
     elif way == "reject":
         driver.settle(driver.lease(), 0, kind=Reject)
+        assert sent(driver) == []
+        ack(driver, queue=f"{QUEUE}.dead")
     elif way == "retention":
         driver.do(DefineQueue(QUEUE, QueueSettings(retention_ms=10)))
         driver.wall_ms += 11
@@ -228,7 +230,8 @@ def test_a_failed_batch_names_its_dead_letters_until_it_is_forgotten(driver: Dri
 
 
 def test_a_step_after_a_purge_sends_a_limited_number_of_messages(driver: Driver) -> None:
-    enqueue(driver, *[b"1"] * 6, option=InBatch(None, [later(b"7", SendCondition("always"))] * 10))
+    create(driver)
+    enqueue(driver, *[b"1"] * 6, option=InBatch(NAME, [later(b"7", SendCondition("always"))] * 10))
     driver.do(PurgeQueue(QUEUE))
     sent = []
     while driver.do(Expire(20)).more:

@@ -60,9 +60,10 @@ def test_a_cancelled_job_is_named_too(driver: Driver) -> None:
     assert sent(driver) == [(b"1", counts(cancelled=1) | failure(position, "cancelled"))]
 
 
-def test_a_success_and_a_purge_name_no_job(driver: Driver) -> None:
+def test_a_success_and_the_purge_of_a_part_name_no_job(driver: Driver) -> None:
+    create(driver)
     chain(driver, later(b"1", ALWAYS, takes_result=True))
-    chain(driver, later(b"2", ALWAYS))
+    chain(driver, later(b"2", ALWAYS), batch=NAME)
     ack(driver, 1, [b"5"])
     driver.do(PurgeQueue(QUEUE))
     driver.do(Expire())

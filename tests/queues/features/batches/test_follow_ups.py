@@ -14,7 +14,6 @@ from raftq.queues.commands import (
     DefineQueue,
     DefineQueueWithOptions,
     DeleteMessage,
-    DeleteQueue,
     Expire,
     InBatch,
     Lease,
@@ -67,6 +66,11 @@ def redrive(driver: Driver) -> None:
     driver.do(Expire())
 
 
+def give_up(driver: Driver) -> None:
+    reject(driver)
+    ack(driver, queue=f"{QUEUE}.dead")
+
+
 def expire(driver: Driver, _place: Any) -> None:
     driver.do(DefineQueue(QUEUE, QueueSettings(retention_ms=1_000)))
     driver.wall_ms += 2_000
@@ -75,9 +79,7 @@ def expire(driver: Driver, _place: Any) -> None:
 FAILURES: dict[str, Callable[[Driver, Any], Any]] = {
     "cancelled": lambda driver, place: driver.do(CancelMessage(QUEUE, *place)),
     "deleted": lambda driver, place: driver.do(DeleteMessage(QUEUE, *place)),
-    "purged": lambda driver, _: driver.do(PurgeQueue(QUEUE)),
-    "queue deleted": lambda driver, _: driver.do(DeleteQueue(QUEUE)),
-    "discarded": lambda driver, _: reject(driver),
+    "rejected": lambda driver, _: reject(driver),
     "past retention": expire,
 }
 
@@ -95,7 +97,7 @@ def test_a_step_that_fails_sends_only_failure_messages(driver: Driver, failure: 
     told = counts(cancelled=1) if failure == "cancelled" else counts(lost=1)
     messages = sent(driver)
     for _, attributes in messages:
-        assert (attributes.pop(FAILURE_ATTRIBUTE, None) is None) == (failure in ("purged", "queue deleted"))
+        assert attributes.pop(FAILURE_ATTRIBUTE, None) is not None
     assert messages == [(b"3", told), (b"4", told)]
     assert not driver.keys(BATCH)
 
@@ -120,7 +122,7 @@ def test_dropped_steps_count_as_lost_in_their_batch(driver: Driver) -> None:
     create(driver, later(b"9"))
     chain(driver, later(b"1", InBatch(NAME, [later(b"2", InBatch(NAME))])))
     close(driver)
-    reject(driver)
+    give_up(driver)
     assert sent(driver) == [(b"9", {"batch": "import", **counts(lost=2)})]
 
 
@@ -175,7 +177,7 @@ def test_a_batch_succeeds_only_if_all_parts_are_acked(
     driver: Driver, acked: int, lost: int, expected: list[int]
 ) -> None:
     create(driver, *ALL_KINDS)
-    for settle in [ack] * acked + [reject] * lost:
+    for settle in [ack] * acked + [give_up] * lost:
         enqueue(driver, b"0")
         settle(driver)
     close(driver)
@@ -184,13 +186,14 @@ def test_a_batch_succeeds_only_if_all_parts_are_acked(
 
 def test_a_purge_sends_and_drops_a_bounded_number_of_messages_in_each_step(driver: Driver) -> None:
     then = [later(b"1", InBatch(None, [later(b"3", FAILED)] * 9))]
-    enqueue(driver, *[b"0"] * 100, option=InBatch(None, then))
+    create(driver)
+    enqueue(driver, *[b"0"] * 100, option=InBatch(NAME, then))
     driver.do(PurgeQueue(QUEUE))
     totals, more = [0], True
     while more:
         driver.do(Expire())
         totals.append(driver.info(NEXT).ready)
-        more = driver.machine.next_due()[1] is not None
+        more = driver.machine.next_due()[1] <= driver.wall_ms  # the batch has a later timer
     assert totals[-1] == 900
     assert max(after - before for before, after in pairwise(totals)) <= follow_up_backlog.FOLLOW_UPS_PER_ENTRY_MAX
 

@@ -16,6 +16,7 @@ from tests.replication.halts.model.node import (
     NEWCOMER,
     NODES,
     STANDBY,
+    UNRECORDED,
     Checkpoint,
     Halt,
     Node,
@@ -225,7 +226,8 @@ def _disk_moves(world, node, log):
 
     if world.snapshots:
         yield from _compaction_moves(world, node)
-    if world.learner_wipe and node.role == NEWCOMER and not index_of(log, PROMOTION):
+    is_unrecorded_learner = node.role == NEWCOMER and node.record == UNRECORDED and not index_of(log, PROMOTION)
+    if world.learner_wipe and is_unrecorded_learner:
         yield "comes back with an empty folder", Node(NEWCOMER)
 
 

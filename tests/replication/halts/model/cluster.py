@@ -4,8 +4,20 @@ from typing import NamedTuple
 
 from tests.replication.halts.model import applying, deciding, sending
 from tests.replication.halts.model.caches import cached
-from tests.replication.halts.model.log import CHANGE, shared
-from tests.replication.halts.model.node import LEAVER, NEWCOMER, NODES, STANDBY, VOTER, Node, number, waits_for_entries
+from tests.replication.halts.model.log import CHANGE, index_of, shared
+from tests.replication.halts.model.node import (
+    APPENDED,
+    COMMITTED,
+    LEAVER,
+    NEWCOMER,
+    NODES,
+    STANDBY,
+    UNRECORDED,
+    VOTER,
+    Node,
+    number,
+    waits_for_entries,
+)
 
 
 class Move(NamedTuple):
@@ -42,6 +54,9 @@ def successors(world, state):
         for label, after, bit in applying.moves(world, own, log, commit):
             yield (label, own, after), (log, commit, ever_applied | bit, *sorted([*others, after]))
 
+        for label, after in _record_moves(own, log, commit):
+            yield (label, own, after), (log, commit, ever_applied, *sorted([*others, after]))
+
         is_receiver = world.snapshots or waits_for_entries(NODES[own])
         for sender in others if is_receiver else ():
             leaders = sending.as_leaders(world, sender, log)
@@ -51,6 +66,21 @@ def successors(world, state):
     yield from _appends(world, state)
     if commit < len(log):
         yield from _commit_or_truncation(world, state)
+
+
+@cached
+def _record_moves(own, log, commit):
+    """Return a label and the newcomer's next number, for each next stage of the record of its folder."""
+    node = NODES[own]
+    is_added = node.role == NEWCOMER and 0 < index_of(log, CHANGE) <= commit
+    if not is_added or node.record == COMMITTED:
+        return ()
+
+    if node.record == UNRECORDED:
+        stages = {"is recorded": APPENDED}
+    else:
+        stages = {"has its record committed": COMMITTED, "has its record truncated": UNRECORDED}
+    return tuple((label, number(node._replace(record=stage))) for label, stage in stages.items())
 
 
 def _highest_settled(numbers):
@@ -79,16 +109,8 @@ def _commit_or_truncation(world, state):
     yield ("a leader commits",), (log, commit + 1, ever_applied, *after)
 
     is_change = log[-1].kind == CHANGE
-    if is_change and any(_keeps_addition(world, NODES[own]) for own in numbers):
-        return
     after = sorted([_truncated(own, len(log) - 1, is_change) for own in numbers])
     yield ("a new leader truncates",), (shared(log[:-1]), commit, ever_applied, *after)
-
-
-def _keeps_addition(world, node):
-    """Truncating the addition of a learner that has had entries is a known hole, which only one world shows."""
-    may_have_had_entries = node.last > 0 or world.learner_wipe
-    return node.role == NEWCOMER and may_have_had_entries and not world.undone_add
 
 
 @cached

@@ -12,6 +12,11 @@ LEAVER = "leaver"
 NEWCOMER = "newcomer"
 STANDBY = "standby"
 
+#: The stages of the configuration that records the folder of the newcomer.
+UNRECORDED = "unrecorded"
+APPENDED = "appended"
+COMMITTED = "committed"
+
 
 class Promise(NamedTuple):
     entry: int
@@ -63,6 +68,8 @@ class Node(NamedTuple):
     #: The highest applied index that the node has ever reported, in a world with a standby.
     highest_applied: int = 0
     has_diverged: bool = False
+    #: For the newcomer. Applying its record changes nothing, so the log leaves that entry out, which saves most states.
+    record: str = UNRECORDED
 
 
 #: The node of each number.

@@ -4,7 +4,16 @@ from tests.replication.halts.model import applying, deciding, sending
 from tests.replication.halts.model.caches import cached
 from tests.replication.halts.model.invariants import Violation
 from tests.replication.halts.model.log import CLIENT
-from tests.replication.halts.model.node import NEWCOMER, NODES, STANDBY, VOTER, Checkpoint, is_member, is_voter
+from tests.replication.halts.model.node import (
+    COMMITTED,
+    NEWCOMER,
+    NODES,
+    STANDBY,
+    VOTER,
+    Checkpoint,
+    is_member,
+    is_voter,
+)
 
 _ROUNDS_MAX = 12
 
@@ -72,6 +81,12 @@ class _Recovery:
         for position in order:
             node = self._nodes[position]
             leader = self._leader
+            may_record = leader.halt is None or self._world.has("halted-records")
+            if node.role == NEWCOMER and may_record:
+                node = node._replace(record=COMMITTED)
+            if sending.awaits_record(self._world, node):
+                continue
+
             voided, void = sending.last_void(leader, self._log)
             commit = self._standby_commit(node, voided, void) if node.role == STANDBY else len(self._log)
 

@@ -5,9 +5,11 @@ from typing import NamedTuple
 from tests.replication.halts.model.caches import cached
 from tests.replication.halts.model.log import decisions, shared, voided_ranges
 from tests.replication.halts.model.node import (
+    COMMITTED,
     NEWCOMER,
     NODES,
     STANDBY,
+    UNRECORDED,
     Checkpoint,
     is_member,
     is_voter,
@@ -73,6 +75,9 @@ def as_leaders(world, own, log):
 def moves(world, leaders, receiver, log, commit, highest_settled):
     """Return the receiver's next number and a label, for each message of these leaders that changes the receiver."""
     node = NODES[receiver]
+    if awaits_record(world, node):
+        return ()
+
     labels = {}
     for leader in leaders:
         if node.has_diverged or not is_member(node, log[: leader.last]):
@@ -89,6 +94,13 @@ def moves(world, leaders, receiver, log, commit, highest_settled):
 
     labels.pop(receiver, None)
     return tuple(labels.items())
+
+
+def awaits_record(world, node):
+    """Return whether the node is a learner to which leaders send nothing yet."""
+    if node.role != NEWCOMER or not world.has("recorded"):
+        return False
+    return node.record != COMMITTED if world.has("record-committed") else node.record == UNRECORDED
 
 
 def _may_send_snapshot(world, leader, node, settled):

@@ -14,6 +14,9 @@ RULES = {
     "durable": "Applier.apply: only entries on disk are applied",
     "former": "Decisions._former_members",
     "learner": "Decisions._must_promise includes learners",
+    "recorded": "ExtendedRaft._send_append: a learner is sent nothing until its folder is recorded",
+    "record-committed": "ExtendedRaft._send_append: the configuration with that record must be committed",
+    "halted-records": "MemberChanges.advance: a halted leader still records folders",
     "first-sendable": "ExtendedRaft._first_sendable",
     "standby-first-sendable": "ExtendedRaft._first_sendable, for a standby only",
     "snapshot-has-void": "Snapshots.tick waits for a checkpoint with the Void",
@@ -39,14 +42,12 @@ class World:
     void_fails: bool = False
     #: Nodes write checkpoints, compact their logs, forget old promises, and install snapshots.
     snapshots: bool = False
-    #: "remove", "add" or "replace". The last two add a learner, which is then promoted.
+    #: "remove", "add" or "replace". The last two add a learner, which is then recorded and promoted.
     change: str = ""
     standby: bool = False
     #: An operator may run `raftq cluster void`, and may change the members during a halt.
     operator: bool = False
-    #: The entry that adds a learner may be truncated after the learner has received entries.
-    undone_add: bool = False
-    #: A learner may come back with an empty folder, without a change of members.
+    #: A learner may come back with an empty folder, which is admitted unless the log records the earlier one.
     learner_wipe: bool = False
     removed_rule: str | None = None
 
@@ -66,6 +67,8 @@ WORLDS = {
     "two-entries": World(voters=2, entries=2, snapshots=True),
     "remove": World(change="remove"),
     "replace": World(change="replace", retries=0),
+    "undone-add": World(voters=2, change="add", retries=0),
+    "learner-wipe": World(voters=2, change="add", retries=0, learner_wipe=True),
     "add-void-fails": World(voters=1, change="add", retries=0, void_fails=True, snapshots=True),
     "standby": World(standby=True, retries=0, void_fails=True),
     "standby-retry": World(voters=2, standby=True),
@@ -73,9 +76,4 @@ WORLDS = {
     "standby-two-voids": World(voters=1, standby=True, entries=2, retries=0, snapshots=True),
     "operator": World(change="remove", operator=True, retries=0, snapshots=True),
     "operator-two-entries": World(voters=2, entries=2, retries=0, operator=True, snapshots=True),
-}
-#: The known holes about a new learner, which replication/DESIGN.md describes.
-HOLES = {
-    "undone-add": World(voters=2, change="add", retries=0, undone_add=True),
-    "learner-wipe": World(voters=2, change="add", retries=0, learner_wipe=True),
 }
