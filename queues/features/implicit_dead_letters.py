@@ -9,7 +9,8 @@ Invariant: while a source exists, the `Inheritance` of its implicit queue has th
 
 from __future__ import annotations
 
-from raftq.queues import keys, retries
+from raftq.queues import keys, leases, retries
+from raftq.queues.command_base import Refused
 from raftq.queues.hooks import Feature
 from raftq.queues.inherited_retention import Inheritance
 from raftq.queues.reads import Reads
@@ -94,6 +95,11 @@ class DeadLetterReads(Reads):
         """
         settings = settings or self.settings(key)
         return None if settings is None else retries.dead_letter_key(self._state, key, settings)
+
+    def size_refusal(self, command: leases.Nack | leases.Reject) -> Refused | None:
+        """Return the refusal that the command would get now for the size of its dead letters, or None."""
+        queue = self._state.queues.get(self.partition(command.queue, command.queue_number))
+        return leases.refuse_if_too_large(self._state, queue, command)
 
     def inheritance(self, key: str) -> Inheritance | None:
         """Return what an implicit dead-letter queue inherits, even if its own retention wins. None for other queues."""

@@ -172,3 +172,22 @@ async def test_a_queue_that_becomes_a_dead_letter_queue_keeps_its_settings(clien
     await client("PUT", "/v1/queues/dead", {"retention_seconds": 60})
     await client("PUT", JOBS, {"dead_letter_queue": "dead"})
     assert (await client("GET", "/v1/queues/dead")).json["retention_seconds"] == 60
+
+
+@pytest.mark.parametrize("verb", ["reject", "nack"])
+@pytest.mark.parametrize(("large_bytes", "status", "dead"), [(400, 200, 4), (600, 413, 0)])
+async def test_too_many_bytes_in_one_partition_refuse_the_whole_request(
+    client: Client, monkeypatch: pytest.MonkeyPatch, verb: str, large_bytes: int, status: int, dead: int
+) -> None:
+    monkeypatch.setattr(retries, "MOVED_BYTES_MAX", 1000)
+    await client("PUT", JOBS, {"partitions": 2, "max_failures": 1})
+    await client.enqueue("x" * large_bytes, "y" * large_bytes)
+    await client.enqueue("a", "b")
+    leased = [*await client.lease(max=2), *await client.lease(max=2)]
+    assert len({message["id"].split("-")[0] for message in leased}) == 2
+
+    receipts = [message["receipt"] for message in leased]
+    reply = await client("POST", f"{JOBS}/{verb}", {"receipts": receipts, "request_id": "r"})
+
+    assert reply.status == status
+    assert (await totals(client)).get("dead_lettered", 0) == dead
