@@ -1,41 +1,38 @@
 """Diagnostic rules for batch workflows: decide from a batch's state why it is stuck or has failed.
 
-The rules are pure functions: they read no clock and no tables.
+The rules are pure functions: they read no clock and no tables. Their texts name no queue, since a token for the batch
+may have no scope on it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 
 from raftq.api.diagnosis.cause_types import Finding, format_count, format_duration, format_time, make_finding
 from raftq.api.http import identifiers
 from raftq.queues.replies import BatchState
 
 
-def find(batch: BatchState, dead_letter_queues: Sequence[str], now_ms: int) -> Iterator[Finding]:
+def find(batch: BatchState, now_ms: int, *, has_dead_letters: bool) -> Iterator[Finding]:
     """Yield the reasons (causes) why the batch of jobs is stuck, has failed, or is about to fail.
 
-    dead_letter_queues: keys of the queues that contain the batch's dead letters.
+    has_dead_letters: False if the dead letters were just purged, although the batch still counts them.
     """
     if batch.state == "failed":
         yield _failed_cause(batch, now_ms)
         return
-    # This list can be empty although the batch still counts dead letters, if they were just purged.
-    if dead_letter_queues:
-        yield waiting_cause(batch, dead_letter_queues)
+    if has_dead_letters:
+        yield waiting_cause(batch)
     if batch.fails_ms is not None and 2 * now_ms >= batch.created_ms + batch.fails_ms:
         yield _open_cause(batch, batch.fails_ms, now_ms)
 
 
-def cancelled_cause(batch: BatchState, part_queue: str) -> Finding:
-    """Return the cause for a cancelled batch that has a part to cancel in the queue with the key `part_queue`."""
-    name = identifiers.queue_name(batch.key)
-    queue = identifiers.queue_name(part_queue)
-    return make_finding("cancelled-batch", batch.key, None, batch=name, part_queue=queue)
+def cancelled_cause(batch: BatchState) -> Finding:
+    """Return the cause for a cancelled batch that still has a part to cancel."""
+    return make_finding("cancelled-batch", batch.key, None, batch=identifiers.queue_name(batch.key))
 
 
-def waiting_cause(batch: BatchState, dead_letter_queues: Sequence[str]) -> Finding:
-    queues = [identifiers.queue_name(key) for key in dead_letter_queues]
+def waiting_cause(batch: BatchState) -> Finding:
     return make_finding(
         "waiting-batch",
         batch.key,
@@ -44,8 +41,6 @@ def waiting_cause(batch: BatchState, dead_letter_queues: Sequence[str]) -> Findi
         batch=identifiers.queue_name(batch.key),
         waiting=batch.dead,
         letters=format_count(batch.dead, "dead letter", "dead letters"),
-        queues=" and ".join(f"`{queue}`" for queue in queues),
-        dead_letter_queue=queues[0],
     )
 
 

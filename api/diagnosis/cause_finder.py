@@ -454,11 +454,11 @@ class CauseFinder:
             batch, cursor = scans.popleft()
             parts, cursor = await self._scanner.step(partial(read, batch.number, cursor))
             if parts:
-                findings.append(batch_rules.cancelled_cause(batch, parts[0].queue))
+                findings.append(batch_rules.cancelled_cause(batch))
             elif cursor is not None:
                 scans.append((batch, cursor))
-            elif batch.dead and (queues := self._node.replica.stale().dead_letter_queues_of_batch(batch.number)):
-                findings.append(batch_rules.waiting_cause(batch, queues))  # a cancellation removes no earlier step
+            elif batch.dead and self._node.replica.stale().dead_letter_queues_of_batch(batch.number):
+                findings.append(batch_rules.waiting_cause(batch))  # a cancellation removes no earlier step
         return findings
 
     def _batch_page(self, cancelled: list[BatchState], cursor: str | None) -> tuple[list[Finding], str | None]:
@@ -472,7 +472,7 @@ class CauseFinder:
                 cancelled.append(batch)
             else:
                 dead_letter_queues = view.dead_letter_queues_of_batch(batch.number) if batch.dead else ()
-                findings += batch_rules.find(batch, dead_letter_queues, now_ms)
+                findings += batch_rules.find(batch, now_ms, has_dead_letters=bool(dead_letter_queues))
         return findings, cursor
 
 

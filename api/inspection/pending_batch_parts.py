@@ -10,7 +10,7 @@ from raftq.api.http import identifiers, problems
 from raftq.api.http.response_schemas import Count, Milliseconds, ResponseStruct
 from raftq.api.http.responses import Response
 from raftq.api.inspection.message_holds import MessageHold, describe_holds
-from raftq.api.request import grants
+from raftq.api.request import moved_jobs
 from raftq.api.request.context import RequestContext
 from raftq.api.request.reads import requested_view
 from raftq.api.routes.messages import job_status
@@ -67,7 +67,7 @@ async def pending(ctx: RequestContext) -> Response:
         return ctx.respond(PendingParts([], complete=True))
     queues = list(islice(view.queues_to_search(batch.number), _QUEUES_MAX + 1))
     queues += [key for key in view.dead_letter_queues_of_batch(batch.number, _QUEUES_MAX + 1) if key not in queues]
-    visible = [queue for queue in queues[:_QUEUES_MAX] if _is_visible(ctx, queue)]
+    visible = [queue for queue in queues[:_QUEUES_MAX] if moved_jobs.is_visible(ctx, queue)]
     complete = len(visible) == len(queues)
     candidates = list[tuple[tuple[bool, bool], part_reads.PendingPart]]()
     with ctx.shared.scanner.permit(ctx):
@@ -83,13 +83,6 @@ async def pending(ctx: RequestContext) -> Response:
             item for _, part in candidates[:_PARTS_MAX] if (item := await _describe_part(ctx, part)) is not None
         ]
     return ctx.respond(PendingParts(described, complete and len(described) == len(candidates)))
-
-
-def _is_visible(ctx: RequestContext, queue: str) -> bool:
-    namespace, name = identifiers.split_key(queue)
-    if namespace != identifiers.namespace():
-        return False
-    return ctx.token is None or grants.allows(ctx.node, ctx.token, None, namespace, name)
 
 
 async def _scan_queue(

@@ -18,10 +18,19 @@ from raftq.queues.views.view import MessageOutcome, View
 
 def may_read(ctx: RequestContext, key: str) -> bool:
     """Return whether the client may read the queue. If it may not, the caller must not reveal that the queue exists."""
+    return _allows(ctx, "read", key)
+
+
+def is_visible(ctx: RequestContext, key: str) -> bool:
+    """Return whether the client has any scope on the queue, and so may learn its name."""
+    return _allows(ctx, None, key)
+
+
+def _allows(ctx: RequestContext, scope: grants.Required | None, key: str) -> bool:
     namespace, name = identifiers.split_key(key)
     if namespace != identifiers.namespace():
         return False
-    return ctx.token is None or grants.allows(ctx.node, ctx.token, "read", namespace, name)
+    return ctx.token is None or grants.allows(ctx.node, ctx.token, scope, namespace, name)
 
 
 def may_read_at(ctx: RequestContext, position: MessagePosition) -> bool:

@@ -99,7 +99,7 @@ async def cancel(ctx: RequestContext) -> Response:
             view = await up_to_date_view(ctx)
             batch = view.batch(key) or batch
     following = None if cursor is None or batch.state == "done" else cursor.text()
-    return ctx.respond(BatchCancellation(to_detailed_response(view, batch), following))
+    return ctx.respond(BatchCancellation(to_detailed_response(ctx, view, batch), following))
 
 
 async def _cancel_page(ctx: RequestContext, batch: int, by: str, cursor: _Cursor) -> _Cursor | None:

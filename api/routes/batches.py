@@ -7,7 +7,7 @@ from base64 import b64encode
 from raftq.api.http import identifiers, problems, request_schemas, response_schemas
 from raftq.api.http.request_schemas import milliseconds
 from raftq.api.http.responses import Response
-from raftq.api.request import completion_wait
+from raftq.api.request import completion_wait, moved_jobs
 from raftq.api.request.context import RequestContext
 from raftq.api.request.proposals import propose, read_before_change
 from raftq.api.request.reads import (
@@ -146,12 +146,11 @@ def _to_response(batch: BatchState, cancelled_by: str | None) -> response_schema
     )
 
 
-def to_detailed_response(view: View, batch: BatchState) -> response_schemas.Batch:
-    """Return the response for a batch, including the queues that contain its dead letters."""
+def to_detailed_response(ctx: RequestContext, view: View, batch: BatchState) -> response_schemas.Batch:
+    """Return the response for a batch, including the visible queues that contain its dead letters."""
     response = _to_response(batch, view.batch_cancelled_by(batch.key))
-    response.dead_letter_queues = (
-        [identifiers.queue_name(key) for key in view.dead_letter_queues_of_batch(batch.number)] if batch.dead else []
-    )
+    keys = view.dead_letter_queues_of_batch(batch.number) if batch.dead else []
+    response.dead_letter_queues = [identifiers.queue_name(key) for key in keys if moved_jobs.is_visible(ctx, key)]
     return response
 
 
@@ -179,7 +178,7 @@ async def read(ctx: RequestContext) -> Response:
 
         await completion_wait.wait(ctx, (0, 0, batch.number), wait_seconds, _POLL_SECONDS, lives)
         batch = ctx.node.replica.stale().batch(batch.key) or batch
-    return ctx.respond(to_detailed_response(ctx.node.replica.stale(), batch))
+    return ctx.respond(to_detailed_response(ctx, ctx.node.replica.stale(), batch))
 
 
 async def results(ctx: RequestContext) -> Response:
@@ -218,7 +217,7 @@ async def list_all(ctx: RequestContext) -> Response:
     def read_page(count: int, cursor: str | None) -> tuple[list[response_schemas.Batch], str | None]:
         view = replica.stale()
         page, cursor = view.batches(identifiers.namespace(), prefix or "", count, cursor, unfinished=undone)
-        return [to_detailed_response(view, item) for item in page], cursor
+        return [to_detailed_response(ctx, view, item) for item in page], cursor
 
     await requested_view(ctx)
     return ctx.respond(response_schemas.BatchPage(*await ctx.shared.scanner.page(ctx, limit, cursor, read_page)))

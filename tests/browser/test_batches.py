@@ -83,7 +83,7 @@ def test_the_overview_names_a_batch_that_waits_for_dead_letters(page: Any, url: 
     client.nack("films", [client.lease("films")[0].receipt])
     page.goto(url)
     cause = page.get_by_role("listitem").filter(has_text="Waits for dead letters").filter(has_text="import-9")
-    cause.get_by_text("import-9 waits for 1 dead letter in films.dead.").wait_for()
+    cause.get_by_text("import-9 waits for 1 dead letter.").wait_for()
     cause.get_by_role("link", name="Show batch").click()
     page.get_by_text("stuck: dead letters").wait_for()
     page.get_by_role("row").filter(has_text="dead letter").get_by_role("link", name="films.dead").wait_for()

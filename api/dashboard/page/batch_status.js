@@ -28,7 +28,8 @@ export const pendingParts = (batch) => get(path`v1/batches/${batch.name}/pending
 export const deadLettersUrl = (queue, batch) => withFilter(urlOf("queues", queue), { batch: batch.name });
 
 export const deadLetterLinks = (batch) => [
-  `${pluralize(batch.dead_letters, "dead letter")} in `,
+  pluralize(batch.dead_letters, "dead letter"),
+  batch.dead_letter_queues.length > 0 && " in ",
   batch.dead_letter_queues.map((queue, index) => [index > 0 && ", ", h("a", { class: "name", href: deadLettersUrl(queue, batch) }, queue)]),
 ];
 

@@ -13,7 +13,7 @@ BATCH = "/v1/batches/import-7"
 JOBS = "/v1/queues/jobs"
 
 
-async def test_a_batch_that_waits_for_dead_letters_names_them_and_is_stuck_once_all_others_are_done(
+async def test_a_batch_that_waits_for_dead_letters_counts_them_and_is_stuck_once_all_others_are_done(
     client: Client,
 ) -> None:
     await client("PUT", JOBS, {"max_failures": 1, "dead_letter_queue": "jobs.dead"})
@@ -25,8 +25,8 @@ async def test_a_batch_that_waits_for_dead_letters_names_them_and_is_stuck_once_
     await client("POST", f"{JOBS}/nack", {"receipts": others})
     [found] = await causes(client)
     assert (found["type"], found["level"], found["waiting"]) == ("waiting-batch", "look", 2)
-    assert found["text"] == "`import-7` waits for 2 dead letters in `jobs.dead`."
-    assert "`raftq messages redrive jobs.dead ID...`" in found["help"]
+    assert found["text"] == "`import-7` waits for 2 dead letters."
+    assert "`raftq batches show import-7`" in found["help"]
     await client("POST", f"{JOBS}/ack", {"receipts": [last]})
     assert [one["level"] for one in await causes(client)] == ["stuck"]
     await client("POST", "/v1/queues/jobs.dead/purge", {})

@@ -235,3 +235,24 @@ async def test_no_route_reveals_the_other_queue_whatever_happens_there(client: C
     await (job.run("ack") if seed % 3 else job.act("cancel"))
     assert await job.leaks() == {}
     assert (await job.status())["state"] == (await job.status(("read:*",)))["state"]
+
+
+@pytest.mark.parametrize(("grants", "queues"), [((), []), (("read:secret.dead",), ["secret.dead"])])
+async def test_a_batch_names_only_the_visible_queues_of_its_dead_letters(
+    client: Client, grants: tuple[str, ...], queues: list[str]
+) -> None:
+    job = Job(client)
+    await job.send("PUT", "/v1/batches/orders.7", {"then": []})
+    await job.start(batch="orders.7")
+    await job.run("reject")
+    await job.redrive("secret")
+    await job.run("reject")
+    grants = ("read:orders", "read:orders.*", *grants)
+
+    batch = await job.request("GET", "/v1/batches/orders.7", grants=grants)
+    [listed] = (await job.request("GET", "/v1/batches?prefix=orders.", grants=grants))["batches"]
+    causes = (await job.request("GET", "/v1/causes", grants=grants))["causes"]
+    [cause] = [cause for cause in causes if cause["type"] == "waiting-batch"]
+
+    assert (batch["dead_letters"], batch["dead_letter_queues"], listed["dead_letter_queues"]) == (1, queues, queues)
+    assert "secret" not in repr(cause)

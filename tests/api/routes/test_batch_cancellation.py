@@ -103,7 +103,6 @@ async def test_why_names_a_cancelled_batch_only_while_it_has_parts_to_cancel(cli
     client.replica.apply(CancelBatch("default/import-7"))
     [found] = await causes(client)
     assert found["type"] == "cancelled-batch"
-    assert "`jobs`" in found["text"]
     assert "`raftq batches cancel import-7`" in found["help"]
     assert (await cancel(client))["left"] == 1
     assert await causes(client) == []
