@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import json
+from decimal import Decimal
+from uuid import UUID
 
 import pytest
 
-from raftq import NewMessage
-from tests.browser.steps import see
+from raftq import Client, NewMessage, Worker
+from raftq.testing import Recorder
+from tests.browser.steps import open_message, open_queue, press, see
 
 pytestmark = pytest.mark.browser
 
@@ -19,7 +22,9 @@ CALLS = """async (bodies) => {
 TASK = '{"user":7,"to":["a\\"b",{"c":null}]}'
 DJANGO = '{"task":"f","args":[1,"a"],"kwargs":{"force":true},"more":1}'
 CELERY = json.dumps({"headers": {"task": "f", "argsrepr": "(1,)", "kwargsrepr": "{'a': 2}", "id": "x"}, "body": "x"})
+NOTED = '{"total":"9.90","raftq-types":{"total":"decimal"},"user":7}'
 EXPECTED = {
+    NOTED: 'f(total="9.90", user=7)',
     TASK: 'f(user=7, to=["a\\"b", {"c": null}])',
     DJANGO: 'f(1, "a", force=true)',
     CELERY: "f(1, **{'a': 2})",
@@ -42,7 +47,7 @@ def test_a_call_has_the_exact_arguments_or_says_that_some_are_missing(page, url)
     page.goto(url)
     assert page.evaluate(CALLS, list(EXPECTED)) == list(EXPECTED.values())
 
-    for body in TASK, DJANGO, CELERY:
+    for body in TASK, DJANGO, CELERY, NOTED:
         calls = page.evaluate(CALLS, [body[:length] for length in range(len(body))])
         assert {call for call in calls if not call.endswith("…)")} <= {EXPECTED[body]}
 
@@ -62,6 +67,34 @@ def test_lists_and_panels_lead_with_the_call_as_text(page, url, client):
             page.get_by_role("row").get_by_text(call, exact=True).click()
             page.locator(".panel").get_by_role("heading", name=call, exact=True).wait_for()
     client.delete_queue("calls")
+
+
+def test_a_call_with_untyped_values_is_readable_and_an_edit_keeps_their_types(page, url, client):
+    @Worker().task(name="bill", queue="bills")
+    def bill(order):
+        return order
+
+    client.enqueue("bills", [bill.message({"id": UUID(int=7), "total": Decimal("9.90")})])
+    open_queue(page, url, "bills")
+    open_message(page)
+    call = f'bill(order={{"id": "{UUID(int=7)}", "total": "9.90"}})'
+    page.locator(".panel").get_by_role("heading", name=call, exact=True).wait_for()
+
+    press(page, "Edit and send again")
+    field = page.get_by_role("textbox", name="Body")
+    whole = field.input_value()
+    field.fill('{"order": {"total": "1.10"}}')
+    press(page, "Send")
+    see(page, 'Keep "raftq-types" in the body')
+    field.fill(whole.replace("9.90", "1.10"))
+    press(page, "Send")
+    see(page, "Sent to bills")
+
+    [edited] = client.find("bills")
+    with Recorder() as recorder, Client() as recorded:
+        recorded.queue("bills").enqueue(edited.body, attributes=edited.attributes)
+        assert repr(recorder.messages[0].run(bill)) == repr({"id": UUID(int=7), "total": Decimal("1.10")})
+    client.delete_queue("bills")
 
 
 @pytest.mark.parametrize("partitions", [None, 2])

@@ -1,9 +1,10 @@
-"""An edit keeps the format, the kind and the encryption of the old body."""
+"""An edit keeps the format, the kind, the types and the encryption of the old body."""
 
 from __future__ import annotations
 
 import sys
 from dataclasses import dataclass
+from decimal import Decimal
 
 import click
 import pytest
@@ -81,3 +82,50 @@ async def test_the_new_body_is_encrypted_only_if_the_old_body_was(raftq: Raftq, 
         copy = await client.edit_message("jobs", sent.id, body=Charge(5))
         assert (await client.message("jobs", copy.id)).body == {"cents": 5}
         assert isinstance((await plain.message("jobs", copy.id)).body, bytes) == is_encrypted
+
+
+def bill_of(client):
+    @Worker(client).task(name="bill", queue="jobs")
+    def bill(total, rate=None): ...
+
+    return bill
+
+
+async def test_the_command_shows_a_call_without_its_types_and_an_edit_keeps_them(raftq: Raftq) -> None:
+    async with AsyncClient(raftq.node.url) as client:
+        job = await bill_of(client).aenqueue(Decimal("9.90"))
+        assert (await raftq("messages", "show", "jobs", job.id)).out.splitlines()[0] == 'bill(total="9.90")'
+
+        refused = await raftq("messages", "edit", "jobs", job.id, '{"total": "ten"}')
+        assert (refused.code, 'does not match the "raftq-types"' in refused.error) == (2, True)
+
+        await raftq("messages", "edit", "jobs", job.id, '{"total": "1.10", "rate": 2.50}')
+        [copy] = [message async for message in client.find("jobs")]
+        shown = await raftq("messages", "show", "jobs", copy.id)
+        assert '{"total":"1.10","rate":2.50,"raftq-types":{"total":"decimal"}}' in shown.out
+
+
+@pytest.mark.parametrize("codec", [None, Cipher()], ids=["plain", "encrypted"])
+@pytest.mark.parametrize(
+    ("body", "stored"),
+    [
+        ({"total": Decimal("1.10")}, {"total": "1.10", "raftq-types": {"total": "decimal"}}),
+        ({"total": "1.10"}, {"total": "1.10", "raftq-types": {"total": "decimal"}}),
+        ({"total": None, "raftq-types": {}}, {"total": None, "raftq-types": {}}),
+    ],
+)
+async def test_an_edit_keeps_the_types_unless_the_body_has_its_own(raftq: Raftq, codec, body, stored) -> None:
+    async with AsyncClient(raftq.node.url, codec=codec) as client:
+        job = await bill_of(client).aenqueue(Decimal("9.90"))
+        with pytest.raises(ValueError, match="does not match"):
+            await client.edit_message("jobs", job.id, body={"amount": "1.10"})
+
+        copy = await client.edit_message("jobs", job.id, body=body)
+        assert (await client.message("jobs", copy.id)).body == stored
+
+
+async def test_the_body_of_a_message_that_is_no_call_is_replaced_whole(raftq: Raftq) -> None:
+    async with AsyncClient(raftq.node.url) as client:
+        sent = await client.queue("jobs").enqueue({"a": "1", "raftq-types": {"a": "decimal"}})
+        copy = await client.edit_message("jobs", sent.id, body={"b": 1})
+        assert (await client.message("jobs", copy.id)).body == {"b": 1}

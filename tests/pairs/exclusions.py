@@ -27,7 +27,7 @@ UNSUPPORTED = {
     ],
     "A publish with `wait_for`, `then` or `batch`": ["send=topic, option=signal|follow-up|error callback|batch part"],
     "An outbox message with `batch`": [f"{_OUTBOXES}, option=batch part"],
-    "A Django task with arguments that are not JSON": [f"{_TASKS}, body=dataclass|pydantic|bytes"],
+    "A Django task with arguments that are not JSON": [f"{_TASKS}, body=dataclass|untyped|pydantic|bytes"],
 }
 
 #: No program can contain these, because the interface of one row has no way to state the other.

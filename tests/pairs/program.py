@@ -12,10 +12,11 @@ import time
 import uuid
 from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import dataclass
+from datetime import date
 from decimal import Decimal
 from functools import cache
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypedDict
 
 from raftq import (
     AsyncClient,
@@ -48,6 +49,21 @@ class Order:
     note: str
     price: Decimal
     id: uuid.UUID
+
+
+class Payment(TypedDict):
+    note: str
+    price: Decimal
+    ids: list[uuid.UUID]
+    day: date
+
+
+def _payment(number: int, _: int) -> Payment:
+    return {"note": SECRET, "price": Decimal(f"{number}.10"), "ids": [uuid.UUID(int=number)], "day": date(2027, 1, 4)}
+
+
+#: What a producer in another language adds to the call of a task that does not declare `Payment`.
+PAYMENT_NOTES = {"raftq-types": {"body": {"price": "decimal", "ids": {"0": "uuid"}, "day": "date"}}}
 
 
 @dataclass
@@ -87,6 +103,7 @@ class Body(NamedTuple):
 BODY = {
     "text": Body(lambda: str, lambda n, _: f"{SECRET} {n} é"),
     "dataclass": Body(lambda: Order, lambda n, _: Order(SECRET, Decimal(f"{n}.10"), uuid.UUID(int=n))),
+    "untyped": Body(lambda: Payment, _payment),  # see `Program.is_untyped`
     "pydantic": Body(invoice_type, lambda n, _: invoice_type()(Note=SECRET, lines={n: Decimal("0.10")})),
     "bytes": Body(lambda: bytes, lambda n, _: SECRET.encode() + bytes([0, 255, n])),
     "JSON as text": Body(lambda: str, lambda n, _: ["1", "null", '"a"', '{"a": 1}', "[]", "true", "1.0"][n]),
@@ -214,6 +231,11 @@ class Program:
     @property
     def is_task(self) -> bool:
         return self.rows["kinds"].endswith("task")
+
+    @property
+    def is_untyped(self) -> bool:
+        """Whether `job` does not declare the type of its argument. A handler must, and so must a result's reader."""
+        return self.rows["body"] == "untyped" and self.is_task and self.rows["send"] != "chain result"
 
     def body(self, number: int) -> Any:
         room_for_the_call = 64 * self.is_task
@@ -353,7 +375,7 @@ class Program:
         def on_error(body: str, delivery: SyncDelivery) -> None:
             self._record("error", delivery.failed)
 
-        job.__annotations__["body"] = async_job.__annotations__["body"] = self.body_type
+        job.__annotations__["body"] = async_job.__annotations__["body"] = Any if self.is_untyped else self.body_type
         first.__annotations__["return"] = self.body_type
         options = {"dead_letter_queue": self.dead_letter_setting, "backoff_seconds": 0.01, "concurrency": 2}
         options |= HANDLER[self.rows["handler"]]

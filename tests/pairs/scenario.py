@@ -30,7 +30,7 @@ from raftq.outbox.schema import TABLE
 from raftq.testing import Recorder
 from tests.pairs import celery_tasks, services, sqs_consumer, take_consumer
 from tests.pairs.events import EVENT, FAILURE, LATE, MEANWHILE, nothing, raise_limit
-from tests.pairs.program import ACCESS, NEVER_SECONDS, PROGRAM_VARIABLE, SECRET, Program
+from tests.pairs.program import ACCESS, NEVER_SECONDS, PAYMENT_NOTES, PROGRAM_VARIABLE, SECRET, Program
 from tests.pairs.sending import SEND, json_text
 from tests.pairs.services import WAIT_SECONDS, Services
 from tests.pairs.tables import GROUP, OPTION, QUEUE
@@ -155,7 +155,8 @@ class Scenario(Program):
         if not self.is_task:
             return body, options
         name = {"raftq_id": options.pop("external_id")} if "external_id" in options else {}
-        return {"body": json.loads(json_text(body))}, options | {
+        notes = PAYMENT_NOTES if self.is_untyped else {}
+        return {"body": json.loads(json_text(body)), **notes}, options | {
             "attributes": {"kind": "job", **name, **options.get("attributes", {})}
         }
 

@@ -1,4 +1,4 @@
-"""Jobs of 0.13.0 may wait in a queue for years, and its workers run beside later ones. Never change this message."""
+"""A job may wait in a queue for years, and other languages write these messages too. Never change them."""
 
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -43,3 +43,52 @@ def test_the_released_message_becomes_its_call():
     with Recorder() as recorder, Client() as client:
         client.queue("raftq.tasks").enqueue(BODY, attributes=ATTRIBUTES)
         assert recorder.messages[0].run(bill) == (ARGS, KWARGS)
+
+
+@Worker().task(name="shop.record")
+def record(event, user):
+    return event, user
+
+
+AT = KWARGS["at"]
+EVENT = {
+    "ids": [7, UUID(int=7)],
+    "total": Decimal("9.90"),
+    "at": AT,
+    "day": AT.date(),
+    "hour": AT.time(),
+    "logo": b"\xff",
+}
+NOTED_BODY = {
+    "event": {
+        "ids": [7, "00000000-0000-0000-0000-000000000007"],
+        "total": "9.90",
+        "at": "2027-01-02T03:04:00+01:00",
+        "day": "2027-01-02",
+        "hour": "03:04:00",
+        "logo": "/w==",
+    },
+    "user": 1,
+    "raftq-types": {
+        "event": {
+            "ids": {"1": "uuid"},
+            "total": "decimal",
+            "at": "datetime",
+            "day": "date",
+            "hour": "time",
+            "logo": "bytes",
+        }
+    },
+}
+NOTED_ATTRIBUTES = {"kind": "shop.record", "raftq_kind_for": "raftq.tasks", "raftq_converted": "raftq-types"}
+
+
+def test_a_call_without_annotations_becomes_the_released_message():
+    message = record.message(EVENT, 1)
+    assert (message.body, message.attributes) == (NOTED_BODY, NOTED_ATTRIBUTES)
+
+
+def test_the_released_message_with_types_becomes_its_call():
+    with Recorder() as recorder, Client() as client:
+        client.queue("raftq.tasks").enqueue(NOTED_BODY, attributes=NOTED_ATTRIBUTES)
+        assert repr(recorder.messages[0].run(record)) == repr((EVENT, 1))

@@ -11,6 +11,8 @@ const NAME_CHARACTERS_MAX = 200;
 const TOKENS = /"(?:[^"\\]|\\.)*"?|[[\]{},:]|[^"[\]{},:\s]+/gs;
 const IDENTIFIER = /^[\p{ID_Start}_]\p{ID_Continue}*$/u;
 const DJANGO_TASK = /^\{"task": ?"([^"\\]{1,200})"/;
+/** The key of a task's body that names the types of its arguments. See `client/values/type_notes.py`. */
+export const TYPE_NOTES = "raftq-types";
 
 /** Return whether a JSON text is a value that a client's codec has encoded. */
 export const isEncrypted = (json) => json.startsWith('"raftq-codec:');
@@ -56,8 +58,8 @@ const textOf = (tokens, name) => {
   return token.startsWith('"') ? (valueOf(token) ?? valueOf(`${token}"`) ?? CUT) : "";
 };
 
-const keywordArguments = (tokens) =>
-  itemsOf(tokens).map(([key, colon, ...value]) => {
+const keywordArguments = (members) =>
+  members.map(([key, colon, ...value]) => {
     if (colon !== ":") return CUT;
     return `${IDENTIFIER.test(valueOf(key)) ? valueOf(key) : key}=${join(value)}`;
   });
@@ -69,7 +71,7 @@ const argumentsOf = (name, tokens) => {
   const isDjango = textOf(tokens, "task") === name;
   if (isDjango) {
     const keywords = memberOf(tokens, "kwargs");
-    return { parts: [...itemsOf(memberOf(tokens, "args")).map(join), ...keywordArguments(keywords)], hasLast: keywords?.[0] === "{" };
+    return { parts: [...itemsOf(memberOf(tokens, "args")).map(join), ...keywordArguments(itemsOf(keywords))], hasLast: keywords?.[0] === "{" };
   }
 
   // Celery's headers have Python's text of the arguments, from which a producer may have removed secrets.
@@ -82,7 +84,10 @@ const argumentsOf = (name, tokens) => {
     return { parts: [positional, keywords !== "{}" && `**${keywords}`].filter(Boolean), hasLast: true };
   }
 
-  return { parts: keywordArguments(tokens), hasLast: true };
+  // If the body is cut off within its notes, further arguments may follow them.
+  const members = itemsOf(tokens);
+  const isArgument = ([key] = []) => valueOf(key) !== TYPE_NOTES;
+  return { parts: keywordArguments(members.filter(isArgument)), hasLast: isArgument(members.at(-1)) };
 };
 
 const argumentText = (name, json) => {

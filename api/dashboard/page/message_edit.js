@@ -4,7 +4,8 @@ import { checkbox, notice, requestDialog } from "./dialog.js";
 import { h, isolated } from "./dom.js";
 import { bodyText, time } from "./format.js";
 import { get, path } from "./http.js";
-import { indented } from "./lossless_json.js";
+import { TYPE_NOTES } from "./job_call.js";
+import { RawJson, indented, rawMembersOf } from "./lossless_json.js";
 import { progressFacts } from "./message_content.js";
 import { bodyFields, headerFields, parseJsonField, readBody } from "./message_form.js";
 import { readMessage } from "./message_search.js";
@@ -34,11 +35,20 @@ const savedWork = (message) => {
   );
 };
 
+const notesOf = (body) => (body instanceof RawJson ? rawMembersOf(body).get(TYPE_NOTES) : undefined);
+
+/** Return the edited body. Throws an Error if it has lost the notes of a task's job, which could not run without them. */
+const readEditedBody = (values, message) => {
+  const edited = readBody(values);
+  if (notesOf(message.body) && !notesOf(edited.body)) throw new Error(`Keep "${TYPE_NOTES}" in the body, so that the arguments keep their types. If none needs a type, write "${TYPE_NOTES}": {}.`);
+  return edited;
+};
+
 const isInOrderedGroup = async (queue, message) => Boolean(message.group) && !message.dead_letter && (await get(path`v1/queues/${queue}`)).max_leased_per_group === 1;
 
 /** Return the fields of the request for the values that differ from `before`, so that everything else stays byte for byte. */
-const changes = (values, before) => ({
-  ...((values.body !== before.body || values.format !== before.format) && readBody(values)),
+const changes = (values, before, message) => ({
+  ...((values.body !== before.body || values.format !== before.format) && readEditedBody(values, message)),
   ...(values.attributes !== before.attributes && { attributes: parseJsonField("Attributes", values.attributes.trim() || "{}") }),
   ...(values.group !== before.group && { group: values.group || null }),
   ...(values.priority !== before.priority && { priority: Number(values.priority) }),
@@ -66,12 +76,13 @@ export const editMessage = async (queue, id) => {
     button: "Send",
     fields: [
       isEncrypted(message) ? h("p", { class: "level look" }, "The body is encrypted. To change it, call edit_message of a Python client that has the codec.") : bodyFields(message),
+      notesOf(message.body) && h("p", {}, `"${TYPE_NOTES}" names the types of the arguments. If you add, move or remove a value, change it too.`),
       savedWork(message),
       message.wait_for && h("p", { class: "level look" }, isolated`The copy keeps ${message.waiting ? "its wait" : "the outcome of its wait"} for the signal ${message.wait_for}. An approval of the old body also counts for the new one.`),
       headerFields(message),
       isOrdered && checkbox("reorder", isolated`Let the later messages of the ordered group ${message.group} run first (required)`),
     ],
-    buildRequest: (values) => ({ method: "POST", path: path`v1/queues/${queue}/messages/${id}/edit`, body: changes(values, (before ??= values)) }),
+    buildRequest: (values) => ({ method: "POST", path: path`v1/queues/${queue}/messages/${id}/edit`, body: changes(values, (before ??= values), message) }),
   });
   if (response) notice(`Sent to ${response.queue} as ${response.id}.`);
   return Boolean(response);
