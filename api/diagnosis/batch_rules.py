@@ -20,8 +20,7 @@ def find(batch: BatchState, now_ms: int, *, has_dead_letters: bool) -> Iterator[
     """
     if batch.state == "failed":
         yield _failed_cause(batch, now_ms)
-        return
-    if has_dead_letters:
+    if has_dead_letters and batch.ended_ms is None:
         yield waiting_cause(batch)
     if batch.fails_ms is not None and 2 * now_ms >= batch.created_ms + batch.fails_ms:
         yield _open_cause(batch, batch.fails_ms, now_ms)
@@ -37,7 +36,7 @@ def waiting_cause(batch: BatchState) -> Finding:
         "waiting-batch",
         batch.key,
         None,
-        level="stuck" if batch.state == "closed" and batch.dead == batch.left else "look",
+        level="stuck" if batch.state != "open" and batch.dead == batch.left else "look",
         batch=identifiers.queue_name(batch.key),
         waiting=batch.dead,
         letters=format_count(batch.dead, "dead letter", "dead letters"),
@@ -57,9 +56,15 @@ def _open_cause(batch: BatchState, fails_ms: int, now_ms: int) -> Finding:
 
 
 def _failed_cause(batch: BatchState, now_ms: int) -> Finding:
-    assert batch.ended_ms is not None, batch
-    length = format_duration(batch.ended_ms - batch.created_ms)
-    since = format_time(batch.ended_ms, now_ms)
+    callbacks = "It sends no follow-up messages other than error callbacks"
+    if batch.ended_ms is None:
+        callbacks = f"Its error callbacks wait for {format_count(batch.left, 'part', 'parts')}"
+
     return make_finding(
-        "failed-batch", batch.key, batch.ended_ms, batch=identifiers.queue_name(batch.key), length=length, since=since
+        "failed-batch",
+        batch.key,
+        batch.ended_ms,
+        batch=identifiers.queue_name(batch.key),
+        opened=format_time(batch.created_ms, now_ms),
+        callbacks=callbacks,
     )

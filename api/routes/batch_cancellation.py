@@ -77,7 +77,7 @@ class _Cursor(NamedTuple):
 
 async def cancel(ctx: RequestContext) -> Response:
     """POST /v1/batches/{batch}/cancel?cursor=: Cancel a batch: refuse further parts, remove its waiting parts, and tell
-    the workers of its running parts to stop. No follow-up that needs a success is sent afterwards.
+    the workers of its running parts to stop. Of its follow-ups, it then sends only error callbacks.
 
     Repeat the request with the cursor of its response until the cursor is null. A batch that is done stays as it is.
     """

@@ -66,7 +66,7 @@ def list_all(prefix: str, undone: bool) -> None:
 
 @batches.command()
 @click.argument("batch")
-@chain_options("all parts are finished", "always")
+@chain_options("all parts are finished", "always, unless the batch is cancelled or fails")
 @click.option("--body-json", is_flag=True, help="Parse BODY as JSON, instead of sending it as text.")
 @click.option(
     "--open", "open_seconds", type=Duration(0.001), help="The batch fails unless it is closed within this time.  [1h]"
@@ -141,7 +141,7 @@ def close(batch: str) -> None:
 def cancel(batch: str) -> None:
     """Cancel a batch: remove its waiting parts, stop its running parts, and refuse new parts.
 
-    Follow-up messages that need a success are not sent. There is no undo.
+    Only follow-up messages with `--when failed` or `--when always` are sent. There is no undo.
     """
     state = call_cluster(lambda client: client.batch(batch).cancel(), hints=ErrorHints(unknown="repeat it"))
     if not state.is_cancelled:

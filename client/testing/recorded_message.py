@@ -46,7 +46,7 @@ class RecordedMessage(MessageFields, kw_only=True, forbid_unknown_fields=True):
     #: If true, the body will be the result of the preceding job.
     takes_result: bool = False
     #: Which outcome of the preceding message or batch triggers this message. None: "succeeded" after a message, and
-    #: "always" after a batch.
+    #: "always" after a batch, unless it was cancelled or not closed in time.
     when: When | None = None
 
     def run(

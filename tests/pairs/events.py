@@ -12,7 +12,7 @@ from unittest import mock
 import pytest
 import tomlkit
 
-from raftq import DeadLetter, Grant, Message, NewMessage, Refused
+from raftq import DeadLetter, Grant, Message, NewMessage, NextMessage, Refused
 from raftq.cli.check.scan import check_workers
 from raftq.client.worker.failures import queue_setup, unfit_jobs
 from raftq.client.worker.jobs.isolation import record_lone_attempt
@@ -302,9 +302,9 @@ def check(scenario: Scenario, queue: str) -> None:
 
 
 def cancel_batch(scenario: Scenario, queue: str) -> None:
-    """Add a batch behind the scenario's messages, and cancel it. No handler may get a part or the success callback."""
-    callback = scenario.after.message("cancelled", when="succeeded")
-    batch = scenario.receiver.batch(f"{scenario.name}-batch-cancelled", then=callback)
+    """Add a batch behind the scenario's messages, and cancel it. No handler may get a part or a follow-up."""
+    then = [scenario.after.message("cancelled", when="succeeded"), scenario.after.message("cancelled")]
+    batch = scenario.receiver.batch(f"{scenario.name}-batch-cancelled", then=then)
     batch.create()
     parts = 1 if scenario.rows["queue"] == "limited" else 4
     for number in range(parts):
@@ -312,6 +312,24 @@ def cancel_batch(scenario: Scenario, queue: str) -> None:
         scenario.receiver.enqueue(scenario.queue, [part])
     state = batch.cancel()
     assert (state.state, state.cancelled, state.is_cancelled) == ("done", parts, True), state
+
+
+def leave_batch_open(scenario: Scenario, queue: str) -> None:
+    """Let a batch fail. Only its error callback may arrive, which is delayed, so that no handler gets it."""
+    if scenario.rows["handler"] == "Recorder":  # its clock stands still until the scenario's jobs run
+        return
+
+    client, group = scenario.receiver, scenario.options(0).get("group")
+    callback = NextMessage(queue=scenario.queue, body="failed", when="failed", group=group, delay_seconds=NEVER_SECONDS)
+    then = [scenario.after.message("never closed"), callback]
+    batch = client.batch(f"{scenario.name}-batch-open", then=then, open_seconds=0.01)
+    batch.create()
+    assert batch.wait(WAIT_SECONDS).state == "failed"
+
+    delayed = client.find(scenario.queue, state="delayed")
+    [sent] = [message for message in delayed if message.attributes.get("batch") == batch.name]
+    assert sent.body == "failed"
+    assert client.cancel_message(scenario.queue, sent.id)
 
 
 def watch_and_cancel(scenario: Scenario, queue: str) -> None:
@@ -413,6 +431,7 @@ MEANWHILE = {
     "producer": Steps(send_late),
     "later producer": Steps(second=send_late),
     "cancelled batch": Steps(second=cancel_batch),
+    "failed batch": Steps(second=leave_batch_open),
     "cancelled job": Steps(second=watch_and_cancel),
     "rescheduled job": Steps(second=look_up_and_reschedule),
     "raised limit": Steps(second=raise_limit),

@@ -59,7 +59,7 @@ export const causesOfParts = (pending) => (currentCauses() ?? []).filter((cause)
 /** Return `{text, level}`: the state of the batch in words, and `stuck` or `look` if it needs a person. */
 export const batchStatus = (batch, pending) => {
   if (isCancelled(batch)) return { text: isWaiting(batch) ? `cancelled, waits for ${pluralize(batch.left, "part")}` : "cancelled" };
-  if (batch.state === "failed") return { text: "failed: not closed in time", level: "look" };
+  if (batch.state === "failed") return { text: `failed: not closed in time${isWaiting(batch) ? `, waits for ${pluralize(batch.left, "part")}` : ""}`, level: "look" };
   if (batch.state === "open") return { text: batch.fails_at_ms ? `open, fails in ${duration((batch.fails_at_ms - Date.now()) / 1000)}` : "open" };
   if (!isWaiting(batch)) {
     const missing = ["lost", "cancelled"].filter((kind) => batch[kind]).map((kind) => `${pluralize(batch[kind], "part")} ${kind}`);

@@ -95,6 +95,8 @@ def check(txn: Tables, live: Mapping[int, Iterable[tuple[int, int]]], *, from_ve
         found = batch.left, batch.dead, ended
         if found != (left[number], dead[number], batch.parts - batch.left) or (batch.closed and not batch.left):
             raise_invariant_broken(f"{batch}, with {left[number]} parts and {dead[number]} dead letters")
+        if batch.key and batch.failed and not (batch.closed and _has_failure_message(batch.then)):
+            raise_invariant_broken(f"{batch} has failed, and may wait for its parts only to send an error callback")
         if not batch.key and batch.dead_letter_ends_part != _has_failure_message(batch.then):
             raise_invariant_broken(f"{batch} must stop at a dead letter if, and only if, it has a failure message")
     for number, batch in batches.items():

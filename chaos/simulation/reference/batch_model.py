@@ -103,8 +103,8 @@ class PendingFollowUp:
     follow_up: FollowUp
     part: BatchPart | None
     then: list[PendingFollowUp]
-    #: The outcome on which the follow-up is sent. None selects the default: "always" for a follow-up of a named batch,
-    #: and "succeeded" for the next step of a chain.
+    #: The outcome on which the follow-up is sent. None selects the default: "always" for a follow-up of a named batch
+    #: that was neither cancelled nor left open, and otherwise "succeeded".
     when: str | None
 
     def counts_dead_letters(self) -> bool:
@@ -148,6 +148,8 @@ class Batch:
     #: The attribute that tells the error callbacks of a chain step about its failure, if it has one.
     failure_attribute: dict[str, str] = field(default_factory=dict)
     cancelled_by: str | None = None
+    #: The batch was not closed in time.
+    has_failed: bool = False
     #: Set when the batch completes: all parts were acked, and the named batch was not cancelled by then.
     has_succeeded: bool = False
     #: For a chain step: whether its dead letter counts for the parts among its later steps.
@@ -177,6 +179,7 @@ class Batch:
         left = self.open_parts()
         blocked = [part for step in self.owner.stored for part in step.blocked_parts()]
         dead = sum(part.is_dead_letter or part in blocked for part in left)
+        state = "failed" if self.has_failed else state
         return BatchState(
             *(self.definition.batch, self.number, state or ("closed" if self.closed else "open")),  # type: ignore[arg-type]
             *(len(self.parts), len(left), dead, *self.counts(), self.created_ms),
@@ -286,7 +289,7 @@ class Batches:
             batch = self.find(option.batch)
             if batch is None:
                 return Refused("unknown_batch", queue=option.batch)
-            if batch.final_state is not None or batch.cancelled_by is not None:
+            if batch.final_state is not None or batch.has_failed or batch.cancelled_by is not None:
                 return Refused("batch_ended")
             if len(batch.parts) >= limits.PARTS_MAX:
                 return _INVALID
@@ -369,7 +372,8 @@ class Batches:
                     batch.failure_attribute = {"batch_failure": f"{key.partition('/')[2]} {message_id} {reason}"}
                 named = batch if batch.parent_part is None else batch.parent_part.batch
                 is_cancelled = named in self.stored and named.cancelled_by is not None
-                batch.has_succeeded = not is_cancelled and all(part.outcome == "acked" for part in batch.parts)
+                is_stopped = is_cancelled or batch.has_failed
+                batch.has_succeeded = not is_stopped and all(part.outcome == "acked" for part in batch.parts)
                 if not batch.definition.batch and self._version() >= versions.SENT_STEPS:
                     batch.step_id = batch.parts[0].outcome_id
                     self._record_sent(batch, None, [])
@@ -392,6 +396,8 @@ class Batches:
         """
         _, batch = self.backlog.pop(0)
         default = "always" if batch.definition.batch else "succeeded"
+        if self._version() >= versions.STOPPED_BATCHES and (batch.has_failed or batch.cancelled_by is not None):
+            default = "succeeded"
         if self._version() < versions.FOLLOW_UP_OUTCOMES:
             sent = batch.then
         elif batch.has_succeeded:
@@ -452,6 +458,12 @@ class Batches:
         Return how many batches were deleted.
         """
         if batch.final_state is None:
+            batch.has_failed = True
+            if self._version() >= versions.STOPPED_BATCHES and any(_after_failure(batch.then, "succeeded")):
+                batch.closed = True
+                batch.due_ms = None
+                return 0
+
             self._complete(meta, batch, "failed")
             for pending in _flatten(batch.then):
                 pending.drop()

@@ -32,7 +32,7 @@ class BatchState(Reply, tag=28):
     key: str
     number: int
     #: open: more parts may be added. closed: the batch waits for its parts. done: its follow-ups (`then`) were sent.
-    #: failed: it was not closed in time.
+    #: failed: it was not closed in time. While its error callbacks wait for its parts, `ended_ms` is None.
     state: Literal["open", "closed", "done", "failed"]
     parts: int
     #: `left` is the number of the batch's jobs that have not finished. `dead` is how many of these are dead letters.
@@ -55,7 +55,7 @@ def state_of(number: int, record: BatchRecord, *, created: bool = False) -> Batc
     return BatchState(
         record.key,
         number,
-        running if record.ended_ms is None else ended,
+        running if record.ended_ms is None and not record.failed else ended,
         *(record.parts, record.left, record.dead, record.acked, record.cancelled, record.lost, record.created_ms),
         record.due_ms if not record.closed and record.ended_ms is None else None,
         record.ended_ms,

@@ -10,7 +10,7 @@ the same part of its batch when it is dead-lettered or redriven.
 
 Invariants: each unfinished part is either at exactly one position in PARTS, or is reserved for a follow-up that another
 batch will send. `BatchRecord.left` counts these parts. An unnamed batch has one part, and is deleted when it completes.
-A named batch has exactly one timer in WALL_TIMER: for its failure while it is still open, or else for its deletion.
+A named batch has one timer in WALL_TIMER while it is open, for its failure, and one after its end, for its deletion.
 """
 
 from __future__ import annotations
@@ -49,6 +49,7 @@ from raftq.queues.records import MessagePosition, MessageRange, QueueRecord
 from raftq.queues.state import State
 from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
+from raftq.requests import When
 
 #: Table: batch number -> BatchRecord.
 BATCH = table(b"B")
@@ -107,7 +108,7 @@ class BatchRecord(msgspec.Struct, array_like=True, gc=False):
     acked: int = 0
     cancelled: int = 0
     lost: int = 0
-    #: Wall time at which the batch completed or failed.
+    #: Wall time at which the batch ended. A batch that has failed ends after its parts if it has an error callback.
     ended_ms: int | None = None
     #: The batch was not closed in time. In the copy that sends the follow-ups, and in the unnamed batch of a purged
     #: step: a cancellation rules out a success.
@@ -128,7 +129,7 @@ class BatchCounters(msgspec.Struct, array_like=True, gc=False):
 
     #: The highest batch number assigned so far.
     last: int = 0
-    #: Number of named batches that have neither completed nor failed.
+    #: Number of named batches that have not ended.
     running: int = 0
 
 
@@ -363,7 +364,16 @@ class Batches(Feature):
         if self._state.cluster.version < versions.FOLLOW_UP_OUTCOMES:
             return record.then, len(record.then)
         succeeded = record.acked == record.parts and not record.failed
-        return follow_ups.select(self._state, record.then, "always" if record.key else "succeeded", succeeded=succeeded)
+        return follow_ups.select(self._state, record.then, self._default_when(record), succeeded=succeeded)
+
+    def _default_when(self, sender: BatchRecord) -> When:
+        is_stopped = sender.failed and self._state.cluster.version >= versions.STOPPED_BATCHES
+        return "always" if sender.key and not is_stopped else "succeeded"
+
+    def default_when(self, record: BatchRecord) -> When:
+        """Return the condition of a running batch's follow-ups that have no `when`."""
+        number = self.number_of(record.key)
+        return "succeeded" if number is None else self._default_when(self._as_sender(number, record).record)
 
     def _target(self, meta: Meta, follow_up: FollowUp) -> QueueRecord:
         return retries.get_or_create_queue(
@@ -434,11 +444,7 @@ class Batches(Feature):
         assert record is not None, key
         step.budget -= 1
         if record.ended_ms is None:
-            self._state.wall_timers.remove(record.due_ms, key)
-            record.ended_ms = step.meta.wall_ms
-            record.failed = True
-            self._retain(number, record)
-            follow_ups.drop(self._state, record.then)
+            self._fail(step.meta, number, record)
             return
         last_ms = keys.after(record.ended_ms, BATCH_RETENTION_MS)
         results = self._txn.scan(part_key(number, 0), part_key(number + 1, 0))
@@ -462,6 +468,19 @@ class Batches(Feature):
             step.result.records_removed += 1
             if any(self._dead_part_records(number)):
                 self._state.wall_timers.add(0, dead_parts_key(number))
+
+    def _fail(self, meta: Meta, number: int, record: BatchRecord) -> None:
+        """Fail a batch that was not closed in time."""
+        record.failed = True
+        sends_callbacks = self._state.cluster.version >= versions.STOPPED_BATCHES
+        if sends_callbacks and follow_ups.has_failure_message(record.then):
+            self.close(number)  # a callback may remove what the parts need, so it waits for them
+            return
+
+        self._state.wall_timers.remove(record.due_ms, _key(number))
+        record.ended_ms = meta.wall_ms
+        self._retain(number, record)
+        follow_ups.drop(self._state, record.then)
 
     def on_dead_parts_due(self, step: ExpiryStep, key: bytes) -> None:
         """Remove the dead-letter counts that a deleted batch left behind."""

@@ -1,10 +1,10 @@
 """Follow-up messages (`then`), and which of them are sent after a success or a failure.
 
 By default, a chain of jobs continues only after the previous job has succeeded, and a batch sends its follow-ups
-whatever the outcome. The option `When` overrides either default. A follow-up that is not sent is dropped together with
-its own follow-ups. The exception is a failure: nested follow-ups that are meant for failures are still sent, even
-though the jobs before them are dropped. A follow-up that is a part of a cancelled batch is never sent, and counts as a
-failure for its own follow-ups.
+whatever the outcomes of its parts, unless it was cancelled or not closed in time. The option `When` overrides either
+default. A follow-up that is not sent is dropped together with its own follow-ups. The exception is a failure: nested
+follow-ups that are meant for failures are still sent, even though the jobs before them are dropped. A follow-up that is
+a part of a cancelled batch is never sent, and counts as a failure for its own follow-ups.
 
 Invariant: when a batch completes, each of its follow-ups is either sent or dropped, exactly once.
 """

@@ -216,7 +216,8 @@ class PartReads(Reads):
             effects.ended_parts[number] += ended
             if batch is not None and batch.closed and effects.ended_parts[number] == batch.left:
                 effects.finished_batches += 1
-                pending += [(outer, 1) for outer in self._dropped_parts(batch.then, "always", sends_callbacks=True)]
+                dropped = self._dropped_parts(batch.then, batches.default_when(batch), sends_callbacks=True)
+                pending += [(outer, 1) for outer in dropped]
         return count
 
     def _dropped_parts(self, then: Sequence[FollowUp], default: When, *, sends_callbacks: bool) -> Iterator[int]:
@@ -258,8 +259,9 @@ class PartReads(Reads):
 
     def next_steps(self, position: MessagePosition) -> Iterator[NextStep]:
         """Yield the follow-ups of a live message, and then the follow-ups of its batch, depth first."""
-        for record in self._state.component(Batches).batches_of(position):
-            yield from _steps(record.then, "batch" if record.key else "message", 0)
+        batches = self._state.component(Batches)
+        for record in batches.batches_of(position):
+            yield from _steps(record.then, "batch" if record.key else "message", 0, batches.default_when(record))
 
     def unsent_steps(self, position: MessagePosition) -> Iterator[tuple[NextStep, FollowUp]]:
         """Yield the follow-ups of a live message without those of its batch, depth first."""
@@ -314,8 +316,9 @@ class PartReads(Reads):
         )
 
 
-def _steps(then: Sequence[FollowUp], after: Literal["message", "batch", "step"], depth: int) -> Iterator[NextStep]:
-    default: When = "always" if after == "batch" else "succeeded"
+def _steps(
+    then: Sequence[FollowUp], after: Literal["message", "batch", "step"], depth: int, default: When = "succeeded"
+) -> Iterator[NextStep]:
     for follow_up in then:
         options = [message_options.decode(raw) for raw in follow_up.options]
         when = next((option.when for option in options if isinstance(option, SendCondition)), default)

@@ -47,7 +47,22 @@ async def test_a_batch_that_nobody_closes_is_a_cause_before_and_after_it_fails(c
     client.replica.later(1500)
     [found] = await causes(client)
     assert (found["type"], found["level"]) == ("failed-batch", "look")
-    assert found["text"].endswith(" did not close it within 1 h. Its follow-up messages were not sent.")
+    assert found["text"].endswith(
+        " did not close it in time. It sends no follow-up messages other than error callbacks."
+    )
+
+
+async def test_a_failed_batch_says_what_its_error_callback_waits_for(client: Client) -> None:
+    await client("PUT", BATCH, {"then": [{"queue": "next", "body": 1, "when": "failed"}]})
+    await client("POST", f"{JOBS}/messages", {"body": 1, "batch": "import-7"})
+    client.replica.later(3600)
+    [found] = await causes(client)
+    assert found["text"].endswith(" did not close it in time. Its error callbacks wait for 1 part.")
+    assert len((await client("GET", f"{BATCH}/pending")).json["parts"]) == 1
+
+    [message] = (await client("POST", f"{JOBS}/lease", {})).json["messages"]
+    await client("POST", f"{JOBS}/reject", {"receipts": [message["receipt"]]})
+    assert {(one["type"], one["level"]) for one in await causes(client)} >= {("waiting-batch", "stuck")}
 
 
 async def test_a_batch_that_is_closed_in_time_is_no_cause(client: Client) -> None:

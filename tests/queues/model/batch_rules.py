@@ -241,6 +241,29 @@ class BatchRules(RuleBasedStateMachine):
         self.work(name, "cancel", 0, data)
         self.do(end("default/a"))
 
+    @rule(
+        version=st.sampled_from([versions.STOPPED_BATCHES - 1, versions.STOPPED_BATCHES, versions.STOPPED_BATCHES]),
+        steps=WORKS,
+        is_cancelled=st.booleans(),
+        data=st.data(),
+    )
+    def a_batch_is_stopped(
+        self, version: int, steps: list[tuple[str, int]], is_cancelled: bool, data: st.DataObject
+    ) -> None:
+        """Cancel a batch or let it fail, and then end its parts."""
+        self.do(SetVersion(version))
+        name = f"default/s{len(self.model.batches.stored)}"
+        self.do(CreateBatch(name, data.draw(then_of(self.batches(data), True)), 700, 1_000, data.draw(st.booleans())))
+        self.add_parts(InBatch(name), 2)
+        if is_cancelled:
+            self.do(CancelBatch(name))
+        else:
+            self.time_passes(800, 800, 1_000)
+
+        for what, which in [*steps[:4], ("ack", 2), ("ack", 2)]:
+            self.work(name, what, which, data)
+            self.end_entry()  # compares the views
+
     def add_parts(self, option: InBatch, count: int) -> None:
         self.do(EnqueueWithOptions("default/a", small(b"part", count), options=[AppliedOption(raw(option))]))
 

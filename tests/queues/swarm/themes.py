@@ -48,7 +48,7 @@ _FAILING_CHAINS = Theme(
 )
 _CANCELLED_BATCHES = Theme(
     {c.CreateBatch: 4, c.EnqueueWithOptions: 4, c.CancelBatch: 3, c.CloseBatch: 0, c.LeaseBy: 2, c.LeaseGroups: 1},
-    {"no batch": 0.2},
+    {"no batch": 0.2, "then": 0.7, "when": 0.5},
 )
 _REPAIRS = Theme(
     dict.fromkeys(

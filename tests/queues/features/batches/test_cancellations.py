@@ -93,7 +93,7 @@ def test_a_failed_batch_can_be_cancelled_and_its_name_is_free_again_later(driver
     assert driver.do(CancelBatch(NAME)).state == "failed"
     assert len(to_cancel(driver, 10)) == 1
     ack(driver)
-    assert bodies(driver) == []
+    assert bodies(driver) == [b"failed", b"always"]
     driver.wall_ms += BATCH_RETENTION_MS
     driver.do(Expire())
     assert create(driver).created
