@@ -7,11 +7,11 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from raftq import Backoff, NewMessage, PauseQueue, QueueSettings, Refused, Rejected, Schedule, Worker
+from raftq import Backoff, NewMessage, QueueSettings, Refused, Schedule, Worker
 from raftq.client import models
 from raftq.client.operations import queues
 from raftq.client.worker.threads import thread_pool
-from tests.client.worker.helpers import QUEUE, enqueued
+from tests.client.worker.helpers import QUEUE
 from tests.support.waiting import until
 
 
@@ -65,16 +65,6 @@ async def test_a_message_that_expires_before_it_is_due_is_stored_with_a_warning(
     for _ in range(2):
         assert (await client.queue("jobs").enqueue(1, expires_seconds=60, **options)).id
     assert len(warned("will never be delivered")) == count
-
-
-@pytest.mark.parametrize("returned", [Rejected("no address"), Rejected, PauseQueue(60)])
-async def test_a_returned_exception_is_a_success_with_a_warning(client, warned, returned):
-    worker = Worker(client)
-    worker.handler(QUEUE)(lambda _: returned)
-    await enqueued(client, 1, 2)
-    await worker.run(signals=False, until_empty=True)
-    assert worker.counts.ended == {(QUEUE, "acked"): 2}
-    assert len(warned("counts as a success: write `raise")) == 1
 
 
 async def test_until_empty_says_that_it_waits_for_delayed_messages(client, warned, caplog):

@@ -30,12 +30,14 @@ class HeldMessage:
         body = delivery.body
         self._pickled_body = None if isinstance(body, str | bytes) else pickle.dumps(body)
         self.body_bytes = len(self._pickled_body or body)
-        self._settlement: asyncio.Future[Settlement] = loop.create_future()
+        #: Dropped when it has run, since it refers to the call's error, and the list may need many more calls.
+        self._settlement: Settlement | None = None
+        self._is_decided: asyncio.Future[None] = loop.create_future()
         self.task = loop.create_task(self._hold(counts))
 
     def is_open(self) -> bool:
         """Return whether the message still needs a call."""
-        return not (self._settlement.done() or self.delivery.settling or self.delivery.lost)
+        return not (self._is_decided.done() or self.delivery.settling or self.delivery.lost)
 
     def restore_body(self) -> None:
         """Undo what an earlier call or a validator has changed in the body, which could make a good message fail."""
@@ -44,16 +46,20 @@ class HeldMessage:
 
     def settle(self, settlement: Settlement) -> None:
         """Start the settlement, unless the message has one or its lease is lost."""
-        if not self._settlement.done():
-            self._settlement.set_result(settlement)
+        if not self._is_decided.done():
+            self._settlement = settlement
+            self._is_decided.set_result(None)
 
     async def _hold(self, counts: DeliveryCounts) -> None:
         delivery = self.delivery
         with log_fields.delivery_context(delivery), counts.delivery(delivery.queue) as count:
             try:
                 async with delivery:
-                    settlement = await self._settlement
+                    await self._is_decided
+                    assert self._settlement is not None
                     if not delivery.lost:
-                        count.outcome = await settlement()
+                        count.outcome = await self._settlement()
             except RaftqError as error:
                 count.outcome = log_failed_settlement(delivery, error)
+            finally:
+                self._settlement = None

@@ -30,7 +30,7 @@ from raftq.client.worker.bulk.splitting import (
 from raftq.client.worker.bulk.unfinished import PauseHistory, pause_for
 from raftq.client.worker.calls import per_job_context
 from raftq.client.worker.concurrency_limit import ConcurrencyLimit
-from raftq.client.worker.failures import circuit_breaker
+from raftq.client.worker.failures import circuit_breaker, failed_frames
 from raftq.client.worker.failures.circuit_breaker import START_INTERVAL_SECONDS, CircuitBreaker
 from raftq.client.worker.failures.decision import DeliveryOutcome, Unfinished
 from raftq.client.worker.failures.poison import may_have_crashed
@@ -282,6 +282,9 @@ class BulkQueueRun:
                 for message in (*call, *splitter.remaining()):
                     message.delivery.take(self._handler.work)
             pauses = await self._call(call, splitter)
+            if pauses is None:
+                self._free_failed_call()
+                pauses = []
             await self._wait_for_process()
             if is_paused := not all(asks_for_group_pause(error) for _, error in pauses):
                 break
@@ -307,8 +310,11 @@ class BulkQueueRun:
 
     async def _call(
         self, call: list[HeldMessage], splitter: Splitter[HeldMessage]
-    ) -> list[tuple[str | None, BaseException]]:
-        """Make one call, and settle the messages that need no other. Return its pauses, each with its group."""
+    ) -> list[tuple[str | None, BaseException]] | None:
+        """Make one call, and settle the messages that need no other.
+
+        Return its pauses, each with its group, or None if the call has failed and its messages are split.
+        """
         handler = self._handler
         context = self._context
         breaker = self._breaker()
@@ -325,7 +331,7 @@ class BulkQueueRun:
             splitter.on_return(call, has_success=any(outcome.error is None for outcome in outcomes))
             self._pauses.after_call(handler.name, deliveries, outcomes)
         elif splitter.split_by_group(call, error):
-            return []
+            return None
         elif requested_pause_seconds(error) or splitter.on_raise(call) or is_abandoned:
             outcomes = [Outcome(error=error)] * len(call)
         else:
@@ -334,8 +340,13 @@ class BulkQueueRun:
                 _log.warning(
                     "%s failed with %d messages, which are split: %s", handler.name, len(call), failure_text(error)
                 )
-            return []
+            return None
         return self._settle(call, outcomes, record_outcomes(breaker, deliveries, outcomes, handler.retries))
+
+    def _free_failed_call(self) -> None:
+        """The parts of a split list run at once, and need the memory that the failed call still holds."""
+        if not self._handler.runs_in_process(self._context):
+            failed_frames.collector.collect_now_or_soon()
 
     def _settle(
         self, call: list[HeldMessage], outcomes: Sequence[Outcome], are_outages: list[bool]
@@ -348,6 +359,9 @@ class BulkQueueRun:
         ]
         dumps: Dumps = {}
         for message, own, is_outage in zip(call, outcomes, are_outages, strict=True):
+            if own.error is not None and not handler.runs_in_process(self._context):
+                message.task.add_done_callback(_collect_soon)
+
             outcome = own
             if isinstance(own.error, Unfinished):
                 outcome = Outcome(error=pause_for(message.group, pauses))
@@ -395,6 +409,10 @@ async def _release(delivery: Delivery, delay_seconds: float | None) -> DeliveryO
         return "settled"
     await circuit_breaker.release(delivery, delay_seconds)
     return "released"
+
+
+def _collect_soon(_settlement: asyncio.Task[None]) -> None:
+    failed_frames.collector.collect_soon()
 
 
 async def _do_nothing() -> None: ...

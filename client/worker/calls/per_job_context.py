@@ -8,11 +8,15 @@ imports a library that the program does not use.
 from __future__ import annotations
 
 from contextlib import AbstractContextManager, nullcontext
-from contextvars import copy_context
-from typing import Any
+from contextvars import Context, copy_context
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
 from raftq.client.integrations import BestEffort, imported
 from raftq.client.log import Log
+
+if TYPE_CHECKING:
+    from raftq.client.worker.threads.held_thread import HeldThread
 
 #: Module and name of each SQLAlchemy class that holds a database transaction.
 _TRANSACTIONAL = (
@@ -39,6 +43,31 @@ def app_context() -> AbstractContextManager[Any]:
         return NO_CONTEXT
     context: AbstractContextManager[Any] = flask.current_app.app_context()
     return context
+
+
+class SharedAppContext:
+    """Enters an application context in the event loop, for the middlewares, and exits it in the function's thread.
+
+    Flask must pop its context in the `Context` in which it has pushed it. A task's own cannot run in another thread.
+    """
+
+    def __init__(self, application: AbstractContextManager[Any], thread: HeldThread) -> None:
+        self._application = application
+        self._thread = thread
+        self._variables = copy_context()
+
+    async def __aenter__(self) -> None:
+        self._variables.run(self._application.__enter__)
+        _set_all(self._variables)
+
+    async def __aexit__(self, *error: Any) -> None:
+        self._variables.run(_set_all, copy_context())  # the teardown sees what the middlewares have set
+        await self._thread.end(partial(self._variables.run, self._application.__exit__, *error))
+
+
+def _set_all(variables: Context) -> None:
+    for variable, value in variables.items():
+        variable.set(value)
 
 
 def error_scope() -> AbstractContextManager[Any]:

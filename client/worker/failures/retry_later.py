@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-from typing import cast
 
 from raftq.client.errors import one_line
 from raftq.client.validation import check_seconds
@@ -55,11 +54,3 @@ def retry_request(error: BaseException) -> RetryLater | None:
         requests = [found for found in map(retry_request, error.exceptions) if found is not None]
         return max(requests, key=lambda request: request.delay_seconds or 0.0, default=None)
     return error if isinstance(error, RetryLater) else None
-
-
-def raise_if_returned(result: object) -> None:
-    """Treat a returned `RetryLater`, or that class, as raised. Other libraries teach `return Retry(...)`."""
-    if issubclass(type(result), RetryLater):
-        raise cast("RetryLater", result)
-    if issubclass(type(result), type) and issubclass(cast("type", result), RetryLater):
-        raise cast("type[RetryLater]", result)

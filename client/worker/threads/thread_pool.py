@@ -26,11 +26,13 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from raftq.client.errors import Rejected
 from raftq.client.log import Log
 from raftq.client.pauses import PauseQueue
+from raftq.client.worker.failures.retry_later import RetryLater
 from raftq.client.worker.threads.executor_threads import Leftovers, running_calls
 from raftq.client.worker.threads.forks import call_and_end_forks
 
 if TYPE_CHECKING:
     from raftq.client.worker.threads.call_queue import CallQueue
+    from raftq.client.worker.threads.held_thread import HeldThread
 
 #: Name of all handler threads.
 NAME = "raftq-handler"
@@ -95,20 +97,27 @@ class ThreadPool:
         self.leftovers = Leftovers()
 
     async def call(
-        self, function: Callable[..., Any], *args: Any, scope: Scope = operator.call, is_async: bool | None = None
+        self,
+        function: Callable[..., Any],
+        *args: Any,
+        scope: Scope = operator.call,
+        is_async: bool | None = None,
+        thread: HeldThread | None = None,
     ) -> Any:
         """Call the function, in a thread unless it is async, and return its result. If it returns an awaitable or a
-        future, as an `async def` under a synchronous decorator does, wait for that too. Raises TypeError if it returns
-        a lazy iterator, whose work was not done.
+        future, as an `async def` under a synchronous decorator does, wait for that too. Raises the errors of
+        `check_result`.
 
         scope: is called in the thread with the call of a synchronous function, and makes that call.
         is_async: the result of `inspect.iscoroutinefunction`, which is slow, if the caller has cached it.
+        thread: runs a synchronous function, instead of any idle thread.
         """
         try:
             if inspect.iscoroutinefunction(function) if is_async is None else is_async:
                 result = await function(*args)
             else:
-                result, error = await self._run(partial(copy_context().run, scope, partial(function, *args)))
+                call = partial(copy_context().run, scope, partial(function, *args))
+                result, error = await (thread or self).run(call)
                 if error is not None:
                     raise error
             while result is not None and (has_type(result, Awaitable, Future) or _is_old_coroutine(result)):
@@ -122,7 +131,8 @@ class ThreadPool:
             check_result(name_of(function), result)
         return result
 
-    def _run(self, call: Callable[[], Any]) -> asyncio.Future[Outcome]:
+    def run(self, call: Callable[[], Any]) -> asyncio.Future[Outcome]:
+        """Make the call in an idle thread, or in a new one."""
         future: asyncio.Future[Outcome] = self._loop.create_future()
         if self._thread_count <= self.busy:
             threading.Thread(target=self._work, args=[self._calls], name=NAME, daemon=True).start()
@@ -145,12 +155,12 @@ class ThreadPool:
 
                 # Rest before the report, so that a call which follows from it wakes this thread, and no colder one.
                 taken = calls.take_or_rest(bell)
-                self._report(future, outcome)
-                del future, call, outcome  # an idle thread holds no job's objects
+                self._done.append((future, outcome))
+                del future, call, outcome  # before the report, since a garbage collection may follow it
+                self._wake_loop()
                 taken = taken or calls.wait(bell)
 
-    def _report(self, future: asyncio.Future[Outcome], outcome: Outcome) -> None:
-        self._done.append((future, outcome))
+    def _wake_loop(self) -> None:
         if not self._is_loop_woken:
             self._is_loop_woken = True
             with suppress(RuntimeError):  # the event loop is already closed
@@ -175,6 +185,15 @@ class ThreadPool:
             self.busy -= 1
             if not future.done():
                 future.set_result(outcome)
+            else:
+                _collect_after_abandoned_call()
+
+
+def _collect_after_abandoned_call() -> None:
+    """The call has outlived its job, so the collection after that job could not free its variables."""
+    from raftq.client.worker.failures import failed_frames  # a program that only enqueues does not need it
+
+    failed_frames.collector.collect_soon()
 
 
 async def call_in_own_thread(function: Callable[[], object]) -> None:
@@ -206,15 +225,19 @@ def _is_old_coroutine(result: Any) -> bool:
 def check_result(name: str, result: Any) -> None:
     """Raises TypeError if the function `name` returned a lazy iterator, since its work was then not done.
 
-    Warns if it returned an exception that only has an effect if it is raised.
+    Also raises as `raise_if_returned` does.
     """
-    result_type = result if has_type(result, type) else type(result)
-    if issubclass(result_type, Rejected | PauseQueue):
-        kind = result_type.__name__
-        _log.warning_once(f"{name} returned {kind}, which counts as a success: write `raise {kind}(...)`")
+    raise_if_returned(result)
     if has_type(result, *LAZY):
         kind = type(result).__name__
         raise TypeError(f"{name} returned a {kind}, whose work was not done: iterate over it there")
+
+
+def raise_if_returned(result: Any) -> None:
+    """Raise a returned `Rejected`, `PauseQueue` or `RetryLater`, or such a class. Other libraries teach `return`."""
+    result_type = result if has_type(result, type) else type(result)
+    if issubclass(result_type, (Rejected, PauseQueue, RetryLater)):
+        raise result
 
 
 def name_of(function: Callable[..., Any]) -> str:

@@ -3,13 +3,13 @@
 import asyncio
 import gc
 import json
+import math
 import os
 import weakref
 
 from raftq import BulkResult, Worker, checkpoint
+from raftq.client.worker.failures import failed_frames
 from raftq.client.worker.processes.worker_import import WorkerLocation
-from tests.docs.blocks import ROOT, of
-from tests.docs.programs import module_name
 
 VARIABLE = "MEMORY_PROGRAM"
 
@@ -23,9 +23,11 @@ class Memory:
 
 
 def infer(how):
-    gc.disable()
+    gc.set_threshold(0)
     in_use.add(activations := Memory())  # noqa: F841 - the frame holds the memory
     match how:
+        case "needs room" if len(in_use) > 1:
+            raise MemoryError("the device is full")
         case "raises":
             raise MemoryError("the input is too long")
         case "raises from another error":
@@ -41,13 +43,6 @@ def infer(how):
 
 async def infer_async(how):
     infer(how)
-
-
-def infer_as_advised(how):
-    [code] = [block.text for block in of(ROOT / "docs/writing-jobs/models.md") if module_name(block.text) == "freeing"]
-    names = {}
-    exec(code, names)  # noqa: S102 - the manual's own code
-    return names["call_and_free"](infer, how)
 
 
 def behind_circuit_breaker(fails):
@@ -72,7 +67,7 @@ def build(mode, is_bulk, has_middleware, client=None):
     def job(how: str):
         if how in ("opens the circuit", "closes the circuit"):
             return behind_circuit_breaker(how == "opens the circuit")
-        return len(in_use) if how == "measure" else infer_as_advised(how)
+        return len(in_use) if how == "measure" else infer(how)
 
     async def async_job(how: str):
         return job(how)
@@ -82,8 +77,8 @@ def build(mode, is_bulk, has_middleware, client=None):
         for how in hows:
             if how == "is named":
                 try:
-                    infer_as_advised("raises")
-                except RuntimeError as error:
+                    infer("raises")
+                except MemoryError as error:
                     result.fail(how, error)
             else:
                 result.succeed(how, job(how))
@@ -109,4 +104,5 @@ def build(mode, is_bulk, has_middleware, client=None):
 def __getattr__(name):
     if name != "worker":
         raise AttributeError(name)
+    failed_frames.TIME_SHARE = math.inf
     return build(*json.loads(os.environ[VARIABLE]))

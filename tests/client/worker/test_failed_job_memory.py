@@ -1,19 +1,25 @@
-"""A failed job that follows the guide to models frees its memory, and a job's exception keeps its traceback."""
+"""The worker frees a failed job's memory within a budget of time, and a job's exception keeps its traceback."""
 
 import asyncio
 import gc
 import importlib
 import json
 import logging
+import math
 import sys
+import threading
 import traceback
 from concurrent.futures import ThreadPoolExecutor
+from itertools import pairwise
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from raftq import NewMessage, Worker
+from raftq.client.worker.failures import failed_frames
 from raftq.testing import Recorder
-from tests.client.worker import memory_program
+from tests.client.worker import memory_program, virtual_time
 from tests.client.worker.helpers import at_work
 from tests.support.waiting import until
 
@@ -29,7 +35,11 @@ def start(client, monkeypatch, request):
         if request.param == "alone":
             monkeypatch.delitem(sys.modules, library)
     monkeypatch.setattr(logging.Logger, "callHandlers", lambda *_: None)
+    monkeypatch.setattr(failed_frames, "TIME_SHARE", math.inf)
+    monkeypatch.setattr(failed_frames, "collector", failed_frames.Collector())
     memory_program.in_use.clear()
+    thresholds = gc.get_threshold()
+    gc.freeze()  # so that the collections are quick
 
     def start(mode, *, is_bulk=False, has_middleware=False):
         arguments = [mode, is_bulk, has_middleware]
@@ -37,7 +47,8 @@ def start(client, monkeypatch, request):
         return at_work(memory_program.build(*arguments, client))
 
     yield start
-    gc.enable()
+    gc.unfreeze()
+    gc.set_threshold(*thresholds)
 
 
 async def run(client, *bodies):
@@ -86,6 +97,57 @@ async def test_a_failure_that_a_bulk_result_names_frees_its_memory(client, start
         [job] = await run(client, "is named")
         assert "the input is too long" in job.reason
         await assert_freed(client, mode)
+
+
+@pytest.mark.parametrize("mode", MODES)
+async def test_the_parts_of_a_split_list_get_the_memory_of_the_failed_call(client, start, mode):
+    await client.enqueue("jobs", [NewMessage(body=body) for body in ("needs room", "raises")])
+    async with start(mode, is_bulk=True), asyncio.timeout(60):
+        while (totals := (await client.stats("jobs"))["totals"])["acked"] + totals["dead_lettered"] < 2:
+            await asyncio.sleep(0.01)
+    assert totals["acked"] == 1
+
+
+async def test_a_thread_that_fails_after_its_timeout_frees_its_memory(client, start):
+    worker, may_fail = Worker(client, retries=0), threading.Event()
+
+    @worker.task(timeout_seconds=0.01)
+    def infer() -> None:
+        may_fail.wait(60)
+        memory_program.infer("fails in an event loop")
+
+    await infer.aenqueue()
+    async with at_work(worker):
+        await until(lambda: worker.counts.ended and not failed_frames.collector._failed_at)
+        may_fail.set()
+        await until(lambda: not gc.get_threshold()[0])
+        await until(lambda: not worker._bindings[0].handlers[0].running_calls and not memory_program.in_use)
+
+
+def test_a_disabled_collector_stays_off(monkeypatch):
+    monkeypatch.setattr(gc, "isenabled", lambda: False)
+    monkeypatch.setattr(gc, "collect", pytest.fail)
+    assert failed_frames.Collector().collect_if_allowed()
+
+
+@given(st.lists(st.tuples(st.floats(0, 3), st.booleans()), min_size=1, max_size=20), st.floats(0.001, 1))
+def test_a_collection_follows_each_failure_and_all_stay_within_the_budget(failures, duration):
+    starts = []
+
+    def clock():
+        return virtual_time.now() + duration * len(starts)
+
+    async def fail():
+        collector = failed_frames.Collector(clock, lambda: starts.append(clock()))
+        for pause, is_urgent in failures:
+            await asyncio.sleep(pause)
+            failed_at = clock()
+            (collector.collect_now_or_soon if is_urgent else collector.collect_soon)()
+        await asyncio.sleep(60)
+        assert starts[-1] >= failed_at
+
+    virtual_time.run(fail())
+    assert all(later - earlier > 20 * duration - 1e-6 for earlier, later in pairwise(starts))
 
 
 @pytest.mark.filterwarnings("ignore:coroutine 'sleep' was never awaited")

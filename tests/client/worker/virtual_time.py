@@ -12,9 +12,11 @@ import selectors
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
+from unittest.mock import Mock, patch
 
 from raftq.client.client import AsyncClient
 from raftq.client.models import LeasedMessage, Settled
+from raftq.client.worker.failures import failed_frames
 
 #: Duration of each request.
 LATENCY_SECONDS = 0.002
@@ -48,7 +50,11 @@ class _VirtualLoop(asyncio.SelectorEventLoop):
 
 
 def run(test: Coroutine[Any, Any, None]) -> None:
-    with asyncio.Runner(loop_factory=_VirtualLoop, debug=False) as runner:
+    # The budget of garbage collections follows the real clock, so their timers would differ from run to run.
+    with (
+        patch.object(failed_frames, "collector", Mock()),
+        asyncio.Runner(loop_factory=_VirtualLoop, debug=False) as runner,
+    ):
         runner.run(test)
 
 

@@ -22,6 +22,7 @@ from raftq.client.worker.calls.hanging_jobs import HangWatch
 from raftq.client.worker.processes import pool  # noqa: F401 - imported before its clocks are replaced
 from tests.client.memory_node import EPOCH_SECONDS, URL, MemoryConnection
 from tests.client.worker.simulation.child_processes import SimulatedChild
+from tests.client.worker.simulation.garbage import CollectorOfCurrentProcess, Garbage
 from tests.client.worker.simulation.plan import RELEASES
 
 #: A second address of the node, which stands for the rest of the cluster while `URL` is silent.
@@ -48,6 +49,7 @@ class Process(NodeLoop):
         #: The child processes that were started, and the time until which they fail to start.
         self.children, self.starts_fail_until = [], 0.0
         self.suspended_seconds, self.is_suspended = 0.0, False
+        self.garbage = Garbage(self)
 
     async def suspend(self, seconds):
         """Like a laptop's sleep: nothing runs, and the clock of the event loop stands still."""
@@ -186,6 +188,7 @@ def deterministic(scheduler):
         "raftq.client.worker.processes.pool.ChildProcess": SimulatedChild,
         "raftq.client.worker.processes.pool.WorkerLocation.of": lambda worker: worker,
         "raftq.client.worker.calls.hanging_jobs.HangWatch._report": _checked_hang_report,
+        "raftq.client.worker.failures.failed_frames.collector": CollectorOfCurrentProcess(),
         "secrets.token_bytes": random.randbytes,
         # An abandoned task is never freed, and would keep the whole run in memory.
         "raftq.client.worker.threads.thread_pool._abandon": lambda task, _name: task.cancel(),

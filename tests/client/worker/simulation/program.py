@@ -27,7 +27,7 @@ from raftq import (
 )
 from raftq.client.worker.logs.log_capture import own_sink
 from raftq.client.worker.processes.messages import NotStarted
-from tests.client.worker.simulation import plan
+from tests.client.worker.simulation import flask_app, plan
 from tests.client.worker.simulation.child_processes import current_child
 from tests.client.worker.simulation.processes import persist
 
@@ -102,6 +102,8 @@ async def work(process):
                 cleanup_seconds=plan.CLEANUP_SECONDS if "cleanup" in world.features else 0,
                 dead_letter_queue="dead" if names_dead_letter_queue else None,
             )
+            if "flask" in world.features:
+                flask_app.install(process)
             for queue in world.plan.queues:
                 Handler(process, queue).register()
             if len(clients) > 1:  # as for a second backend of Django
@@ -134,7 +136,7 @@ class Handler:
 
         async def many(bodies: list[Any], deliveries: list[Delivery]) -> Any:
             entries = await self._call(bodies, deliveries)
-            if "named" not in self._world.features:
+            if isinstance(entries, Exception) or "named" not in self._world.features:
                 return entries
             result = BulkResult()
             for body, entry in reversed(list(zip(bodies, entries, strict=False))):
@@ -150,6 +152,8 @@ class Handler:
                 function = {"old": old_task, "new": new_task}[self._process.release]
         accepted = inspect.signature(decorator).parameters
         options = {name: value for name, value in (queue.options | {"size": queue.size}).items() if name in accepted}
+        if queue.size and "flask" in self._world.features:
+            options["middleware"] = False
         if "no-retries" in self._world.features:
             del options["retries"]
         decorator(queue=queue.name, **options)(function)
@@ -160,6 +164,8 @@ class Handler:
         jobs = [(world.plan.messages[body["number"]], each) for body, each in zip(bodies, deliveries, strict=True)]
         for body in bodies:
             world.check(body.pop("intact", False), "changed-body", body)
+        if "flask" in world.features and not self._queue.processes:
+            flask_app.on_call(world, deliveries)
         if sink := own_sink():  # the simulation runs with logging disabled
             sink.add(f"{deliveries[0].id} {deliveries[0].deliveries}")
         world.check(bool(sink) == ("logs" in world.features and not self._queue.size), "log-option", bodies)
@@ -185,12 +191,15 @@ class Handler:
         if self._queue.size and {"returns", "named", "stops"} <= world.features:
             end = next((at + 1 for at, error in enumerate(errors) if isinstance(error, PauseQueue)), None)
             jobs, errors = jobs[:end], errors[:end]
+        if any(errors) and not current_child.get():
+            self._process.garbage.failed_job = jobs[0][0]
         if any(errors) and not (self._queue.size and "returns" in world.features):
             if len(jobs) == 1:
                 safety.verdicts[deliveries[0].receipt] = "failed"
-            if "returns-retry" in world.features and not self._queue.size and isinstance(errors[0], RetryLater):
-                return errors
-            raise next(filter(None, errors))
+            error = next(filter(None, errors))
+            if "returns-retry" in world.features and isinstance(error, RetryLater | Rejected | PauseQueue):
+                return error if self._queue.size else [error]
+            raise error
         for (message, delivery), error in zip(jobs, errors, strict=True):
             safety.on_verdict(message, delivery, has_failed=error or message.kind == "nacks")
         for (message, delivery), error in zip(jobs, errors, strict=True):

@@ -35,6 +35,8 @@ class Safety:
         self.verdicts = {}
         #: Receipt -> the delivery of a thread that has outlived its job.
         self.interrupted = {}
+        #: Receipt -> the number of its calls whose Flask context is still open.
+        self.awaiting_teardown = Counter()
         #: The message numbers and groups of the running calls.
         self._running = Counter()
         #: Group -> the number of its latest finished message.
@@ -55,6 +57,9 @@ class Safety:
         self._last_started = Counter()
         #: Message number -> its releases since its last start.
         self._releases = Counter()
+
+    def message_of(self, receipt):
+        return self._leased[receipt]
 
     def next_lone_attempt(self):
         self._next_lone = self._next_lone or asyncio.get_running_loop().create_future()
@@ -251,6 +256,7 @@ class Safety:
             self._first_failures.setdefault(message.number, (process, queue, self._world.now))
         if verb == "reject" and message.started_at is not None and self._looks_bad(process, queue, message):
             self._looked_bad.add(message.number)
+        self._check(verb != "ack" or not self.awaiting_teardown[receipt], "ack-before-teardown", message)
         is_repeated = message.leases[receipt] == verb
         message.leases[receipt] = verb
         if verb == "release" and not is_repeated:

@@ -131,3 +131,5 @@ class World:
             await self.safety.check_ends()
             for queue in self.plan.queues:
                 await progress.check_slots(self, self.client_of(queue), queue)
+            for worker in self.workers():
+                self.check(worker.garbage.failed_job is None, "garbage-stays", worker.garbage.failed_job)

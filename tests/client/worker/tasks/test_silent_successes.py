@@ -59,18 +59,32 @@ def test_a_recorder_raises_a_returned_retry_later():
         pay.enqueue()
 
 
-@pytest.mark.parametrize("returned", [Rejected("no"), PauseQueue(60)])
+@pytest.mark.parametrize("is_bulk", [False, True])
+@pytest.mark.parametrize(
+    ("returned", "outcomes"),
+    [(Rejected("no"), ["rejected"]), (Rejected, ["rejected"]), (PauseQueue(60), ["paused", "acked"])],
+)
 @with_memory_node
-async def test_a_returned_rejection_or_pause_stays_a_success_with_a_warning(client, caplog, returned):
-    worker = Worker(client)
+async def test_a_returned_rejection_or_pause_counts_as_raised(client, returned, outcomes, is_bulk):
+    worker, results = Worker(client), [None, returned]
 
-    async def pay():
-        return returned
+    async def pay(orders: list[int]):
+        return results.pop()
 
-    pay.__name__ = f"pay_with_{type(returned).__name__}"
-    await worker.task(pay).aenqueue()
+    await (worker.bulk_handler("orders", size=5) if is_bulk else worker.handler("orders"))(pay).aenqueue(
+        7 if is_bulk else [7]
+    )
     await drain(worker)
-    assert ((await client.stats(TASKS))["totals"]["acked"], "counts as a success" in caplog.text) == (1, True)
+    assert worker.counts.ended == {("orders", outcome): 1 for outcome in outcomes}
+
+
+def test_a_returned_rejection_ends_a_chain_in_a_recorder():
+    worker, shipped = Worker(), []
+    charge = worker.task(name="charge")(lambda: Rejected("declined"))
+    ship = worker.task(name="ship")(lambda: shipped.append(True))
+    with Recorder(run=worker), pytest.raises(Rejected, match="declined"):
+        charge.using(then=ship.message()).enqueue()
+    assert not shipped
 
 
 @pytest.mark.parametrize("error", [KeyError("broken"), SystemExit("broken")])
