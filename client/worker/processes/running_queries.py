@@ -9,6 +9,7 @@ PostgreSQL would answer a COMMIT with a silent rollback. So that COMMIT raises h
 from __future__ import annotations
 
 import inspect
+import re
 import threading
 import time
 import traceback
@@ -22,9 +23,11 @@ from raftq.client.integrations import imported
 #: How long the server may take to cancel the query.
 CANCEL_SECONDS = 2.0
 _POLL_SECONDS = 0.005
+#: `ABORT` is PostgreSQL's synonym of `ROLLBACK`.
+_ROLLBACK = re.compile(r"rollback|\babort\b", re.IGNORECASE)
 
 
-def cancel(interrupted: FrameType | None) -> Any:
+def cancel(interrupted: FrameType | None) -> weakref.ref[Any] | None:
     """Return the connection that the job was waiting for, or None. Never raises. Needs psycopg 3.2 to cancel."""
     connection = _awaited_connection(interrupted)
     if connection is None:
@@ -35,12 +38,12 @@ def cancel(interrupted: FrameType | None) -> Any:
         _refuse_commit(connection)
         if _request_cancellation(connection):
             _discard_response(connection.pgconn, deadline)
-    return connection
+    return weakref.ref(connection)
 
 
 def is_stuck(connection: Any) -> bool:
     """Return whether the connection refuses all queries, as after a timeout in `executemany`, or without a rollback."""
-    if connection.closed:
+    if connection is None or connection.closed:
         return False
 
     status = imported("psycopg").pq.TransactionStatus
@@ -110,9 +113,10 @@ def _refuse_commit(connection: Any) -> None:
 
 
 def _is_rollback(command: Any) -> bool:
-    """Recognize the generators of `rollback()`, of a failed `transaction()` block, and of `execute("ROLLBACK")`."""
+    """Recognize the generators of `rollback()`, `tpc_rollback()`, a failed `transaction()` block, and the SQL forms."""
     if not inspect.isgenerator(command):
         return False
     arguments = inspect.getgeneratorlocals(command)
     is_failed_block = arguments.get("exc_val") is not None or getattr(arguments.get("self"), "force_rollback", False)
-    return is_failed_block or "rollback" in f"{command.__name__} {arguments.get('query')}".lower()
+    text = f"{command.__name__} {arguments.get('action')} {arguments.get('query')}"
+    return is_failed_block or _ROLLBACK.search(text) is not None

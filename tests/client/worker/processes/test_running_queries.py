@@ -128,6 +128,21 @@ def with_rollback_as_text(connection):
     connection.execute("ROLLBACK")
 
 
+def with_abort(connection):
+    connection.execute(mark("undone"))
+    with suppress(TimeoutError):
+        connection.execute(SLOW)
+    connection.execute("ABORT")
+
+
+def with_two_phases(connection):
+    connection.tpc_begin("report")
+    connection.execute(mark("undone"))
+    with suppress(TimeoutError):
+        connection.execute(SLOW)
+    connection.tpc_rollback()
+
+
 def with_block(connection):
     with suppress(TimeoutError), connection.transaction():
         connection.execute(mark("undone"))
@@ -140,7 +155,10 @@ def with_savepoint(connection):
         with_block(connection)
 
 
-@pytest.mark.parametrize("recover", [with_autocommit, with_rollback, with_rollback_as_text, with_block, with_savepoint])
+@pytest.mark.parametrize(
+    "recover",
+    [with_autocommit, with_rollback, with_rollback_as_text, with_abort, with_two_phases, with_block, with_savepoint],
+)
 def test_a_job_can_save_that_it_has_timed_out(url, observer, connection, recover):
     strike_in_query(url, connection.info.backend_pid)
     with job() as state:
@@ -178,7 +196,7 @@ def test_a_job_with_sqlalchemy_can_save_that_it_has_timed_out(url, observer):
 
 
 @pytest.mark.filterwarnings("ignore::ResourceWarning")
-def test_a_connection_that_its_job_has_dropped_frees_its_locks(url, observer):
+def test_a_connection_that_its_job_has_dropped_frees_its_locks_before_the_job_ends(url, observer):
     def work():
         own = psycopg.connect(url, autocommit=True)
         own.execute("SELECT pg_advisory_lock(1)")
@@ -188,7 +206,7 @@ def test_a_connection_that_its_job_has_dropped_frees_its_locks(url, observer):
 
     with job():
         work()
-    wait_until(lambda: observer.execute("SELECT pg_try_advisory_lock(1)").fetchone()[0], 60, "the lock is free")
+        wait_until(lambda: observer.execute("SELECT pg_try_advisory_lock(1)").fetchone()[0], 60, "the lock is free")
 
 
 def test_a_timeout_spares_the_query_of_another_thread_on_the_same_connection(observer, connection):
