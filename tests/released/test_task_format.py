@@ -1,5 +1,6 @@
 """A job may wait in a queue for years, and other languages write these messages too. Never change them."""
 
+import json
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from decimal import Decimal
@@ -7,6 +8,7 @@ from uuid import UUID
 
 from raftq import Client, Worker
 from raftq.testing import Recorder
+from tests.docs import blocks
 
 
 @dataclass
@@ -92,3 +94,10 @@ def test_the_released_message_with_types_becomes_its_call():
     with Recorder() as recorder, Client() as client:
         client.queue("raftq.tasks").enqueue(NOTED_BODY, attributes=NOTED_ATTRIBUTES)
         assert repr(recorder.messages[0].run(record)) == repr((EVENT, 1))
+
+
+def test_the_message_in_the_reference_is_that_of_its_call():
+    [block] = blocks.of(blocks.ROOT / "docs/reference/task-rules.md")
+    untyped_bill = Worker().task(name="shop.bill")(lambda order: order)
+    message = untyped_bill.message(order={"total": Decimal("9.90"), "ids": [7, UUID(int=1)]})
+    assert json.loads(block.text) == {"attributes": message.attributes, "body": message.body}

@@ -63,6 +63,7 @@ QUEUE_SETTINGS = {
 }
 SHAPES = {
     "tasks": "the handlers that take single jobs are tasks",
+    "untyped": "with `tasks`, each call has a decimal whose type only its message names",
     "deploys": "with `tasks`, releases are deployed and rolled back, and some jobs fit only one of them",
     "retry-later": "flaky jobs raise RetryLater",
     "returns-retry": "jobs return their RetryLater, Rejected or PauseQueue instead of raising it",
@@ -212,6 +213,7 @@ class QueuePlan:
     #: The number of child processes of each worker, or 0 if the handler runs in the event loop.
     processes: int = 0
     is_task: bool = False
+    has_untyped_argument: bool = False
 
     @property
     def has_slow_rate(self):
@@ -243,6 +245,7 @@ class Plan:
         batch = name if features & {"batch", "cancel-batch"} else None
         queue = QueuePlan(name, size, rng.choice([0.01, 0.2, 1.0]), options, settings, batch)
         queue.is_task = "tasks" in features and not size and "no-retries" not in features
+        queue.has_untyped_argument = queue.is_task and "untyped" in features
         common = "flaky", "slow", "expires"
         shares = {kind: rng.choice([0.03, 0.25] if kind in common else [0.01, 0.05]) for kind in KINDS}
         for index in range(rng.randint(15, 40) + 2 * size):

@@ -6,6 +6,7 @@ import asyncio
 import inspect
 import math
 from contextlib import AsyncExitStack, suppress
+from decimal import Decimal
 from functools import partial
 from typing import Any
 
@@ -70,11 +71,24 @@ def _waves(world, queue):
     return slots, queue.messages[0].long_seconds + rng.choice(plan.GAP_SECONDS)
 
 
+def _body(queue, message):
+    body = {"number": message.number, "intact": True}
+    if message.release:
+        body[message.release] = True
+    if queue.has_untyped_argument:
+        body |= {"prices": [f"{message.number}.10"], "raftq-types": {"prices": {"0": "decimal"}}}
+    return body
+
+
 async def enqueue(client, queue, messages):
+    attributes = {"kind": "job", "raftq_kind_for": queue.name} if queue.is_task else {}
+    if queue.has_untyped_argument:
+        attributes["raftq_converted"] = "raftq-types"
+
     new = [
         NewMessage(
-            body={"number": each.number, "intact": True} | ({each.release: True} if each.release else {}),
-            attributes={"kind": "job", "raftq_kind_for": queue.name} if queue.is_task else {},
+            body=_body(queue, each),
+            attributes=attributes,
             group=each.group,
             batch=each.batch,
             expires_seconds=plan.EXPIRES_SECONDS if each.kind == "expires" else None,
@@ -125,14 +139,17 @@ class Handler:
             [result] = await self._call([body], [delivery])
             return result
 
-        async def task(number: int, intact: bool) -> Any:
+        async def task(number: int, intact: bool, prices=None) -> Any:
+            if self._queue.has_untyped_argument:
+                self._world.check(prices == [Decimal(f"{number}.10")], "changed-body", prices)
+                prices.clear()  # which no other attempt may notice
             return await one({"number": number, "intact": intact}, current_async_delivery())
 
-        async def old_task(number: int, intact: bool, old: bool = False) -> Any:
-            return await task(number, intact)
+        async def old_task(number: int, intact: bool, prices=None, old: bool = False) -> Any:
+            return await task(number, intact, prices)
 
-        async def new_task(number: int, intact: bool, new: bool = False) -> Any:
-            return await task(number, intact)
+        async def new_task(number: int, intact: bool, prices=None, new: bool = False) -> Any:
+            return await task(number, intact, prices)
 
         async def many(bodies: list[Any], deliveries: list[Delivery]) -> Any:
             entries = await self._call(bodies, deliveries)
