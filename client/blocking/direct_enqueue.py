@@ -21,7 +21,7 @@ from raftq.client.blocking.background_loop import CLOSED_IN_FLIGHT, BackgroundLo
 from raftq.client.client import AsyncClient, Queue, enqueue_request, seconds_until
 from raftq.client.connection.direct_attempt import DirectAttempt
 from raftq.client.connection.event_loop_binding import CLOSED
-from raftq.client.encoding.body_encoding import prepare_messages
+from raftq.client.encoding.body_encoding import keep_offsets, prepare_messages
 from raftq.client.encoding.tracing import producer_span
 from raftq.client.errors import OutcomeUnknown
 from raftq.client.models import Enqueued, EnqueuedMessage, NewMessage
@@ -165,9 +165,10 @@ class DirectEnqueues:
 def _encode_plain(message: NewMessage) -> msgspec.Raw | None:
     """Return None if the message needs a conversion. `encode_hook` would turn a Ctrl-C into a ValueError."""
     try:
-        return msgspec.Raw(msgspec.msgpack.encode(message))
+        data = msgspec.msgpack.encode(message)
     except (TypeError, OverflowError):
         return None
+    return msgspec.Raw(keep_offsets(message, data) if 0xFF in data else data)
 
 
 def _fits(encoded: msgspec.Raw | None) -> TypeGuard[msgspec.Raw]:

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 from raftq.client.values.error_texts import join
 from raftq.client.values.records import field_names
+from raftq.client.values.rows import unloaded_attributes
 from raftq.client.values.writing import is_lazy_text
 
 _SCALARS = frozenset({str, int, float, bool, NoneType})
@@ -55,6 +56,10 @@ class Change(NamedTuple):
         """Whether a record would arrive as another record. Otherwise `changes` compares their fields."""
         return field_names(type(self.sent)) is not None and field_names(type(self.received)) is not None
 
+    @property
+    def is_private(self) -> bool:
+        return self.path.rpartition(".")[2].startswith("_")
+
     def __str__(self) -> str:
         """The text has no values, since they may be secrets."""
         if type(self.sent) is type(self.received):
@@ -96,6 +101,8 @@ def _parts(sent: Any, received: Any, path: str) -> Iterable[tuple[Any, Any, str]
     if (names := field_names(type(sent))) is not None:
         if _class_of(sent) is not _class_of(received):
             return None
+        if unloaded := unloaded_attributes(sent):  # reading one would start a query, or raise
+            names = [name for name in names if name not in unloaded]
         return ((getattr(sent, name, None), getattr(received, name, None), join(path, name)) for name in names)
 
     if isinstance(sent, Mapping) and isinstance(received, Mapping) and len(sent) == len(received):

@@ -18,6 +18,7 @@ from typing import Any
 
 import msgspec
 
+from raftq.client.values.rows import unloaded_attributes
 from raftq.client.values.type_facts import JSON_TYPES, union_members
 from raftq.client.values.writing import to_json_value
 
@@ -27,6 +28,18 @@ LOSSES = (
     "JSON loses excluded fields, masked secrets, NaN, infinity, the input of one-way serializers, and which of two "
     "similar types of a union was meant. Validators and __post_init__ run again. Change the type, or send plain values"
 )
+BASE64 = "Bytes and text would turn into each other as base64: correct the annotation, or convert the value"
+
+
+class _Base64Path(str):
+    """The path of bytes that have arrived as their base64 text."""
+
+    __slots__ = ()
+
+
+def has_bytes_as_text(declared: Any, sent: Any, received: Any) -> bool:
+    """Return whether bytes at any depth have arrived as base64, in a place that declares `str`."""
+    return any(isinstance(path, _Base64Path) for path in _differences(declared, sent, received, "$", in_record=False))
 
 
 def first_difference(declared: Any, sent: Any, received: Any) -> str | None:
@@ -50,6 +63,8 @@ def _differences(declared: Any, sent: Any, received: Any, path: str, *, in_recor
         return
     options = _matching(declared, sent)
     if not options:
+        if _is_base64_of(declared, sent, received):
+            yield _Base64Path(path)
         if isinstance(sent, dict) and (fields := _fields(received.__class__)):
             for name in [name for name in fields if name in sent and hasattr(received, name)]:
                 after = getattr(received, name)
@@ -63,7 +78,10 @@ def _differences(declared: Any, sent: Any, received: Any, path: str, *, in_recor
         # With `use_enum_values`, pydantic replaces enum members with their values, but not in a field's default. So
         # `sent` may hold a member where `received` holds its value, and the values are compared.
         uses_values = hasattr(type(sent), "model_fields") and sent.model_config.get("use_enum_values")
+        unloaded = unloaded_attributes(sent)  # reading one would start a query, or raise
         for name, kind in fields.items():
+            if name in unloaded:
+                continue
             before = getattr(sent, name, msgspec.UNSET)
             after = getattr(received, name, msgspec.UNSET)
             if uses_values and isinstance(before, Enum):
@@ -85,6 +103,15 @@ def _differences(declared: Any, sent: Any, received: Any, path: str, *, in_recor
             yield path
     elif (in_record or not _is_instance(received, option)) and not _is_equal(sent, received):
         yield path
+
+
+def _is_base64_of(declared: Any, sent: Any, received: Any) -> bool:
+    """Under `Any`, base64 is the usual form of bytes. A binary body is decoded as UTF-8 instead."""
+    if not (isinstance(sent, bytes | bytearray) and isinstance(received, str)) or sent == received.encode():
+        return False
+
+    members = list(union_members(declared))
+    return str in members and not all(each in members for each in JSON_TYPES)
 
 
 def _is_plain_and_equal(sent: Any, received: Any) -> bool:

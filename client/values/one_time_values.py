@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Iterable, Iterator
+import functools
+from collections import OrderedDict, deque
+from collections.abc import Generator, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
 import msgspec
+
+from raftq.client.values import type_facts
+
+_SPENT_MAX = 1024
+#: The latest iterators that dumps have used up, by their ids. Few kinds of iterators allow a weak reference.
+_spent: OrderedDict[int, Any] = OrderedDict()
 
 
 def dump_uses_up(value: Any) -> bool:
@@ -19,11 +26,32 @@ def dump_uses_up(value: Any) -> bool:
     return _hold_one_time_value(_models_in(value))
 
 
-def holds_iterator(value: Any) -> bool:
-    """Return whether a model in the value has an iterator that is no stream, outside of its private attributes."""
-    fields = [[vars(model), model.__pydantic_extra__] for model, _ in _models_in(value)]
-    classes = map(type, _foreign_parts(fields))
-    return any(issubclass(each, Iterator) and not hasattr(each, "read") for each in classes)
+def record_dump(model: Any, text: bytes) -> None:
+    """Remember the iterators that a dump has turned into lists. Streams and private attributes do not count.
+
+    Raises ValueError if the dump's JSON `text` has an empty list, and an earlier dump has used up one of them.
+    """
+    kind: Any = type(model)
+    if b"[" not in text or not _may_hold_iterator(kind):
+        return
+
+    parts = _foreign_parts([[vars(each), each.__pydantic_extra__] for each, _ in _models_in(model)])
+    iterators = {id(part): part for part in parts if _is_iterator(type(part))}
+    if b"[]" in text and any(key in _spent for key in iterators):
+        raise ValueError("it was sent before, which has used up its iterator: declare the field as `list`")
+
+    _spent.update(iterators)
+    while len(_spent) > _SPENT_MAX:
+        _spent.popitem(last=False)
+
+
+def _is_iterator(kind: type) -> bool:
+    return issubclass(kind, Iterator) and not hasattr(kind, "read")
+
+
+@functools.lru_cache(maxsize=1024)
+def _may_hold_iterator(kind: type) -> bool:
+    return type_facts.has_part(kind, lambda part: part in (Iterable, Iterator, Generator) or type_facts.is_open(part))
 
 
 @contextmanager

@@ -17,7 +17,7 @@ import msgspec
 
 from raftq.client.integrations import imported
 from raftq.client.log import Log, RateLimitedLog
-from raftq.client.values import type_facts
+from raftq.client.values import columns, type_facts
 
 #: Types that a body can have without conversion.
 BODY_TYPES = (dict, list, str, int, float, bool, bytes, type(None))
@@ -52,8 +52,17 @@ def reader(kind: Any) -> Callable[[Any], Any]:
 
 
 def result_reader(kind: Any) -> Callable[[Any], Any]:
-    """Like `reader`, for a job result. Results are stored as JSON, so bytes arrive as base64 text."""
-    return _bytes_of_result if kind is bytes else reader(kind)
+    """Like `reader`, for a result or a checkpoint. Bytes arrive as base64 text, and missing columns stay unloaded."""
+    if kind is bytes:
+        return _bytes_of_result
+
+    read = reader(kind)
+    return (lambda plain: columns.unload_missing(read(plain))) if columns.declares_rows(kind) else read
+
+
+def reads_results_differently(kind: Any) -> bool:
+    """Return whether `result_reader` differs from `reader`."""
+    return kind is bytes or columns.declares_rows(kind)
 
 
 def reader_with_paths(kind: Any) -> Callable[[Any], Any]:
@@ -167,7 +176,8 @@ def _pydantic_reader(kind: Any) -> Callable[[Any], Any] | None:
                     raise second from None
             raise
 
-    return accepting_dumped_fields(read, adapter)
+    read_dumped = accepting_dumped_fields(read, adapter)
+    return columns.converting_columns(read_dumped) if columns.declares_rows(kind) else read_dumped
 
 
 def _bytes_of_result(result: Any) -> bytes:

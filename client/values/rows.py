@@ -1,4 +1,7 @@
-"""Inspects *rows*: instances of the classes that SQLAlchemy maps, which include the tables of SQLModel.
+"""Everything that values need to know of SQLAlchemy. A *row* is an instance of a class that it maps.
+
+The tables of SQLModel are such classes. They leave an unloaded column out of their JSON, and convert no value that they
+read. `columns.py` has the rule that follows from this.
 
 Nothing here reads a column, since reading one that is not loaded starts a query, or raises if the session is closed.
 """
@@ -6,10 +9,21 @@ Nothing here reads a column, since reading one that is not loaded starts a query
 from __future__ import annotations
 
 import functools
-from collections.abc import Set
-from typing import Any
+import sys
+from collections.abc import Callable, Iterable, Iterator, Set
+from contextlib import contextmanager, suppress
+from typing import Any, NamedTuple
 
 from raftq.client.integrations import imported
+from raftq.client.values import type_facts
+
+
+def may_exist() -> bool:
+    return "sqlalchemy" in sys.modules
+
+
+def tables_may_exist() -> bool:
+    return "sqlmodel" in sys.modules
 
 
 @functools.lru_cache(maxsize=4096)
@@ -18,10 +32,30 @@ def is_row_class(kind: Any) -> bool:
     return sqlalchemy is not None and sqlalchemy.inspect(kind, raiseerr=False) is not None
 
 
-def is_expired(value: Any) -> bool:
-    """Return whether the value is a row of which a commit has unloaded all columns."""
+def is_table(kind: Any) -> bool:
+    return isinstance(kind, type) and hasattr(kind, "model_fields") and is_row_class(kind)
+
+
+def may_be_table(kind: Any) -> bool:
+    """Return whether a field of this type may hold a row. A table often extends a model that is no table."""
+    sqlmodel = imported("sqlmodel")
+    return sqlmodel is not None and isinstance(kind, type) and sqlmodel.SQLModel in kind.__mro__
+
+
+def is_pending(value: Any) -> bool:
+    """Return whether the value is a row that the next flush of its session completes."""
     state = _state_of(value)
-    return state is not None and state.expired
+    return state is not None and state.pending
+
+
+def is_stored(row: Any) -> bool:
+    """Return whether a session has loaded or saved the row, so that the program can refresh it."""
+    return bool(_state_of(row).has_identity)
+
+
+def is_expired(row: Any) -> bool:
+    """Return whether a commit has unloaded all columns."""
+    return bool(_state_of(row).expired)
 
 
 def unloaded_attributes(value: Any) -> Set[str]:
@@ -31,8 +65,100 @@ def unloaded_attributes(value: Any) -> Set[str]:
         return frozenset()
 
     # A copy of a row shares the state of its original, which knows no values once the original is freed.
-    unloaded: Set[str] = state.unloaded - vars(value).keys()
+    unloaded: Set[str] = (state.unloaded | _missing_columns(state)) - vars(value).keys()
     return unloaded
+
+
+def unloaded_columns(value: Any) -> list[str]:
+    """Return the fields that a row's JSON lacks only because they are not loaded."""
+    if not (unloaded := unloaded_attributes(value)):
+        return []
+
+    if not is_stored(value):  # the columns that a new row lacks have no value anywhere
+        unloaded &= _missing_columns(_state_of(value))
+    fields = getattr(type(value), "model_fields", {})
+    return [name for name, field in fields.items() if name in unloaded and not field.exclude]
+
+
+@contextmanager
+def with_primary_keys(rows: Iterable[Any]) -> Iterator[None]:
+    """Lend each row its primary key, if that is unloaded. The row knows it without a query."""
+    lent = []
+    try:
+        for row in rows:
+            state = _state_of(row)
+            for name, key in zip(_key_names(state.mapper), state.identity or (), strict=False):
+                if name not in vars(row):
+                    vars(row)[name] = key
+                    lent.append((row, name))
+        yield
+    finally:
+        for row, name in lent:
+            vars(row).pop(name, None)
+
+
+def convert_columns(row: Any) -> None:
+    """Give the columns of a row that was read from JSON their types. A value that does not fit stays as it is."""
+    values = vars(row)
+    for name in row.model_fields_set & values.keys():
+        with suppress(Exception):  # an annotation is arbitrary code
+            values[name] = _column_reader(type(row), name)(values[name])
+
+
+def unload_missing(row: Any) -> None:
+    """If a row was read from JSON with its primary key, take away the defaults of the columns that the JSON lacks."""
+    state = _state_of(row)
+    given = row.model_fields_set
+    if not all(name in given and vars(row).get(name) is not None for name in _key_names(state.mapper)):
+        return
+
+    written = {name for name, field in type(row).model_fields.items() if not field.exclude}
+    missing = written.intersection(state.mapper.column_attrs.keys()) - given
+    for name in missing:
+        vars(row).pop(name, None)
+
+    # The row stays transient. As a detached row it would raise too, but `session.add` would insert nothing.
+    state.callables = {**state.callables, **{name: _MissingColumn(name) for name in missing}}
+
+
+class _MissingColumn(NamedTuple):
+    """The loader that SQLAlchemy calls for a column of `unload_missing`."""
+
+    name: str
+
+    def __call__(self, state: Any, passive: Any) -> Any:
+        from sqlalchemy import exc, orm
+
+        if not passive & orm.PassiveFlag.SQL_OK:  # SQLAlchemy only asks whether the value is there
+            return orm.LoaderCallableStatus.PASSIVE_NO_RESULT
+
+        # No AttributeError, for which `getattr` and pydantic's `from_attributes` would take a default.
+        table = state.class_.__name__
+        raise exc.InvalidRequestError(
+            f"{table}.{self.name} is not in the result or checkpoint that this row was read from: the column was not "
+            f"loaded, or was added to {table} later. Load the row by its primary key, as with `session.get`"
+        )
+
+
+def _missing_columns(state: Any) -> set[str]:
+    return {name for name, loader in dict(state.callables).items() if isinstance(loader, _MissingColumn)}
+
+
+@functools.lru_cache(maxsize=1024)
+def _key_names(mapper: Any) -> list[str]:
+    return [mapper.get_property_by_column(column).key for column in mapper.primary_key]
+
+
+@functools.lru_cache(maxsize=4096)
+def _column_reader(kind: Any, name: str) -> Callable[[Any], Any]:
+    """A JSON column keeps its dicts and lists: SQLAlchemy could not save a model or a date in them."""
+    annotation = kind.model_fields[name].annotation
+    is_json = any(part in (dict, list) or hasattr(part, "model_fields") for part in type_facts.parts(annotation))
+    if not is_json:
+        with suppress(Exception):  # pydantic does not know the type
+            read: Callable[[Any], Any] = imported("pydantic").TypeAdapter(annotation).validate_python
+            return read
+    return lambda value: value
 
 
 def _state_of(value: Any) -> Any:

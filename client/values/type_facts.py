@@ -10,7 +10,7 @@ import dataclasses
 import functools
 import typing
 from base64 import b64decode
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from decimal import Decimal
 from types import NoneType, UnionType
@@ -58,6 +58,26 @@ def parts(kind: Any, *, in_models: bool = False) -> Iterator[Any]:
             pending += fields.values()
             yield from (field.default for field in getattr(part, "__dataclass_fields__", {}).values())
             yield from (value for base in part.__mro__ for value in vars(base).values() if not callable(value))
+
+
+def has_part(kind: Any, is_wanted: Callable[[Any], bool]) -> bool:
+    """Search the type, and the fields of its models. An annotation is arbitrary code, so an error ends the search."""
+    with suppress(Exception):
+        return any(map(is_wanted, parts(kind, in_models=True)))
+    return False
+
+
+def is_open(part: Any) -> bool:
+    """Return whether a part of a type lets a model hold any object: `Any`, a bare `dict`, or extra fields."""
+    if part is Any or part is object or isinstance(part, typing.TypeVar):
+        return True
+
+    inner = list(typing.get_args(part))
+    if isinstance(part, type):
+        inner += [field.annotation for field in fields_of(part).values()]
+        inner += _field_types(part).values()
+    has_bare_container = any(each in (dict, list, tuple) for each in inner)
+    return has_bare_container or getattr(part, "model_config", {}).get("extra") == "allow"
 
 
 def union_members(declared: Any) -> Iterator[Any]:

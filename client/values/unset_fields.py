@@ -1,29 +1,33 @@
-"""Leaves the unset fields of pydantic models out of an argument, so that they are unset in the job too.
+"""Leaves the unset fields of pydantic models out of an argument or a body, so that they are unset in the job too.
 
 Otherwise `model_dump(exclude_unset=True)` would turn a partial update into one that erases all other fields.
 """
 
 from __future__ import annotations
 
+import functools
 import inspect
 from collections.abc import Mapping
 from typing import Any, Literal, get_origin
 
 
-def without_unset(value: Any, plain: Any) -> Any:
+def without_unset(value: Any, plain: Any, *, only_null: bool = False) -> Any:
     """Return `plain`, the JSON form of `value`, without the fields that the worker's defaults restore.
 
     For `Patch(user=User(name="a"))`, `{"user": {"name": "a", "email": null}, "note": null}` becomes
     `{"user": {"name": "a"}}`.
+
+    only_null: keep the other defaults, for readers of the plain JSON, such as middlewares.
     """
+    inner = functools.partial(without_unset, only_null=True) if only_null else without_unset
     if getattr(type(value), "__pydantic_root_model__", False):
-        return without_unset(value.root, plain)
-    if isinstance(value, list | tuple) and isinstance(plain, list):
-        return list(map(without_unset, value, plain))
+        return inner(value.root, plain)
+    if isinstance(value, list | tuple) and isinstance(plain, list | tuple):
+        return list(map(inner, value, plain))
     if not isinstance(plain, dict):
         return plain
     if isinstance(value, Mapping):
-        return dict(zip(plain, map(without_unset, value.values(), plain.values()), strict=True))
+        return dict(zip(plain, map(inner, value.values(), plain.values()), strict=True))
 
     fields = getattr(type(value), "model_fields", {})
     names: dict[str, str] = {field.serialization_alias: name for name, field in fields.items()}
@@ -32,8 +36,9 @@ def without_unset(value: Any, plain: Any) -> Any:
         name: str = names.get(key) or key
         member = getattr(value, name, None)
         is_unset = name in fields and name not in value.model_fields_set
-        if not (is_unset and _is_restored(member, item, fields[name])):
-            kept[key] = without_unset(member, item)
+        may_leave_out = is_unset and (item is None or not only_null)
+        if not (may_leave_out and _is_restored(member, item, fields[name])):
+            kept[key] = inner(member, item)
     return kept
 
 

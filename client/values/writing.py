@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from contextvars import ContextVar
 from pathlib import PurePath
 from typing import Any, NamedTuple
@@ -88,9 +88,16 @@ def _current_dumps() -> Dumps | None:
 
 
 def _dump_anew(model: Any) -> Any:
-    dumped = model.model_dump(mode="json")
-    _warn_of_mask(type(model).__name__, dumped)
-    _warn_of_iterator(type(model).__name__, model)
+    from raftq.client.values import columns, one_time_values, rows  # only programs with models need them
+
+    found = columns.rows_in_model(model)
+    with rows.with_primary_keys(found) if found else nullcontext():
+        dumped = model.model_dump(mode="json")
+
+    with suppress(TypeError):  # the `model_dump` of another library may return more than JSON
+        text = msgspec.json.encode(dumped)  # a search of the text is much faster than a traversal in Python
+        one_time_values.record_dump(model, text)
+        _warn_of_mask(type(model).__name__, text)
     return dumped
 
 
@@ -140,26 +147,22 @@ def encode_hook(value: Any) -> Any:
     raise TypeError(f"a body cannot contain {type(value).__name__}: use bytes or a JSON value")
 
 
+def encode_for_any_reader(value: Any) -> Any:
+    """Like `encode_hook`, for a body that is addressed by name. Raises ValueError for a row with an unloaded column."""
+    if hasattr(type(value), "model_fields"):
+        from raftq.client.values import columns  # only programs with models need it
+
+        columns.refuse_unloaded(columns.rows_in_model(value))
+    return encode_hook(value)
+
+
 @advice(_log)
-def _warn_of_mask(name: str, dumped: Any) -> str | None:
-    """Search the JSON text, which is much faster than a traversal in Python."""
-    if f'"{_MASK}"'.encode() not in msgspec.json.encode(dumped):
+def _warn_of_mask(name: str, text: bytes) -> str | None:
+    if f'"{_MASK}"'.encode() not in text:
         return None
     return (
         f"a value of {name} is serialized as {_MASK!r}. If it is a SecretStr, its receiver cannot get the secret: "
         "declare it as `str`, and protect it with a codec"
-    )
-
-
-@advice(_log, is_costly=True)
-def _warn_of_iterator(name: str, model: Any) -> str | None:
-    from raftq.client.values.one_time_values import holds_iterator  # only programs with models need it
-
-    if not holds_iterator(model):
-        return None
-    return (
-        f"{name} holds an iterator, which pydantic also makes of each Iterable or Generator field. It is empty when "
-        "the same object is sent again, and its items may change unnoticed: declare it as `list`, and pass a list"
     )
 
 

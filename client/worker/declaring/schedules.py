@@ -23,8 +23,7 @@ from raftq.client.log import Log, RateLimitedLog
 from raftq.client.models import NextMessage
 from raftq.client.settings import Schedule, ScheduleState
 from raftq.client.validation import queue_name
-from raftq.client.values.hand_over import repeatable
-from raftq.client.values.writing import encode_hook, to_json_value
+from raftq.client.values.writing import encode_hook
 from raftq.client.worker.enqueuing.method_objects import target_of
 from raftq.client.worker.enqueuing.worker_client import WorkerClient
 from raftq.client.worker.failures import queue_setup
@@ -97,7 +96,7 @@ class DeclaredSchedules:
 
         target = target_of(function)
         if target is not None and target.recipient is self._worker_client:
-            return target.queue, partial(target.message, repeatable(body, _serialize))
+            return target.queue, partial(target.message, target.message(body).body)
         raise TypeError(
             f"{name_of(function)} is no handler of one queue of this worker: write @worker.schedule directly above "
             "its @worker.task, or its innermost @worker.handler"
@@ -256,11 +255,6 @@ def _differences(stored: ScheduleState, wanted: Schedule) -> list[str]:
 
 def _milliseconds(seconds: float | None) -> int | None:
     return None if seconds is None else round(seconds * 1000)
-
-
-def _serialize(body: Any) -> None:
-    with suppress(TypeError, RecursionError):  # the schedule's definition reports that
-        to_json_value(body)
 
 
 def _comparable(body: Any) -> tuple[bool, bytes]:

@@ -13,14 +13,16 @@ from msgspec import UNSET, structs
 from raftq.client.encoding.codec import LOOKS_ENCODED, is_encoded
 from raftq.client.encoding.recipients import Recipient, addressed, recipient_of
 from raftq.client.models import Attribute, NewMessage, NextMessage
-from raftq.client.values.hand_over import copy_of_body, repeatable
-from raftq.client.values.writing import DumpingOnce
+from raftq.client.values.hand_over import IMMUTABLE, copy_of_body
+from raftq.client.values.writing import DumpingOnce, encode_hook
 from raftq.client.worker.arguments import wait_for_warnings
 from raftq.client.worker.arguments.kind_routing import with_kind
 from raftq.client.worker.arguments.parameters import RESULT_MARK, BodyConverter
 from raftq.client.worker.handler_function import BulkOptions, EnqueueManyOptions, NextOptions, Options
 
 _ONE_BODY = "put all values into one body, such as a dataclass"
+#: A copy would hide a message that is passed as a body from the check of `NewMessage`.
+_NOT_COPIED = (*IMMUTABLE, NextMessage)
 #: Argument names from other task queue libraries -> the hint to show in the error.
 _OPTION_HINTS = {
     "args": _ONE_BODY,
@@ -76,16 +78,13 @@ class EnqueueTarget(NamedTuple):
 
     def _copied_message(self, body: Any, options: dict[str, Any]) -> NextMessage:
         """Return a message with a copy of the body, since a generator may reuse its object for the next body."""
-        with DumpingOnce():
-            if isinstance(body, NextMessage):
-                message = _with_options(body, options)
-            elif isinstance(body, NewMessage):
-                raise TypeError(f"{self.name}.enqueue_many() takes no NewMessage: pass {self.name}.message(body, ...)")
-            else:
-                message = self.message(body, **options)
-            copied_body = copy_of_body(message.body)
+        if not isinstance(body, NewMessage):
+            return self.message(body, **options)
+        if not isinstance(body, NextMessage):
+            raise TypeError(f"{self.name}.enqueue_many() takes no NewMessage: pass {self.name}.message(body, ...)")
 
-        if copied_body is not message.body:
+        message = _with_options(body, options)
+        if (copied_body := copy_of_body(message.body)) is not message.body:
             message = copy(message)  # unlike `structs.replace`, this does not validate the options again
             message.body = copied_body
         return message
@@ -103,7 +102,7 @@ class EnqueueTarget(NamedTuple):
                 f"a step that fails has no result, and {self.name} does not take None: "
                 f"write {self.name}.message(body, when={options['when']!r}), or add `| None` to the type of its body"
             )
-        if self.body is not None and self.body.kind is bytes:
+        if self.body is not None and self.body.needs_result_mark:
             options["attributes"] = {**(options.get("attributes") or {}), RESULT_MARK: True}
         return self._next_message(takes_result=True, **options)
 
@@ -136,7 +135,26 @@ class EnqueueTarget(NamedTuple):
         # A worker without a codec never processes a body that starts with the prefix of encoded values.
         if is_encoded(bodies[0]) and self.recipient is not None and self.recipient.codec is None:
             raise TypeError(f"{self.name} would never get this body: {LOOKS_ENCODED}")
-        return repeatable(bodies[0], self._check_fit)
+        return self._copy(bodies[0])
+
+    def _copy(self, body: Any) -> Any:
+        """Check the body, and return it as built-in types."""
+        if isinstance(body, _NOT_COPIED):
+            self._check_fit(body)
+            return body
+        if self.recipient is None:
+            return copy_of_body(body)
+
+        with DumpingOnce() as dumps:
+            self._check_fit(body)
+            copied = copy_of_body(body, encode_hook)
+        if not dumps:
+            return copied
+
+        from raftq.client.values import columns  # only programs with models need it
+
+        columns.refuse_expired(columns.rows_in(body))
+        return copied if self.body is None else self.body.without_unset(body, copied)
 
     def _check_fit(self, body: Any) -> None:
         if self.body is not None and (reason := self.body.mismatch(body, may_be_rewritten=bool(self.middlewares))):

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import io
 import pickle
+import sys
 from typing import Any
+
+from raftq.client.values.writing import encode_text_too, is_lazy_text
 
 
 class UnpicklableValue:
@@ -19,6 +23,24 @@ def safe_pickle(value: Any) -> bytes:
         return pickle.dumps(value)
     except BaseException:
         return pickle.dumps(UnpicklableValue())
+
+
+def pickle_result(value: Any) -> bytes:
+    """Like `safe_pickle`, with Django's lazy strings as text. Call it in the job's context, which has its language."""
+    if "django" not in sys.modules:
+        return safe_pickle(value)
+
+    file = io.BytesIO()
+    try:
+        _TranslatingPickler(file).dump(value)
+    except BaseException:
+        return pickle.dumps(UnpicklableValue())
+    return file.getvalue()
+
+
+class _TranslatingPickler(pickle.Pickler):
+    def reducer_override(self, value: Any) -> Any:
+        return (str, (encode_text_too(value),)) if is_lazy_text(value) else NotImplemented
 
 
 def safe_unpickle(data: bytes) -> Any:

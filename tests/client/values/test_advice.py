@@ -1,9 +1,7 @@
 """A warning about a value changes no outcome, is given once, and costs little."""
 
 import logging
-from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Any
 
 import pydantic
 import pytest
@@ -13,7 +11,6 @@ from hypothesis import strategies as st
 from raftq import Worker
 from raftq.client.log import Log
 from raftq.client.values.guards import SAMPLE_INTERVAL, OnlyRefusals, ValueWouldChange, advice
-from raftq.client.values.writing import to_json_value
 from raftq.testing import Recorder
 
 
@@ -95,26 +92,6 @@ def test_a_filter_that_raises_for_a_warning_changes_no_outcome(monkeypatch):
     with Recorder(run=worker):
         give.using(then=take.with_result()).enqueue()
     assert got == [{"name": None}]
-
-
-class Prompt(pydantic.BaseModel):
-    content: str | Iterable[int]
-    attachment: Any = None
-
-
-@pytest.mark.parametrize(
-    ("build", "warnings"),
-    [
-        (lambda: Prompt(content="text"), 0),
-        (lambda: Prompt(content=[1]), 1),
-        (lambda: Prompt(content="text", attachment=iter([1])), 1),
-        (lambda: Prompt(content="text", attachment=[Prompt(content=[1])]), 1),
-    ],
-    ids=["text", "iterable", "any", "nested"],
-)
-def test_a_model_warns_only_if_it_really_holds_an_iterator(caplog, build, warnings):
-    to_json_value([Prompt(content="first"), build(), build()])
-    assert caplog.text.count("holds an iterator") == warnings
 
 
 @dataclass(frozen=True)

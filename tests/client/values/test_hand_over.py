@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+import numpy as np
 import pydantic
 import pytest
 import sqlalchemy
@@ -74,8 +75,12 @@ def outcome(function):
 
 
 @given(st.recursive(LEAVES, containers, max_leaves=8))
-def test_a_copy_has_the_same_bytes_on_the_wire(value):
-    assert outcome(lambda: encode({"body": copy_of_body(value)})) == outcome(lambda: encode({"body": value}))
+def test_a_copy_is_stored_as_its_value_would_be(value):
+    def stored(body):
+        fields = msgspec.msgpack.decode(encode({"body": body}))
+        return type(fields["body"]), msgspec.json.encode(fields)
+
+    assert outcome(lambda: stored(copy_of_body(value))) == outcome(lambda: stored(value))
     assert outcome(lambda: encode_limited(hand_over(value), 9999)) == outcome(lambda: encode_limited(value, 9999))
 
 
@@ -99,7 +104,7 @@ async def test_a_reused_body_is_sent_with_each_of_its_values(client, kind, annot
     assert [message.body["number"] for message in (await client.peek("rows")).messages] == [1, 2, 3]
 
 
-def test_a_message_keeps_its_own_body_when_it_is_sent():
+def test_a_message_keeps_the_value_that_it_was_built_with():
     @Worker().handler("rows")
     def take(row: Row):
         pass
@@ -110,7 +115,7 @@ def test_a_message_keeps_its_own_body_when_it_is_sent():
         take.enqueue_many([message])
         fill(row, 7)
         take.enqueue_many([message])
-    assert [each.body["number"] for each in recorder.enqueued("rows")] == [0, 7]
+    assert [each.body["number"] for each in recorder.enqueued("rows")] == [0, 0]
 
 
 def test_the_bodies_of_a_list_may_share_a_model_with_a_generator():
@@ -160,6 +165,47 @@ def test_a_bulk_result_is_its_copy_only_if_its_object_was_reused_for_another_val
     is_reused = {row: len({value for other, value in calls if other == row}) > 1 for row, _ in calls}
     expected = [{"number": value if is_reused[row] else 99} for row, value in calls]
     assert results_of(give, len(calls), atomic=atomic) == expected
+
+
+@pytest.mark.parametrize("kind", [dict, Row, Box])
+@given(st.lists(st.tuples(st.integers(0, 2), st.integers(0, 2)), min_size=1, max_size=5))
+@settings(max_examples=20)
+def test_a_bulk_result_is_its_copy_only_if_a_part_was_reused_for_another_value(kind, calls):
+    def give(result, numbers):
+        parts, constant = [kind(), kind(), kind()], ["new"]
+        for number, (part, value) in zip(numbers, calls, strict=True):
+            result.succeed(number, {"part": fill(parts[part], value), "tags": constant})
+        for part in parts:
+            fill(part, 99)
+
+    is_reused = {part: len({value for other, value in calls if other == part}) > 1 for part, _ in calls}
+    expected = [{"part": {"number": value if is_reused[part] else 99}, "tags": ["new"]} for part, value in calls]
+    assert results_of(give, len(calls)) == expected
+
+
+@pytest.mark.parametrize("wrap", [lambda vector: vector, lambda vector: {"vector": vector}], ids=["bare", "in a dict"])
+@pytest.mark.parametrize(("count", "chunk_size"), [(3, 1), (4, 2), (3, 2), (5, 4)])
+def test_each_message_gets_its_own_row_of_a_reused_buffer(wrap, count, chunk_size):
+    def give(result, numbers):
+        buffer = np.empty((chunk_size, 2))
+        for start in range(0, count, chunk_size):
+            chunk = numbers[start : start + chunk_size]
+            buffer.fill(-1)
+            buffer[: len(chunk)] = np.outer(chunk, [1, 10])
+            for number, vector in zip(chunk, buffer, strict=False):
+                result.succeed(number, wrap(vector))
+
+    assert results_of(give, count) == [wrap([number, 10 * number]) for number in range(count)]
+
+
+def test_a_view_that_is_given_once_may_be_filled_later():
+    def give(result, numbers):
+        matrix = np.outer(numbers, [2.0, 20.0])
+        for number, vector in zip(numbers, matrix, strict=True):
+            result.succeed(number, vector)
+        matrix /= 2
+
+    assert results_of(give, 3) == [[0, 0], [1, 10], [2, 20]]
 
 
 def late_change_warnings(caplog):

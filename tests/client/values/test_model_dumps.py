@@ -330,13 +330,12 @@ async def test_the_body_of_a_schedule_keeps_its_items_at_each_start(client, buil
         assert "'content': [1, 2]" in str(await client.schedules())
 
 
-def test_the_message_of_a_handler_has_the_model_itself_unless_its_check_has_used_it_up():
+def test_the_message_of_a_handler_has_the_json_form_of_its_model():
     @Worker().handler("pages")
     def take(body: Envelope):
         pass
 
-    model = Envelope(content=[1, 2])
-    assert take.message(model).body is model
+    assert take.message(Envelope(content=iter([1, 2]))).body == {"content": [1, 2]}
     with pytest.raises(ValueError, match="the cursor is closed"):
         take.message(Envelope(content=interrupted()))
 
@@ -455,9 +454,39 @@ async def test_a_result_with_an_iterable_field_is_not_stored_if_it_would_arrive_
         await job.aresult()
 
 
-@pytest.mark.parametrize(("kind", "warnings"), [(Page, 1), (Envelope, 0)])
+class Bag(pydantic.BaseModel, extra="allow"):
+    items: dict = {}
+
+
+@pytest.mark.parametrize(
+    "build",
+    [
+        lambda items: Page(content=items),
+        lambda items: Envelope(content=iter(items)),
+        lambda items: Envelope(content=[Page(content=items)]),
+        lambda items: Bag(items={"rows": iter(items)}),
+        lambda items: Bag(other=iter(items)),
+    ],
+    ids=["iterable", "any", "nested", "dict", "extra"],
+)
+def test_a_model_with_an_iterator_is_written_once_and_then_refused(build):
+    assert "[]" in str(to_json_value(build([])))
+
+    model = build([1, 2])
+    assert "[1, 2]" in str(to_json_value(model))
+    for again in model, model.model_copy():
+        with pytest.raises(ValueError, match="used up its iterator: declare the field as `list`"):
+            to_json_value(again)
+
+
+def test_a_model_with_an_empty_list_can_be_written_again():
+    model = Envelope(content=[])
+    assert to_json_value(model) == to_json_value(model) == {"content": []}
+
+
+@pytest.mark.parametrize("kind", [Page, Envelope])
 @with_memory_node
-async def test_sending_an_iterable_field_warns_once_and_names_the_cure(client, caplog, kind, warnings):
+async def test_sending_an_iterable_field_once_gives_no_warning(client, caplog, kind):
     worker = Worker(client)
 
     async def give():
@@ -466,7 +495,7 @@ async def test_sending_an_iterable_field_warns_once_and_names_the_cure(client, c
     await worker.task(result_seconds=60)(annotated(give, **{"return": kind})).aenqueue()
     await client.queue("pages").enqueue(kind(content=[1, 2]))
     await drain(worker)
-    assert caplog.text.count("declare it as `list`") == warnings
+    assert "iterator" not in caplog.text
     assert "does not arrive" not in caplog.text
 
 

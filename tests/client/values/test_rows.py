@@ -1,8 +1,12 @@
-"""Rows of SQLModel as results: what is refused, what is named in a warning, and what the checks cost."""
+"""Rows of SQLModel: a column that was not loaded never arrives as its default, and the checks run no query."""
 
+import contextvars
+import pickle
 import sys
+import uuid
 from dataclasses import dataclass
-from functools import partial
+from datetime import date
+from decimal import Decimal
 from typing import Any
 
 import msgspec
@@ -14,7 +18,7 @@ from hypothesis import strategies as st
 from sqlalchemy.orm import defer
 from sqlmodel import Field, Session, SQLModel, create_engine, select
 
-from raftq import JobFailed, Worker, checkpoint
+from raftq import Client, JobFailed, Rejected, Worker, checkpoint, current_delivery
 from raftq.client.values import advice, guards
 from raftq.testing import Recorder
 from tests.client.worker.memory_worker import drain, with_memory_node
@@ -30,6 +34,13 @@ class Bill(SQLModel, table=True):
     cents: int = 0
     revision: int = Field(0, sa_column_kwargs={"onupdate": sqlalchemy.text("revision + 1")})
     secret: str = Field("", exclude=True)
+
+
+class Payment(SQLModel, table=True):
+    id: uuid.UUID = Field(primary_key=True)
+    day: date
+    total: Decimal
+    details: dict[str, date] = Field({}, sa_type=sqlalchemy.JSON)
 
 
 class Envelope(pydantic.BaseModel):
@@ -189,66 +200,196 @@ def test_a_partly_loaded_row_reaches_every_kind_of_step_with_its_own_keys_only(e
     assert received == (takes(**WITHOUT_CENTS) if takes in (Plain, Strict, Packed) else WITHOUT_CENTS)
 
 
-def test_a_checkpoint_names_the_columns_that_a_commit_has_unloaded(engine, caplog):
-    worker, calls = Worker(), []
+def assert_lacks_cents(bill):
+    assert bill.id is not None
+    with pytest.raises(sqlalchemy.exc.InvalidRequestError, match=r"Bill.cents .* added to Bill later. Load the row by"):
+        getattr(bill, "cents", 0)
 
-    def create_bill() -> Bill:
-        calls.append("create")
-        return committed(engine)
+
+def as_result(row):
+    worker = Worker()
+    give, _, _ = steps(worker, row, Bill)
+    with Recorder(run=worker):
+        return give.enqueue().result()
+
+
+def as_next_task(row):
+    return passed_on([row], Any, list[Bill])[0][0]
+
+
+def as_next_handler(row):
+    worker, got = Worker(), []
+    give, _, _ = steps(worker, Envelope(bill=row))
+
+    @worker.handler("bills")
+    def take(envelope: Envelope):
+        got.append(envelope.bill)
+
+    with Recorder(run=worker):
+        give.using(then=take.with_result()).enqueue()
+    return got[0]
+
+
+def as_next_step_of_a_part(row):
+    worker = Worker()
+    give, take, got = steps(worker, row, Bill, Bill)
+    with Recorder(run=worker), Client().batch("bills") as batch:
+        give.using(batch=batch, then=take.with_result()).enqueue()
+    return got[0]
+
+
+def as_checkpoint(row, returns=Bill):
+    worker, got = Worker(), []
+
+    def load() -> returns:
+        return row
 
     @worker.task
     def charge():
-        checkpoint("bill", create_bill)
+        got.append(checkpoint("bill", load))
 
     with Recorder(run=worker):
         charge.enqueue()
-    assert calls == ["create"]
-    [warning] = caplog.messages
-    assert "the result of create_bill lacks" in warning
-    assert "Bill.cents" in warning
+    return got[0]
 
 
-def create_for(engine, customer) -> Bill:
-    return committed(engine)
-
-
-class BillCreator:
-    def __call__(self, engine, customer) -> Bill:
-        return committed(engine)
-
-
-def run_checkpoints(functions):
-    """Run one job for each function, with a checkpoint that calls it."""
+def as_argument(row):
     worker = Worker()
-
-    @worker.task(retries=0)
-    def charge(index: int):
-        checkpoint("bill", functions[index])
-
+    _, take, got = steps(worker, None, takes=Bill)
     with Recorder(run=worker):
-        for index in range(len(functions)):
-            charge.enqueue(index)
+        take.enqueue(row)
+    return got[0]
 
 
-@pytest.mark.parametrize("function", [create_for, BillCreator()])
-def test_a_checkpoint_names_the_unloaded_columns_of_a_partial_call(engine, caplog, function):
-    run_checkpoints([partial(function, engine, "ada")])
-    assert "Bill.cents" in caplog.text
+@pytest.mark.parametrize("road", [as_result, as_next_task, as_next_handler, as_next_step_of_a_part, as_checkpoint])
+def test_an_unloaded_column_arrives_unloaded(engine, road):
+    received = road(loaded_without(engine, "cents"))
+
+    assert received.model_dump() == WITHOUT_CENTS
+    assert_lacks_cents(received)
+    assert_lacks_cents(pickle.loads(pickle.dumps(received)))
+    assert_lacks_cents(as_argument(received))
 
 
-class Unprintable:
-    def __repr__(self):
-        raise RuntimeError("its session is closed")
+@pytest.mark.parametrize("road", [as_next_step_of_a_part, as_checkpoint])
+def test_a_committed_row_that_nothing_may_read_arrives_with_its_key_only(engine, road):
+    row = committed(engine)
+    assert_lacks_cents(road(row))
+    assert "id" not in vars(row)
 
 
-@pytest.mark.parametrize("function", [create_for, BillCreator()])
-def test_the_warning_of_a_checkpoint_neither_shows_nor_keeps_its_arguments(engine, caplog, function):
-    run_checkpoints([partial(function, engine, customer) for customer in ("ada", "bob", Unprintable())])
+def test_a_column_that_was_added_after_a_result_raises_and_names_the_cure():
+    assert_lacks_cents(passed_on(WITHOUT_CENTS, dict, Bill)[0])
 
-    [warning] = caplog.messages
-    name = "create_for" if function is create_for else "BillCreator"
-    assert warning.startswith(f"the result of {name} lacks")
-    assert "ada" not in str(guards._counts)
+
+def test_a_dict_without_a_primary_key_is_a_new_row_with_defaults():
+    assert passed_on({"status": "paid"}, dict, Bill)[0].cents == 0
+
+
+def test_a_merge_keeps_the_stored_value_of_an_unloaded_column_and_an_add_inserts_the_row(engine):
+    with Session(engine) as session:
+        assert session.merge(as_result(loaded_without(engine, "cents"))).cents == 4200
+
+    with Session(engine) as session:
+        session.add(copy := as_result(WITHOUT_CENTS | {"id": 1000}))
+        session.commit()
+        assert (copy.status, copy.cents) == ("paid", 0)
+
+
+def test_an_annotation_that_would_give_an_unloaded_column_its_default_refuses_the_row(engine):
+    with pytest.raises(Rejected, match="cents is not loaded"):
+        as_checkpoint(loaded_without(engine, "cents"), Amount)
+    with pytest.raises(Rejected, match="cents is not loaded"):
+        passed_on(loaded_without(engine, "cents"), Amount)
+
+    assert as_checkpoint(loaded_without(engine, "cents"), Plain) == Plain(**WITHOUT_CENTS)
+
+
+def test_the_own_ack_of_a_job_passes_no_committed_row_to_a_next_step(engine):
+    worker = Worker()
+    _, take, got = steps(worker, None, takes=Amount)
+
+    @worker.task
+    def create():
+        current_delivery().ack(result=committed(engine))
+
+    with Recorder(run=worker), pytest.raises(Rejected, match="a commit has unloaded this Bill"):
+        create.using(then=take.with_result()).enqueue()
+    assert got == []
+
+
+def handler_for(kind):
+    def take(body: kind):
+        pass
+
+    return Worker().handler("bills")(take)
+
+
+@pytest.mark.parametrize("build", [committed, lambda engine: loaded_without(engine, "cents")], ids=["all", "one"])
+@pytest.mark.parametrize(
+    "send",
+    [
+        as_argument,
+        lambda row: handler_for(Bill).enqueue(row),
+        lambda row: handler_for(Amount).message(row),
+        lambda row: handler_for(Envelope).enqueue_many([Envelope(bill=row)]),
+        lambda row: Client().queue("bills").enqueue({"bill": row}),
+        lambda row: Client().queue("bills").enqueue(Envelope(bill=row)),
+    ],
+    ids=["task", "handler", "dataclass", "nested", "by name", "nested by name"],
+)
+def test_a_sender_refuses_a_row_whose_unloaded_column_could_become_a_default(engine, build, send):
+    with Recorder() as recorder, pytest.raises((TypeError, ValueError), match="refresh"):
+        send(build(engine))
+    assert recorder.enqueued("bills") == []
+
+
+@pytest.mark.parametrize("kind", [dict, Any, Plain, Strict])
+def test_a_handler_that_needs_no_unloaded_column_takes_the_row(engine, kind):
+    assert handler_for(kind).message(loaded_without(engine, "cents")).body == WITHOUT_CENTS
+
+
+def test_a_column_that_a_sender_has_left_out_gets_its_default():
+    worker, got = Worker(), []
+
+    @worker.handler("bills")
+    def take(bill: Bill):
+        got.append(bill)
+
+    with Recorder() as recorder:
+        Client().queue("bills").enqueue({"id": 7})
+        recorder.work(worker)
+    assert got[0].status == as_argument(Bill(id=7)).status == "new"
+
+
+def test_the_columns_of_a_row_arrive_as_declared_and_a_json_column_keeps_its_json():
+    columns = {"id": uuid.UUID(int=7), "day": date(2027, 1, 4), "total": Decimal("1.10")}
+    [received] = passed_on(Payment(**columns), Payment, Payment)
+    assert {name: getattr(received, name) for name in columns} == columns
+
+    [received] = passed_on({"day": "soon", "details": {"due": "2027-01-04"}}, dict, Payment)
+    assert (received.day, received.details) == ("soon", {"due": "2027-01-04"})
+
+
+@with_memory_node
+async def test_a_row_that_a_middleware_commits_arrives_with_its_id(client, engine):
+    worker, current = Worker(client), contextvars.ContextVar("session")
+
+    @worker.middleware
+    async def unit_of_work(_delivery, proceed):
+        with Session(engine, expire_on_commit=False) as session:
+            current.set(session)
+            await proceed()
+            session.commit()
+
+    @worker.task(result_seconds=60)
+    async def create() -> Bill:
+        current.get().add(bill := Bill(cents=4200))
+        return bill
+
+    job = await create.aenqueue()
+    await drain(worker)
+    assert (await job.aresult()).id is not None
 
 
 @pytest.mark.parametrize("returns", [..., Bill])

@@ -1,0 +1,121 @@
+"""The rule for the rows of SQLModel in a value: a column that was not loaded never arrives as its default.
+
+- The JSON of a stored row has its primary key and each loaded column, and no marker, which other readers would see.
+- So if a result or a checkpoint has a row's key, each column that it lacks was not loaded. The column arrives not
+  loaded: reading it raises, and `session.merge` keeps the stored value.
+- In a body or an argument, a missing column gets its default, since other producers leave fields out. So the sender
+  refuses a row with an unloaded column, unless it knows that the reader needs no such column.
+"""
+
+from __future__ import annotations
+
+import functools
+import marshal
+from collections.abc import Callable
+from typing import Any
+
+from raftq.client.values import rows, type_facts
+from raftq.client.values.guards import ValueWouldChange
+from raftq.client.values.records import field_names, objects_in, records_in
+
+
+def declares_rows(kind: Any) -> bool:
+    return rows.tables_may_exist() and type_facts.has_part(kind, rows.is_table)
+
+
+def rows_in(value: Any) -> list[Any]:
+    if not rows.tables_may_exist() or _is_built_in(value):
+        return []
+    return [record for record in records_in(value) if rows.is_table(type(record))]
+
+
+def rows_in_model(model: Any) -> list[Any]:
+    """Like `rows_in`, but much faster for a model whose class can hold no row."""
+    kind: Any = type(model)
+    return rows_in(model) if rows.tables_may_exist() and _may_hold_rows(kind) else []
+
+
+@functools.lru_cache(maxsize=1024)
+def _may_hold_rows(kind: type) -> bool:
+    return type_facts.has_part(kind, lambda part: rows.may_be_table(part) or type_facts.is_open(part))
+
+
+def has_pending_row(value: Any) -> bool:
+    return rows.may_exist() and not _is_built_in(value) and any(map(rows.is_pending, objects_in(value)))
+
+
+def _is_built_in(value: Any) -> bool:
+    """Test for built-in types at any depth, much faster than a traversal in Python."""
+    try:
+        marshal.dumps(value)
+    except ValueError:
+        return False
+    return True
+
+
+def refuse_expired(found: list[Any]) -> None:
+    """Raises ValueWouldChange for a row of which only the primary key is known."""
+    for row in filter(rows.is_expired, found):
+        raise ValueWouldChange(f"a commit has unloaded this {type(row).__name__}: refresh the row first")
+
+
+def refuse_unloaded(found: list[Any]) -> None:
+    """Raises ValueWouldChange for a row with an unloaded column."""
+    refuse_expired(found)
+    for row in found:
+        for name in rows.unloaded_columns(row):
+            raise ValueWouldChange(_would_be_default(row, name))
+
+
+def defaulted_column(sent: Any, received: Any) -> str | None:
+    """Describe an unloaded column of `sent` for which a record of `received` has taken its default."""
+    unloaded = {name: row for row in rows_in(sent) for name in rows.unloaded_columns(row)}
+    if not unloaded:
+        return None
+
+    sent_classes = set(map(type, records_in(sent)))
+    for record in records_in(received):
+        given = getattr(record, "model_fields_set", None)
+        if given is None and type(record) in sent_classes:  # it has not come from a row
+            continue
+
+        defaults = set(field_names(type(record)) or ()).difference(given or (), rows.unloaded_columns(record))
+        for name in sorted(defaults & unloaded.keys()):
+            return _would_be_default(unloaded[name], name)
+    return None
+
+
+def _would_be_default(row: Any, name: str) -> str:
+    return (
+        f"{type(row).__name__}.{name} is not loaded, so its reader could take a default for it: load it with "
+        f"`session.refresh(row, [{name!r}])`, or pass the row's id"
+    )
+
+
+def passes_on_unloaded(argument: Any) -> bool:
+    """Return whether an argument has rows that lack columns since they came from a result. A job may pass them on.
+
+    Raises ValueWouldChange for a row that its sender could have refreshed.
+    """
+    partial = [row for row in rows_in(argument) if rows.unloaded_columns(row)]
+    refuse_unloaded(list(filter(rows.is_stored, partial)))
+    return bool(partial)
+
+
+def converting_columns(read: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    """Wrap a converter, so that the dates, decimals and UUIDs of its rows get their types."""
+
+    def read_rows(plain: Any) -> Any:
+        value = read(plain)
+        for row in rows_in(value):
+            rows.convert_columns(row)
+        return value
+
+    return read_rows
+
+
+def unload_missing(value: Any) -> Any:
+    """Apply the rule for results to a value that was just read. Return the value."""
+    for row in rows_in(value):
+        rows.unload_missing(row)
+    return value

@@ -1,0 +1,140 @@
+"""A body arrives as it was handed over: with its offsets, its unset fields and its bytes."""
+
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta, timezone
+from typing import Any, Literal
+
+import msgspec
+import pydantic
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from raftq import Client, NewMessage, NextMessage, Worker
+from raftq.client.blocking.direct_enqueue import _encode_plain
+from raftq.client.encoding.body_encoding import encode
+from raftq.testing import Recorder
+
+OFFSETS = st.integers(-12 * 60, 14 * 60).map(lambda minutes: timezone(timedelta(minutes=minutes)))
+
+
+def handler_for(kind):
+    """Return a handler, its worker, and the list of the bodies that it gets."""
+    worker, got = Worker(), []
+
+    @worker.handler("bodies")
+    def take(body: kind):
+        got.append(body)
+
+    return take, worker, got
+
+
+def delivered(kind, body):
+    take, worker, got = handler_for(kind)
+    with Recorder(run=worker):
+        take.enqueue(body)
+    return got[0]
+
+
+@pytest.mark.parametrize("write", [encode, _encode_plain], ids=["in a request", "alone"])
+@given(st.datetimes(timezones=OFFSETS) | st.just(datetime(2027, 1, 4, tzinfo=UTC)))
+def test_a_datetime_keeps_its_offset_in_a_body_and_in_a_next_step(write, time):
+    message = NewMessage(body={"at": time}, then=[NextMessage(queue="next", body=[time])])
+    sent = msgspec.msgpack.decode(write(message))
+
+    for text in sent["body"]["at"], sent["then"][0]["body"][0]:
+        assert datetime.fromisoformat(text).isoformat() == time.isoformat()
+
+
+def test_a_handler_gets_a_datetime_on_its_own_date():
+    time = datetime.fromisoformat("2026-12-31T22:00:00-05:00")
+    assert delivered(list[datetime], [time])[0].isoformat() == time.isoformat()
+
+
+@pytest.mark.parametrize("write", [encode, _encode_plain], ids=["in a request", "alone"])
+@pytest.mark.parametrize("body", [b"\xd6\xff\x00\x00\x00\x01", {"data": b"\xc7\x0c\xff", "number": 0xD7FF}])
+def test_data_that_looks_like_a_timestamp_is_unchanged(write, body):
+    assert bytes(write(NewMessage(body=body))) == msgspec.msgpack.encode(NewMessage(body=body))
+
+
+def test_a_message_keeps_the_value_of_a_reused_buffer():
+    take, worker, got = handler_for(dict[str, bytes])
+    buffer = bytearray(b"a")
+    message = take.message({"data": buffer})
+    buffer[:] = b"b"
+
+    with Recorder(run=worker):
+        take.enqueue_many([message])
+    assert got == [{"data": b"a"}]
+
+
+class Patch(pydantic.BaseModel):
+    name: str | None = None
+    email: str | None = None
+    _state: object = pydantic.PrivateAttr(default_factory=object)
+
+
+class Reply(pydantic.BaseModel):
+    tenant: str = "public"
+    email: str | None = None
+
+
+class WithAddress(pydantic.BaseModel):
+    name: str | None = None
+    email: str | None = "unknown@example.com"
+
+
+class Card(pydantic.BaseModel):
+    kind: Literal["card"] = "card"
+    number: str | None = None
+
+
+class Cash(pydantic.BaseModel):
+    kind: Literal["cash"] = "cash"
+
+
+@pytest.mark.parametrize("fields", [{}, {"name": "a"}, {"email": None}, {"name": None, "email": "a@example.com"}])
+def test_a_partial_update_has_only_the_fields_that_were_set(fields):
+    assert delivered(Patch, Patch(**fields)).model_dump(exclude_unset=True) == fields
+    assert delivered(tuple[Patch], (Patch(**fields),))[0].model_dump(exclude_unset=True) == fields
+
+
+def test_a_reader_that_would_not_restore_an_unset_field_gets_it():
+    assert delivered(dict, Patch()) == delivered(Any, Patch()) == {"name": None, "email": None}
+    assert delivered(WithAddress, Patch()).email is None
+    assert delivered(Cash | Card, Card()) == Card()
+
+    with Recorder() as recorder:
+        Client().queue("bodies").enqueue(Patch())
+    assert recorder.enqueued("bodies")[0].body == {"name": None, "email": None}
+
+
+def test_a_middleware_finds_each_default_but_none_in_the_body():
+    take, _, _ = handler_for(Reply)
+    assert take.message(Reply()).body == {"tenant": "public"}
+
+
+def test_a_next_step_that_takes_a_dict_gets_each_field_of_a_model_whose_fields_are_all_optional():
+    take, worker, got = handler_for(dict)
+
+    @worker.task
+    def extract() -> Patch:
+        return Patch(name="a")
+
+    with Recorder(run=worker):
+        extract.using(then=take.with_result()).enqueue()
+    assert got == [{"name": "a", "email": None}]
+
+
+@dataclass
+class Version:
+    text: str
+    extra: Any = None
+
+
+def test_bytes_are_refused_where_they_would_become_base64_for_a_str():
+    with pytest.raises(TypeError, match=r"`\$.text` .* base64"):
+        delivered(Version, Version(b"abc"))
+
+    assert delivered(str, b"abc") == "abc"
+    assert delivered(Version, Version("abc", extra=b"abc")) == Version("abc", extra="YWJj")

@@ -1,0 +1,144 @@
+"""A refused result, checkpoint, report or ack repeats no finished work, and a checkpoint is equal in each attempt."""
+
+import itertools
+import math
+from dataclasses import dataclass, field
+
+import pydantic
+import pytest
+
+from raftq import Delivery, JobFailed, Worker, acheckpoint
+from tests.client.worker.memory_worker import drain, with_memory_node
+
+
+async def run(client, work):
+    """Run a job with default settings and a next step. Return its number of attempts, and its dead letters' reasons."""
+    worker, attempts = Worker(client), []
+
+    @worker.handler("orders")
+    async def job(delivery: Delivery):
+        attempts.append(delivery.failures)
+        return await work(delivery)
+
+    @worker.handler("receipts")
+    async def next_step(delivery: Delivery):
+        pass
+
+    await job.aenqueue(then=next_step.with_result())
+    await drain(worker)
+
+    has_dead_letters = bool(await client.queues(prefix="orders.dead"))
+    letters = (await client.peek("orders.dead")).messages if has_dead_letters else []
+    return len(attempts), [letter.dead_letter.reason for letter in letters]
+
+
+async def unstorable_result(_delivery):
+    return {"receipt": object()}
+
+
+def text_as_bytes() -> bytes:
+    return "abcd"
+
+
+def bytes_as_text() -> str:
+    return b"abc"
+
+
+@dataclass
+class Version:
+    text: str
+
+
+def nested_bytes_as_text() -> Version:
+    return Version(b"abc")
+
+
+@pytest.mark.parametrize(
+    ("work", "attempts", "reason"),
+    [
+        (unstorable_result, 1, "cannot be stored"),
+        (lambda _: acheckpoint("label", lambda: object()), 1, "cannot be saved"),
+        (lambda _: acheckpoint("version", bytes_as_text), 1, "base64"),
+        (lambda _: acheckpoint("version", nested_bytes_as_text), 1, "cannot be saved"),
+        (lambda _: acheckpoint("digest", text_as_bytes), 1, "base64"),
+        (lambda delivery: delivery.ack(result="x" * 100_000), 1, "bytes as JSON"),
+        (lambda delivery: delivery.transact([], result=math.inf), 1, "Out of range"),
+        (lambda delivery: delivery.report({"loss": math.nan}), 2, "cannot be stored"),
+        (lambda delivery: delivery.report(object()), 2, "object"),
+    ],
+)
+@with_memory_node
+async def test_a_refusal_ends_its_job_as_a_dead_letter(client, work, attempts, reason):
+    seen_attempts, [seen_reason] = await run(client, work)
+    assert seen_attempts == attempts
+    assert reason in seen_reason
+
+
+@with_memory_node
+async def test_a_job_is_retried_after_its_first_refused_report(client):
+    assert await run(client, lambda delivery: delivery.report("x" * (1 if delivery.failures else 20_000))) == (2, [])
+
+
+@with_memory_node
+async def test_a_job_may_catch_a_refusal_in_any_attempt(client):
+    async def work(delivery):
+        with pytest.raises(ValueError, match="cannot be stored"):
+            await delivery.report("x" * 20_000)
+        if delivery.failures < 2:
+            raise ConnectionError
+
+        with pytest.raises(TypeError):
+            await delivery.ack(result=object())
+        await delivery.ack(result="less")
+
+    assert await run(client, work) == (3, [])
+
+
+@pytest.mark.parametrize("function", [text_as_bytes, bytes_as_text, nested_bytes_as_text])
+@with_memory_node
+async def test_a_caller_gets_no_bytes_and_text_that_have_turned_into_each_other(client, function):
+    async def give():
+        return function()
+
+    worker = Worker(client)
+    give.__annotations__ = function.__annotations__
+    job = await worker.task(result_seconds=60)(give).aenqueue()
+    await drain(worker)
+
+    assert (await job.astatus()).state == "acked"
+    with pytest.raises(JobFailed):
+        await job.aresult()
+
+
+@dataclass
+class Charge:
+    cents: int
+    key: int = field(default_factory=itertools.count().__next__)
+
+
+class Price(pydantic.BaseModel):
+    cents: int
+    _state: object = pydantic.PrivateAttr(default_factory=object)
+
+    @pydantic.field_validator("cents", mode="before")
+    @classmethod
+    def from_euros(cls, euros):
+        return euros * 100
+
+
+@pytest.mark.parametrize(("kind", "cents"), [(Charge, 42), (Price, 4200)])
+@with_memory_node
+async def test_a_checkpoint_that_converts_a_dict_is_equal_in_each_attempt(client, kind, cents):
+    got = []
+
+    def prepare() -> kind:
+        return {"cents": 42}
+
+    async def work(delivery):
+        got.append(vars(await acheckpoint("charge", prepare)))
+        if not delivery.failures:
+            raise ConnectionError
+
+    assert await run(client, work) == (2, [])
+    assert got[0] == got[1]
+    assert got[0]["cents"] == cents
