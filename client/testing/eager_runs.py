@@ -10,24 +10,19 @@ from typing import Any
 from unittest.mock import patch
 
 from raftq.client.worker.enqueuing.worker_client import WorkerClient
-from raftq.client.worker.tasks.definition import TaskDefinition
 
 #: The methods that send a request or store a message, without any patch. They return False if they have done neither.
 _METHODS = {
-    (owner, name): getattr(owner, name)
-    for owner, names in (
-        (WorkerClient, ("_with_client", "_with_client_blocking")),
-        (TaskDefinition, ("store_in_transaction", "astore_in_transaction")),
-    )
-    for name in names
+    name: getattr(WorkerClient, name)
+    for name in ("_with_client", "_with_client_blocking", "store_in_transaction", "astore_in_transaction")
 }
 
 
 def eager_patches(work: Callable[[], Awaitable[None]] | None) -> list[Any]:
     """Return the patches that call `work` after each request. Without `work`, they suspend an outer recorder's."""
     return [
-        patch.object(owner, name, method if work is None else _followed_by(work, method))
-        for (owner, name), method in _METHODS.items()
+        patch.object(WorkerClient, name, method if work is None else _followed_by(work, method))
+        for name, method in _METHODS.items()
     ]
 
 

@@ -32,6 +32,7 @@ WITHOUT_FLAG = {
     "RAFTQ_URL sets it": {"urls"},
     "it is a Python object": {"patience", "codec"},
     "producers, which get no flags, must agree on it": {"task_queue"},
+    "it matters to producers, which get no flags": {"outbox"},
     "tasks and handlers copy it when they are declared, before the flags apply": {
         "retries",
         "backoff_seconds",

@@ -72,7 +72,8 @@ async def test_a_library_is_unused_while_another_thread_imports_it(node, client,
 
 async def test_a_failure_to_close_djangos_connections_is_only_logged(client, monkeypatch, caplog):
     monkeypatch.setitem(sys.modules, "django.conf", SimpleNamespace(settings=SimpleNamespace(configured=True)))
-    monkeypatch.setitem(sys.modules, "django.db", SimpleNamespace(close_old_connections=fail))
+    connections = SimpleNamespace(all=lambda **_: [])
+    monkeypatch.setitem(sys.modules, "django.db", SimpleNamespace(close_old_connections=fail, connections=connections))
 
     await check_outcomes(client)
 

@@ -12,7 +12,7 @@ from django.db import connection
 from django.test import override_settings
 
 from raftq import Client, Worker
-from raftq.client.worker.tasks import django_support
+from raftq.client.worker.enqueuing import django_outbox
 from raftq.django import transactions
 from raftq.testing import Server
 from tests.django import settings as project
@@ -80,7 +80,7 @@ def shop(client, monkeypatch):
         return seen
 
     monkeypatch.setattr(tasks, "worker", worker, raising=False)
-    for module in django_support, transactions:
+    for module in django_outbox, transactions:
         monkeypatch.setattr(module._log, "_warned", set())
     with override_settings(RAFTQ_WORKER="tests.django.tasks.worker"):
         yield SimpleNamespace(worker=worker, note=note, run=run, seen=seen)

@@ -89,14 +89,6 @@ def test_what_the_outbox_cannot_do_raises_and_names_the_way_to_send_at_once(shop
     assert sorted(shop.run()) == ["at once", "stored"]
 
 
-@pytest.mark.parametrize("way", ["enqueue", "async_to_sync"])
-def test_without_the_setting_a_task_is_sent_at_once_and_warns_once(shop, client, caplog, way):
-    with override_settings(RAFTQ_WORKER=None), transaction.atomic():
-        for text in "ab":
-            WAYS[way](shop.note, text)
-        assert (client.stats("raftq.tasks")["ready"], caplog.text.count("RAFTQ_WORKER")) == (2, 1)
-
-
 def test_one_worker_runs_both_kinds_of_tasks_and_encrypts_only_its_own(shop, client):
     @shop.worker.middleware
     async def note_queue(delivery, proceed):
@@ -159,6 +151,19 @@ def test_a_worker_says_if_it_does_not_relay(shop, monkeypatch, caplog):
     monkeypatch.setattr("django.apps.apps.ready", False)
     shop.run()
     assert "Django is not set up" in caplog.text
+
+
+@pytest.mark.parametrize(("outbox", "warns"), [(None, True), (False, False)])
+@pytest.mark.usefixtures("client")
+def test_a_worker_with_only_handlers_says_that_django_is_not_set_up(monkeypatch, caplog, outbox, warns):
+    monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "tests.django.settings")
+    monkeypatch.setattr(WorkerClient, "project", None)
+    monkeypatch.setattr("django.apps.apps.ready", False)
+    worker = Worker(outbox=outbox)
+    worker.handler("jobs")(lambda: None)
+
+    asyncio.run(worker.run(until_empty=True))
+    assert ("Django is not set up" in caplog.text) == warns
 
 
 def test_the_queue_of_djangos_own_tasks_is_refused():

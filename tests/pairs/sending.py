@@ -310,9 +310,13 @@ def by_django_outbox(scenario: Scenario, numbers: list[int]) -> None:
     from django.db import connection, transaction
 
     url = scenario.django_url
-    explicit = 3 if scenario.is_task else len(numbers)  # a task of the project's worker finds the outbox by itself
+    option = scenario.rows["option"]
+    at_once = 0 if option == "batch part" else 1  # a refused scenario must send nothing
+    explicit = len(numbers) if option == "replace key" else 3  # only `outbox.enqueue` takes that in a transaction
     with transaction.atomic():
-        _store_in_outbox(scenario, connection, numbers[:explicit])
+        with mock.patch.object(scenario.worker._client, "uses_outbox", False):
+            by_handler(scenario, numbers[:at_once])
+        _store_in_outbox(scenario, connection, numbers[at_once:explicit])
         with mock.patch.multiple("raftq.django.project", has_worker=lambda: True, named_worker=lambda: scenario.worker):
             by_handler(scenario, numbers[explicit:])
     if not Recorder.running:

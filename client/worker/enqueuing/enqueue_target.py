@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 from msgspec import UNSET, structs
 
+from raftq.client.encoding.body_encoding import as_new_message
 from raftq.client.encoding.codec import LOOKS_ENCODED, is_encoded
 from raftq.client.encoding.recipients import Recipient, addressed, recipient_of
 from raftq.client.models import Attribute, NewMessage, NextMessage
@@ -37,6 +38,15 @@ _OPTION_HINTS = {
 }
 
 
+class PreparedCall(NamedTuple):
+    """A validated call of `enqueue` or `enqueue_many`."""
+
+    #: Sends the messages with a blocking or an async client.
+    send: Callable[[Any], Any]
+    #: Returns the messages, for an outbox. Raises ValueError where `send` would.
+    messages: Callable[[], list[NextMessage]]
+
+
 class EnqueueTarget(NamedTuple):
     name: str
     queue: str
@@ -51,17 +61,22 @@ class EnqueueTarget(NamedTuple):
     recipient: Recipient | None = None
     #: False if the function cannot see how the wait for a signal has ended.
     takes_delivery: bool = True
+    #: False if the messages are sent at once, even in a Django transaction.
+    uses_outbox: bool = True
 
-    def prepare_enqueue(self, bodies: tuple[Any, ...], options: dict[str, Any]) -> Callable[[Any], Any]:
-        """Validate the arguments of `enqueue`, and return a function that sends the message with a given client.
+    def prepare_enqueue(self, bodies: tuple[Any, ...], options: dict[str, Any]) -> PreparedCall:
+        """Validate the arguments of `enqueue`.
 
         Raises TypeError for invalid arguments, and for a body that the worker would reject.
         """
         body = self._body("enqueue", bodies, options, Options)
         options["attributes"] = self._attributes(options.get("attributes"))
-        return lambda client: client.queue(self.queue).enqueue(body, **options)
+        return PreparedCall(
+            send=lambda client: client.queue(self.queue).enqueue(body, **options),
+            messages=lambda: [NextMessage(queue=self.queue, body=body, **options)],
+        )
 
-    def prepare_enqueue_many(self, bodies: Iterable[Any], options: dict[str, Any]) -> Callable[[Any], Any] | None:
+    def prepare_enqueue_many(self, bodies: Iterable[Any], options: dict[str, Any]) -> PreparedCall | None:
         """Like `prepare_enqueue`, with one message per body. Return None if there are no bodies."""
         if isinstance(bodies, str | bytes | Mapping) or not isinstance(bodies, Iterable):
             kind = type(bodies).__name__
@@ -74,7 +89,18 @@ class EnqueueTarget(NamedTuple):
         # The bodies of a list cannot change in between, so they may share a model that can be dumped only once.
         with DumpingOnce() if isinstance(bodies, list | tuple) else nullcontext():
             messages = [self._copied_message(body, options) for body in bodies]
-        return (lambda client: client.queue(self.queue).enqueue_many(messages, atomic=atomic)) if messages else None
+        if not messages:
+            return None
+
+        return PreparedCall(
+            send=lambda client: client.queue(self.queue).enqueue_many(messages, atomic=atomic),
+            messages=lambda: self._checked_for_queue(messages),
+        )
+
+    def _checked_for_queue(self, messages: list[NextMessage]) -> list[NextMessage]:
+        for message in messages:
+            as_new_message(message, self.queue)  # refuses a message for another queue
+        return messages
 
     def _copied_message(self, body: Any, options: dict[str, Any]) -> NextMessage:
         """Return a message with a copy of the body, since a generator may reuse its object for the next body."""

@@ -9,8 +9,8 @@ from typing import Any
 
 from raftq.client.validation import queue_name
 from raftq.client.worker.arguments.parameters import globals_of
+from raftq.client.worker.enqueuing.django_outbox import django_settings
 from raftq.client.worker.options import HandlerOptions
-from raftq.client.worker.tasks import django_support
 from raftq.client.worker.tasks.handler import TaskHandler
 from raftq.client.worker.tasks.signature import TaskSignature
 
@@ -77,7 +77,7 @@ def options_by_queue(
         raise TypeError(f"queue must be a name, or a list of names, not {queues!r}")
 
     for queue in queues:
-        django_support.refuse_queue_of_backend(queue)
+        _refuse_queue_of_django(queue)
     for option, default in _OF_QUEUES.items():
         if queues[0] == shared_queue and getattr(own, option) != default:
             raise ValueError(f'{option} applies to all tasks of a queue, so the task needs another: add queue="..."')
@@ -100,3 +100,13 @@ def create_handler(
     handler = TaskHandler(function, options, signature)
     handler.fallback_options = frozenset(fallbacks)
     return handler
+
+
+def _refuse_queue_of_django(queue: str) -> None:
+    for alias, backend in getattr(django_settings(), "TASKS", {}).items():
+        is_raftq = "raftq" in str(backend.get("BACKEND")).lower()
+        if is_raftq and queue in backend.get("QUEUES", ["default"]):
+            raise ValueError(
+                f"TASKS[{alias!r}] uses the queue {queue} for Django's own tasks, which have another format: give "
+                "@worker.task another queue"
+            )

@@ -54,7 +54,7 @@ def warn_if_row_begins_transaction(connection: Any) -> None:
     )
     if is_manual and not connection.in_atomic_block and not has_begun_transaction(connection):
         _log.warning_once(
-            f"autocommit is off, so a task's row in the outbox has begun a transaction in the database "
-            f"{connection.alias!r}: the task is lost unless transaction.commit() follows. Enqueue it together with the "
+            f"autocommit is off, so a call's row in the outbox has begun a transaction in the database "
+            f"{connection.alias!r}: the call is lost unless transaction.commit() follows. Enqueue it together with the "
             "writes that it belongs to, before their commit"
         )

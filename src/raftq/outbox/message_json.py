@@ -67,23 +67,12 @@ def build_message(to: Any, body: Any, options: dict[str, Any]) -> AddressedMessa
                 f"outbox.enqueue() takes a handler of a Worker, or the name of a queue, not {to!r}. "
                 "For a task, pass task.message(...)"
             )
-    found: AddressedMessage = target.prepare_enqueue((body,), options)(_Capture())
-    return found
+    [message] = target.prepare_enqueue((body,), options).messages()
+    return AddressedMessage(message.queue, as_new_message(message, message.queue))
 
 
 def _target(handler: Any) -> Any:
     return next(iter(getattr(getattr(handler, "enqueue", None), "args", ())), None)
-
-
-class _Capture:
-    """A fake client that returns the message instead of sending it."""
-
-    def queue(self, name: str) -> _Capture:
-        self._name = name
-        return self
-
-    def enqueue(self, body: Any, *, attributes: Any, **options: Any) -> AddressedMessage:
-        return AddressedMessage(self._name, NewMessage(body=body, attributes=attributes, **options))
 
 
 def to_json(message: NewMessage) -> str:

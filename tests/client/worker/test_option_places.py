@@ -19,9 +19,9 @@ DECORATORS = {
         {"queue": "option-tasks", "name": "job", "priority": 1, "delay_seconds": 1, "expires_seconds": 9},
         {"kind", "groups"},
     ),
-    "handler": ({"queue": "jobs"}, set()),
+    "handler": ({"queue": "jobs", "outbox": False}, set()),
     "bulk_handler": (
-        {"queue": "jobs", "size": 2, "wait_seconds": 0, "middleware": True},
+        {"queue": "jobs", "size": 2, "wait_seconds": 0, "middleware": True, "outbox": False},
         {"keep_log", "kind", "prefetch"},
     ),
 }

@@ -1,0 +1,311 @@
+"""In a transaction, the enqueue of any task or handler follows the transaction, or raises before anything is sent."""
+
+import asyncio
+from contextlib import contextmanager, suppress
+from functools import partial
+from itertools import count
+from types import SimpleNamespace
+
+import pytest
+from asgiref.sync import async_to_sync
+from django.conf import settings
+from django.db import connection, transaction
+from django.db.transaction import TransactionManagementError
+from django.test import TestCase, override_settings
+from hypothesis import HealthCheck, given
+from hypothesis import settings as hypothesis_settings
+from hypothesis import strategies as st
+
+from raftq import AsyncClient, Worker, outbox
+from raftq.client.worker.enqueuing.worker_client import WorkerClient
+from raftq.testing import Recorder
+from tests.django.conftest import REVERSED
+
+
+@pytest.fixture
+def app(shop):
+    """Adds handlers to the project's worker, and a second worker with a task."""
+    second = Worker(task_queue="second")
+
+    @shop.worker.handler("books")
+    def book(text: str):
+        shop.seen.append(text)
+
+    @shop.worker.handler("letters")
+    async def mail(text: str):
+        shop.seen.append(text)
+
+    @second.task
+    def render(text: str):
+        shop.seen.append(text)
+
+    def run():
+        shop.run()
+        asyncio.run(second.run(until_empty=True))
+        return sorted(shop.seen)
+
+    return SimpleNamespace(**vars(shop) | {"book": book, "mail": mail, "render": render, "second": second, "run": run})
+
+
+@pytest.fixture(params=["no setting", "no app"])
+def no_outbox(request, app, monkeypatch):
+    if request.param == "no app":
+        monkeypatch.setattr(WorkerClient, "project", None)
+    with override_settings(RAFTQ_WORKER=None):
+        yield
+
+
+def awaiting(method):
+    async def call(argument):
+        return await method(argument)
+
+    return async_to_sync(call)
+
+
+WAYS = {
+    "task": lambda app, text: app.note.enqueue(text),
+    "awaited task": lambda app, text: awaiting(app.note.aenqueue)(text),
+    "task of a second worker": lambda app, text: app.render.enqueue(text),
+    "many tasks": lambda app, text: app.render.enqueue_many([app.render.message(text)])[0],
+    "handler": lambda app, text: app.book.enqueue(text),
+    "many messages": lambda app, text: app.book.enqueue_many([text])[0],
+    "awaited handler": lambda app, text: awaiting(app.book.aenqueue)(text),
+    "many awaited messages": lambda app, text: awaiting(app.mail.enqueue_many)([text])[0],
+    "async handler": lambda app, text: app.mail.enqueue(text),
+    "many for an async handler": lambda app, text: app.mail.enqueue_many([text])[0],
+    "asyncio.run": lambda app, text: asyncio.run(app.book.aenqueue(text)),
+}
+
+
+@contextmanager
+def rolled_back():
+    with suppress(KeyError), transaction.atomic():
+        yield
+        raise KeyError
+
+
+@contextmanager
+def in_a_test_case():
+    blocks = TestCase._enter_atomics()
+    try:
+        yield
+    finally:
+        TestCase._rollback_atomics(blocks)
+
+
+def test_a_call_is_sent_if_and_only_if_its_transaction_commits_and_has_no_id(app, client):
+    with transaction.atomic():
+        for name, enqueue in WAYS.items():
+            with rolled_back():
+                enqueue(app, f"rolled back: {name}")
+
+            unsent = enqueue(app, name)
+            with pytest.raises(RuntimeError, match=r"no id.*outbox=False"):
+                print(unsent.id)
+        assert not client.queues()
+    assert app.run() == sorted(WAYS)
+
+
+def test_the_unsent_result_of_an_async_handler_can_still_be_awaited(app):
+    async def gather(*results):
+        return await asyncio.gather(*results)
+
+    with transaction.atomic():
+        one, many = asyncio.run(gather(app.mail.enqueue("one"), app.mail.enqueue_many(["many"])))
+    for message in one, *many:
+        with pytest.raises(RuntimeError, match="no id"):
+            dict(message)
+
+
+#: A step is a way to enqueue, or a block: whether it commits, and its steps.
+STEPS = st.recursive(st.sampled_from(list(WAYS)), lambda steps: st.tuples(st.booleans(), st.lists(steps, max_size=3)))
+
+
+@hypothesis_settings(max_examples=25, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@given(steps=st.lists(STEPS, max_size=4), has_outbox=st.booleans())
+def test_exactly_the_calls_that_returned_and_were_not_rolled_back_run(app, steps, has_outbox):
+    numbers = count()
+
+    def perform(steps, *, is_in_block):
+        kept = []
+        for step in steps:
+            if isinstance(step, tuple):
+                commits, inner_steps = step
+                with transaction.atomic() if commits else rolled_back():
+                    inner = perform(inner_steps, is_in_block=True)
+                kept += inner if commits else []
+            elif is_in_block and not has_outbox:
+                with pytest.raises(TransactionManagementError):
+                    WAYS[step](app, "refused")
+            else:
+                kept.append(str(next(numbers)))
+                WAYS[step](app, kept[-1])
+        return kept
+
+    app.seen.clear()
+    with override_settings(RAFTQ_WORKER=settings.RAFTQ_WORKER if has_outbox else None), Recorder() as recorder:
+        kept = perform(steps, is_in_block=False)
+        recorder.work(app.worker)
+        recorder.work(app.second)
+    assert sorted(app.seen) == sorted(kept)
+
+
+@pytest.mark.usefixtures("no_outbox")
+def test_without_an_outbox_each_call_raises_names_the_cures_and_is_logged(app, client, caplog):
+    with transaction.atomic():
+        for enqueue in WAYS.values():
+            with pytest.raises(TransactionManagementError, match=r"RAFTQ_WORKER.*on_commit.*outbox=False"):
+                enqueue(app, "refused")
+    assert not client.queues()
+    assert caplog.text.count("nothing was sent to") == len(WAYS)
+
+
+@pytest.mark.usefixtures("no_outbox")
+def test_outside_a_transaction_and_in_on_commit_each_call_has_an_id(app, caplog):
+    def enqueue_all():
+        ids.extend(enqueue(app, name).id for name, enqueue in WAYS.items())
+
+    ids = []
+    enqueue_all()
+    with transaction.atomic():
+        transaction.on_commit(enqueue_all)
+    assert (len(ids), caplog.messages) == (2 * len(WAYS), [])
+
+
+@pytest.mark.usefixtures("no_outbox")
+def test_a_callback_ignores_the_block_of_another_database_but_not_its_own(app):
+    def callback():
+        with transaction.atomic(), pytest.raises(TransactionManagementError, match="using='default'"):
+            app.book.enqueue("refused")
+
+        # The commit of the callback's own block does not end the callback.
+        for name, enqueue in WAYS.items():
+            enqueue(app, name)
+
+    with transaction.atomic("orders"):
+        with transaction.atomic():
+            transaction.on_commit(callback)
+        with pytest.raises(TransactionManagementError, match="using='orders'"):
+            app.book.enqueue("refused")
+    assert app.run() == sorted(WAYS)
+
+
+@pytest.mark.usefixtures("no_outbox")
+def test_the_transaction_of_a_test_case_raises_nothing_but_a_block_within_it_does(app):
+    with in_a_test_case():
+        assert app.note.enqueue("sent").id
+        with transaction.atomic(), pytest.raises(TransactionManagementError):
+            app.note.enqueue("refused")
+
+
+def test_in_a_test_case_a_handler_sends_at_once_and_a_task_of_the_project_does_not(app):
+    with in_a_test_case():
+        assert app.book.enqueue("sent").id
+        app.note.enqueue("rolled back")
+    assert app.run() == ["sent"]
+
+
+def test_a_script_without_autocommit_loses_no_message_after_its_last_commit(app, caplog):
+    transaction.set_autocommit(False)
+    app.book.enqueue("handler")
+    app.render.enqueue("task")
+    connection.close()
+
+    assert caplog.text.count("was sent at once") == 1
+    assert app.run() == ["handler", "task"]
+
+
+@pytest.mark.parametrize("difference", ["cluster", "namespace", "token", "codec"])
+def test_a_worker_whose_calls_the_relay_would_send_otherwise_is_refused(app, difference):
+    other_codec = SimpleNamespace(**vars(REVERSED), key=2)
+    arguments = {
+        "cluster": {"urls": "http://127.0.0.1:1"},
+        "namespace": {"namespace": "office"},
+        "token": {"token": f"rq_{'0' * 12}_{'a' * 43}"},
+        "codec": {"codec": other_codec},
+    }
+    index = Worker(AsyncClient(**arguments[difference])).handler("index")(lambda: None)
+
+    with transaction.atomic(), pytest.raises(TransactionManagementError, match="another cluster, namespace, token or"):
+        index.enqueue()
+
+
+def test_a_handler_has_the_limits_of_the_outbox_and_its_usual_checks(app):
+    with transaction.atomic():
+        for option in "replace_key", "batch":
+            with pytest.raises(TransactionManagementError, match=option):
+                app.book.enqueue("refused", **{option: "seven"})
+        with pytest.raises(ValueError, match="for the queue letters"):
+            app.book.enqueue_many(["refused", app.mail.message("refused")])
+    assert app.run() == []
+
+
+@pytest.mark.parametrize("setting", [None, "tests.django.tasks.worker"])
+def test_outbox_false_sends_at_once_for_a_worker_a_handler_or_a_bulk_handler(app, setting):
+    direct = Worker(outbox=False)
+    app.second.outbox = False
+
+    @app.worker.handler("audit", outbox=False)
+    def audit(text: str): ...
+
+    @app.worker.bulk_handler("clicks", size=2, outbox=False)
+    def clicks(texts: list[str]): ...
+
+    @direct.handler("direct")
+    def notify(text: str): ...
+
+    with override_settings(RAFTQ_WORKER=setting), transaction.atomic():
+        for target in audit, clicks, notify, app.render:
+            assert target.enqueue("sent").id
+            assert awaiting(target.aenqueue)("sent").id
+        assert audit.enqueue_many(["sent"])[0].id
+        assert awaiting(audit.aenqueue_many)(["sent"])[0].id
+
+
+@pytest.mark.parametrize("value", [True, "sqlite:///shop.db"])
+def test_the_option_takes_only_false(value):
+    for declare in Worker, partial(Worker().handler, "jobs"), partial(Worker().bulk_handler, "jobs", size=2):
+        with pytest.raises(ValueError, match="only False"):
+            declare(outbox=value)
+
+
+@pytest.mark.usefixtures("no_outbox")
+def test_a_client_and_the_explicit_outbox_need_no_setting(app, client):
+    with transaction.atomic():
+        assert client.queue("plain").enqueue("sent").id
+        outbox.enqueue(connection, app.book, "stored")
+    assert connection.cursor().execute("SELECT queue FROM raftq_outbox_messages").fetchall() == [("books",)]
+
+
+def test_an_eager_recorder_runs_a_handlers_message_in_a_transaction_with_its_options(app):
+    with Recorder(run=app.worker) as recorder, transaction.atomic():
+        app.book.enqueue("one", group="ada", priority=5)
+        awaiting(app.book.aenqueue_many)(["many"])
+        assert app.seen == ["one", "many"]
+
+    first = recorder.enqueued(app.book)[0]
+    assert (first.group, first.priority) == ("ada", 5)
+
+
+@pytest.mark.parametrize(
+    ("setting", "of_worker", "of_handler", "warnings"),
+    [(None, None, None, 1), ("mysite.worker", None, None, 0), (None, False, None, 0), (None, None, False, 0)],
+)
+@pytest.mark.usefixtures("shop")
+def test_a_declaration_warns_of_atomic_requests_without_an_outbox(
+    monkeypatch, caplog, setting, of_worker, of_handler, warnings
+):
+    monkeypatch.setitem(settings.DATABASES["orders"], "ATOMIC_REQUESTS", True)
+    with override_settings(RAFTQ_WORKER=setting):
+        for queue in "ab":
+            Worker(outbox=of_worker).handler(queue, outbox=of_handler)(lambda: None)
+    assert caplog.text.count("ATOMIC_REQUESTS") == warnings
+
+
+def test_a_task_warns_of_atomic_requests_too(shop, monkeypatch, caplog):
+    def ship(): ...
+
+    monkeypatch.setitem(settings.DATABASES["default"], "ATOMIC_REQUESTS", True)
+    with override_settings(RAFTQ_WORKER=None):
+        shop.worker.task(ship)
+    assert "ATOMIC_REQUESTS" in caplog.text
