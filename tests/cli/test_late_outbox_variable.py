@@ -20,18 +20,22 @@ worker = Worker()
 def work(_body: int) -> None: ...
 """
 URL = "sqlite:///shop.db"
+CHOOSE_CLUSTER = "os.environ['RAFTQ_URL'] += '/'"
 
 
 @pytest.mark.parametrize(
     ("url", "code", "exported", "flags", "warns", "rows_left"),
     [
         (URL, "", False, [], True, 1),
-        ("mysql://ada:secret@db/of-another-service", "", False, [], True, 1),
+        (URL, CHOOSE_CLUSTER, False, [], False, 0),
+        (URL, CHOOSE_CLUSTER, False, ["--namespace=images"], True, 1),
         (URL, "outbox.relay(worker, os.environ['RAFTQ_OUTBOX'])", False, [], False, 0),
         (URL, "", True, ["--outbox="], False, 1),
     ],
 )
-async def test_the_worker_warns_and_starts_no_relay(raftq, url, code, exported, flags, warns, rows_left):
+async def test_the_worker_relays_only_if_its_import_has_also_chosen_the_cluster(
+    raftq, url, code, exported, flags, warns, rows_left
+):
     (raftq.folder / "tasks.py").write_text(PROGRAM % url + code)
     if exported:
         raftq.environment["RAFTQ_OUTBOX"] = url

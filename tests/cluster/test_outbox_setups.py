@@ -23,8 +23,9 @@ from sqlalchemy.sql.dml import UpdateBase
 
 from raftq import Client, outbox
 from raftq.bench import temporary_postgres
+from raftq.client.connection import development
 from raftq.node.local import http_probe
-from raftq.outbox import presence, table_discovery
+from raftq.outbox import deployment, presence, table_discovery
 from raftq.outbox.relay_thread import Relay
 from raftq.testing import Server
 from tests.cluster.programs import Start, done
@@ -107,14 +108,16 @@ def counts(engine: Engine, order: Any) -> list[int | None]:
         return [db.scalar(select(func.count()).select_from(table)) for table in order.metadata.sorted_tables]
 
 
-def test_a_relay_leaves_no_state_that_a_pooler_would_pass_on(client: Client, url: str) -> None:
+def test_a_relay_leaves_no_state_but_its_heartbeat_that_a_pooler_would_pass_on(client: Client, url: str) -> None:
     with closing(table_discovery.open_outbox(url)) as tables:
         for _ in range(6):  # psycopg would prepare a statement at its sixth use
             store(url, "größe", cursor_factory=psycopg.RawCursor)
             Relay(tables, client).send_waiting()
-        for state in ("pg_listening_channels()", "pg_prepared_statements", "pg_locks WHERE locktype = 'advisory'"):
+        for state in ("pg_listening_channels()", "pg_prepared_statements"):
             query = f"SELECT * FROM {state}"  # noqa: S608 - the names are constants
             assert tables._connection.execute(query) == []
+        locks = "SELECT mode, classid::bigint FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()"
+        assert tables._connection.execute(locks) == [("ShareLock", int.from_bytes(b"rftd"))]
     assert bodies(client) == ["größe"] * 6
 
 
@@ -408,7 +411,7 @@ def test_behind_pgbouncer_a_worker_yields_to_a_relay_until_a_minute_after_it_sto
             relay.send_waiting()
             assert yields_after(60, relays, db, clock)
         locks = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()"
-        assert db.execute(locks).fetchall() == [(1,)]
+        assert db.execute(locks).fetchall() == [(2,)], "one for workers, and one for raftq dev"
         relay._outbox.close()
         assert db.execute("SHOW application_name").fetchall() == [((name or "raftq outbox").encode(),)], (
             "0.9.0 looks for this"
@@ -443,6 +446,71 @@ def test_behind_pgbouncer_a_relay_sends_without_the_privilege_for_its_heartbeat(
     execute(pooled_url, "SET ROLE lockless")
     new_relay(pooled_url).send_waiting()
     assert bodies(client) == ["sent"]
+
+
+@pytest.fixture
+def send_in_development(monkeypatch: pytest.MonkeyPatch) -> Callable[[Relay], None]:
+    def send(relay: Relay) -> None:
+        with monkeypatch.context() as patch:
+            patch.setenv(development.NODES_VARIABLE, "http://127.0.0.1:7701")
+            relay.send_waiting()
+
+    return send
+
+
+@pytest.mark.parametrize("route", ["url", "pooled_url"])
+def test_raftq_dev_takes_no_rows_once_it_has_seen_the_relay_of_a_deployment(
+    client, url, new_relay, send_in_development, caplog, request, route
+):
+    routed_url = request.getfixturevalue(route)
+    store(url, "first")
+    deployed, local = new_relay(routed_url), new_relay(routed_url)
+    deployed.send_waiting()
+
+    store(url, "of production")
+    send_in_development(local)
+    deployed._outbox.close()  # as for a restart
+    send_in_development(local)
+
+    assert bodies(client) == ["first"]
+    assert caplog.text.count("raftq dev takes none of its rows") == 1
+    assert local.when_empty().done()
+
+
+def test_raftq_dev_relays_beside_its_like_and_a_deployment_of_another_database(
+    client, url, new_url, new_relay, send_in_development
+):
+    other_url = new_url()
+    store(other_url, "elsewhere")
+    new_relay(other_url).send_waiting()
+
+    for body in "first", "second":
+        store(url, body)
+        send_in_development(new_relay(url))
+    assert bodies(client) == ["elsewhere", "first", "second"]
+
+
+def test_behind_pgbouncer_an_old_heartbeat_does_not_keep_raftq_dev_away(
+    client, url, pooled_url, new_relay, send_in_development
+):
+    store(url, "local")
+    key = f"{int.from_bytes(b'rftd') << 32} + extract(epoch FROM now())::bigint - {deployment.VALID_SECONDS + 1}"
+    execute(pooled_url, f"SELECT pg_advisory_lock_shared({key})")
+    send_in_development(new_relay(pooled_url))
+    assert bodies(client) == ["local"]
+
+
+def test_a_relay_that_has_lost_its_connection_renews_its_heartbeat_at_once(url, new_relay, monkeypatch):
+    monkeypatch.setattr(deployment, "RENEWAL_SECONDS", 3600)
+    store(url, "first")
+    deployed = new_relay(url)
+    deployed.send_waiting()
+
+    others = "datname = current_database() AND pid <> pg_backend_pid()"
+    execute(url, f"SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE {others}")  # noqa: S608
+    for _ in range(2):
+        deployed.send_waiting()
+    assert new_relay(url)._outbox.deployment.exists()
 
 
 def test_a_row_with_an_infinite_time_stops_no_other(client, url, new_relay):

@@ -4,6 +4,7 @@ It prints the function's result as JSON.
 """
 
 import json
+import os
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -17,7 +18,8 @@ from django.core.management import call_command
 from django.db import OperationalError, connection, connections, transaction
 
 from raftq import Client
-from raftq.outbox import table_discovery, watchdog
+from raftq.client.connection import development
+from raftq.outbox import deployment, table_discovery, watchdog
 from raftq.outbox.interfaces import Outcome
 from raftq.outbox.relay_thread import Relay
 
@@ -59,6 +61,20 @@ def empty_default(client):
     store("main")
     relays = [Relay(outbox, client) for outbox in outboxes()]
     return {relay.label: {"pending": send(relay, "main"), "has_polled": relay.last_poll_at > 0} for relay in relays}
+
+
+def development_relay(client):
+    """Return the rows that a relay of `raftq dev` leaves: alone, and beside the relay of a deployment."""
+
+    def send_in_development():
+        store()
+        with patch.dict(os.environ, {development.NODES_VARIABLE: "http://127.0.0.1:7701"}):
+            return send(Relay(*outboxes(), client))
+
+    alone = send_in_development()
+    deployed = Relay(*outboxes(), client)
+    deployed.send_waiting()
+    return {"alone": alone, "beside": send_in_development(), "deployed": send(deployed)}
 
 
 def query_cache(client):
@@ -134,8 +150,9 @@ def costs(client):
 
 
 def idle_requests(relay, outbox):
-    """Count the requests of a poll that includes a cleaning. The listing of tables has its own interval."""
-    relay.send_waiting()
+    """Count the requests of a poll that includes a cleaning. The listing and the heartbeat have own intervals."""
+    with patch.object(deployment, "RENEWAL_SECONDS", 3600):
+        relay.send_waiting()
     outbox._next_listing = time.monotonic() + 3600
     requests = []
     with outbox._connection.wrapper.execute_wrapper(lambda execute, *args: requests.append(1) or execute(*args)):

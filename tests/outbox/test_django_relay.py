@@ -49,6 +49,10 @@ def test_an_idle_poll_is_one_request_and_a_claim_does_not_read_the_backlog(datab
     assert all(10 <= rows < 300 for rows in found["rows_read"]), found
 
 
+def test_raftq_dev_leaves_the_tasks_of_a_database_that_a_deployment_relays(database):
+    assert run("development_relay", DATABASES={"default": database.direct}) == {"alone": 0, "beside": 1, "deployed": 0}
+
+
 def test_an_idle_poll_stops_waiting_for_a_locked_table(database):
     options = {"server_side_binding": True, "prepare_threshold": 0} if database.url else {}
     assert run("locked_table", DATABASES={"default": database.direct | {"OPTIONS": options}}) == [True, False]

@@ -23,21 +23,32 @@ TAKEOVER_SECONDS = 60.0
 
 #: The upper half of a heartbeat's key. The lower half, `objid` in `pg_locks`, is the Unix time of the database.
 _KEY_CLASS = int.from_bytes(b"rftq")
-_HEARTBEATS = (
-    "SELECT pid, objid::bigint AS beat FROM pg_locks "
-    f"WHERE locktype = 'advisory' AND classid = {_KEY_CLASS} AND objsubid = 1 AND mode = 'ShareLock'"
-)
-#: Replaces the heartbeat of this server connection, so that it never has more than one.
-_RENEW = f"""
-SELECT released, pg_try_advisory_lock_shared({_KEY_CLASS << 32} + extract(epoch FROM clock_timestamp())::bigint) FROM (
-    SELECT count(pg_advisory_unlock_shared({_KEY_CLASS << 32} + beat)) AS released
-    FROM ({_HEARTBEATS}) AS beats WHERE pid = pg_backend_pid()
+
+
+def heartbeats_query(key_class: int) -> str:
+    """Return a query for the heartbeats in this database: the `pid` of a server connection, and its time `beat`."""
+    return (
+        "SELECT pid, objid::bigint AS beat FROM pg_locks "
+        f"WHERE locktype = 'advisory' AND classid = {key_class} AND objsubid = 1 AND mode = 'ShareLock' "
+        "AND database = (SELECT oid FROM pg_database WHERE datname = current_database())"
+    )
+
+
+def renewal_statement(key_class: int) -> str:
+    """Return a statement that replaces the heartbeat of its server connection, so that it never has more than one."""
+    return f"""
+SELECT released, pg_try_advisory_lock_shared({key_class << 32} + extract(epoch FROM clock_timestamp())::bigint) FROM (
+    SELECT count(pg_advisory_unlock_shared({key_class << 32} + beat)) AS released
+    FROM ({heartbeats_query(key_class)}) AS beats WHERE pid = pg_backend_pid()
 ) AS old"""
+
+
+_RENEW = renewal_statement(_KEY_CLASS)
 #: Each sign of a relay: its heartbeat, and whether it counts although it is not new. That is so for a name without a
 #: heartbeat, and while a transaction lasts that began with the heartbeat.
 _SIGNS = f"""
 SELECT beat, beat IS NULL OR pid <> pg_backend_pid() AND extract(epoch FROM xact_start) < beat + {2 * HEARTBEAT_SECONDS}
-FROM pg_stat_activity LEFT JOIN ({_HEARTBEATS}) AS beats USING (pid)
+FROM pg_stat_activity LEFT JOIN ({heartbeats_query(_KEY_CLASS)}) AS beats USING (pid)
 WHERE datname = current_database() AND (application_name = '{RELAY_NAME}' OR beat IS NOT NULL)"""
 
 
