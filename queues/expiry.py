@@ -295,13 +295,21 @@ def _expire_lease(step: ExpiryStep, queue: QueueRecord, key: bytes, lease: Lease
     step.budget -= max(count, 1)
     if slots:
         lease_id = keys.lease_of(key)
+        step.before_change(queue)
         ranges = leases.end_slots(state, queue, lease_id, lease, slots)
         step.read_budget -= sum([message_range.bytes for message_range in ranges])
-        if _is_excused(state, queue, lease_id):
-            _requeue_released(step, queue, leases.run_requeue_hooks(state, meta, queue, ranges, lease_id, "released"))
+        step.bytes_budget -= leases.started_bytes(state, queue, ranges)
+
+        is_excused = _is_excused(state, queue, lease_id)
+        dead_before = queue.dead_lettered
+        ranges = leases.run_requeue_hooks(state, meta, queue, ranges, lease_id, "released" if is_excused else "expired")
+        step.result.dead += queue.dead_lettered - dead_before
+
+        if is_excused:
+            _requeue_released(step, queue, ranges)
             queue.released += count
         else:
-            _requeue_expired(step, queue, leases.run_requeue_hooks(state, meta, queue, ranges, lease_id, "expired"))
+            _requeue_expired(step, queue, ranges)
             queue.expired += count
         step.result.leases += count
     if expired_slots & ~records.decode_bits(lease.settled):
@@ -319,14 +327,12 @@ def _expire_lease(step: ExpiryStep, queue: QueueRecord, key: bytes, lease: Lease
 
 
 def _requeue_released(step: ExpiryStep, queue: QueueRecord, ranges: list[MessageRange]) -> None:
-    step.before_change(queue)
     for message_range in ranges:
         step.state.waiting.requeue(queue, message_range)
 
 
 def _requeue_expired(step: ExpiryStep, queue: QueueRecord, ranges: list[MessageRange]) -> None:
     """Add a failure to each message, then make it ready or dead-letter it."""
-    step.before_change(queue)
     is_last_failure = retries.last_failure_test(queue)
     dead: list[MessageRange] = []
     for message_range in ranges:

@@ -16,6 +16,7 @@ _MISSING: Final = {
     "gap": "in a gap of the archive",
     "body": "archived without a body",
     "part": "part of a batch, or of a chain whose failure message was sent",
+    "started_job": "a running Celery task, which only a token with admin can restore, as a dead letter",
     "before_since": "from before --since, but after the recovery or restore of the backup's cluster",
     "wait": "archived while waiting for a signal, without the timeout",
     "gone": "copied by an earlier restore, undo or replay, and gone since: unknown whether finished, replaced or lost",

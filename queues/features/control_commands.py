@@ -38,7 +38,7 @@ class VersionSet(Reply, tag=8):
 class Incarnated(Reply, tag=9):
     #: Number of restores and forced recoveries that the cluster has had, including this one.
     incarnation: int
-    #: Number of messages that were leased and are ready again.
+    #: Number of messages whose lease has ended.
     released: int
 
 

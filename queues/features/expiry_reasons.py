@@ -8,11 +8,13 @@ from __future__ import annotations
 from raftq.queues import keys, leases, records, versions
 from raftq.queues.command_base import Effect, Refused, handles
 from raftq.queues.features import results
+from raftq.queues.features.single_starts import SingleStarts
 from raftq.queues.hooks import AttemptOutcome, Feature
 from raftq.queues.records import MessageRange, QueueRecord
 from raftq.queues.state import State
 from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
+from raftq.requests import STARTED_ONCE
 
 #: Position of a leased message -> the reason, in UTF-8.
 EXPIRY_REASON = keys.table(b"\xd3", cleanup_order=211)
@@ -22,7 +24,8 @@ class ExtendWithReason(results.ExtendAndReport, tag=158):
     """An extension that also sets the nack reason that the messages get if this lease expires."""
 
     since = versions.EXPIRY_REASONS
-    #: At most `REASON_BYTES_MAX` bytes. If empty, the stored reason stays unchanged.
+    #: At most `REASON_BYTES_MAX` bytes. If empty, the stored reason stays unchanged. For `STARTED_ONCE`, see
+    #: `single_starts`.
     reason: str = ""
 
 
@@ -94,8 +97,13 @@ def extend(state: State, meta: Meta, command: ExtendWithReason) -> tuple[leases.
     queue = state.queues.get(command.queue)
     reasons = state.component(ExpiryReasons)
     assert queue is not None, command
+
+    is_single_start = command.reason == STARTED_ONCE and state.cluster.version >= versions.SINGLE_STARTS
     for receipts in command.leases:
         if (lease := leases.find(state, queue, command.queue_number, receipts)) is not None:
             for _, message_range, number in records.unsettled_slots(lease, leases.bits_of(receipts.slots, lease.count)):
-                reasons.put(queue, message_range.priority, number, command.reason)
+                if is_single_start:
+                    state.component(SingleStarts).mark(queue, message_range.priority, number)
+                else:
+                    reasons.put(queue, message_range.priority, number, command.reason)
     return reply, effects

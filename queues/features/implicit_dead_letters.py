@@ -96,7 +96,7 @@ class DeadLetterReads(Reads):
         settings = settings or self.settings(key)
         return None if settings is None else retries.dead_letter_key(self._state, key, settings)
 
-    def size_refusal(self, command: leases.Nack | leases.Reject) -> Refused | None:
+    def size_refusal(self, command: leases.Nack | leases.Release | leases.Reject) -> Refused | None:
         """Return the refusal that the command would get now for the size of its dead letters, or None."""
         queue = self._state.queues.get(self.partition(command.queue, command.queue_number))
         return leases.refuse_if_too_large(self._state, queue, command)

@@ -196,7 +196,7 @@ def release_and_pause(state: State, meta: Meta, command: ReleaseAndPause) -> tup
     # The release may clear the worker's name.
     worker = None if queue is None else lease_holder(state, queue, command.queue_number, command.leases)
     reply, effects = leases.release(state, meta, command)
-    if queue is None or worker is None or command.pause_ms <= 0:
+    if isinstance(reply, Refused) or queue is None or worker is None or command.pause_ms <= 0:
         return reply, effects
     pauses = state.component(Pauses)
     name = pauses.name_of(queue.key)

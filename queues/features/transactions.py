@@ -220,7 +220,7 @@ class _Validator:
         results = [self._validate_receipts(operation, receipts) for receipts in operation.leases]
         if any(map(any, results)):
             return OperationFailure(index, "gone", "", results)
-        if isinstance(operation, Nack | Reject):
+        if isinstance(operation, Nack | Release | Reject):
             self._dead_bytes += leases.dead_bytes(self._state, queue, operation)
             if self._dead_bytes > retries.MOVED_BYTES_MAX:
                 refusal = retries.too_large(self._state, queue)

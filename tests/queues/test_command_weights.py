@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any
 
 import pytest
+from msgspec.structs import astuple
 
 from raftq.queues import message_format
 from raftq.queues.commands import (
@@ -24,6 +25,7 @@ from raftq.queues.commands import (
     EnqueuePart,
     EnqueueRepair,
     EnqueueSingles,
+    EnqueueStartedRepair,
     Extend,
     ExtendAndReport,
     Lease,
@@ -96,6 +98,10 @@ def restored_copies() -> EnqueueRepair:
     return EnqueueRepair(QUEUE, command.parts, origins=origins, source=QUEUE, is_restore=True, originals=originals)
 
 
+def started_copies() -> EnqueueStartedRepair:
+    return EnqueueStartedRepair(*astuple(restored_copies()), list(range(MANY)))
+
+
 def cases() -> Iterator[Any]:
     def case(name: str, define: Command, make: Callable[[Driver], Command]) -> Any:
         return pytest.param(define, make, id=name)
@@ -109,6 +115,7 @@ def cases() -> Iterator[Any]:
         yield case(f"{kind} copies", define, lambda _: copies())
         yield case(f"{kind} copies with ids and keys", define, lambda _: copies(ids=True, keys=True))
         yield case(f"{kind} restored copies", define, lambda _: restored_copies())
+        yield case(f"{kind} copies of started jobs", define, lambda _: started_copies())
         many = [part(1, delay_ms=at) for at in range(1, MANY)]
         yield case(f"{kind} enqueue with a delay each", define, lambda _, many=many: Enqueue(QUEUE, many))
         yield case(f"{kind} transaction", define, lambda _: Transact("default", [enqueue(MANY), enqueue(MANY)]))

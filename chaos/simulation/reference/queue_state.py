@@ -286,6 +286,8 @@ class Slot:
     #: "held" while the message is leased, then "acked", or "gone" after any other end of the lease.
     state: str = "held"
     expiry_reason: str = ""
+    #: True if the job must not start again.
+    has_started: bool = False
 
 
 @dataclass(eq=False)

@@ -57,9 +57,10 @@ _REPAIRS = Theme(
     {"replace keys": 0.7, "dedup ids": 0.5, "held ids": 0.2},
 )
 _IMPLICIT_QUEUES = Theme({c.Reject: 5, c.DefineQueueWithOptions: 5}, {"no dead letters": 0.95, "retention": 0.6})
+_STARTED_JOBS = Theme({c.ExtendWithReason: 15, c.EnqueueStartedRepair: 3, c.Release: 2, c.MoveMessages: 2}, {})
 THEMES = (
     *(_NONE, _NONE, _BUSY_FAIR_QUEUES, _FAILING_BATCHES, _FAILING_CHAINS),
-    *(_CANCELLED_BATCHES, _REPAIRS, _IMPLICIT_QUEUES),
+    *(_CANCELLED_BATCHES, _REPAIRS, _STARTED_JOBS, _IMPLICIT_QUEUES),
 )
 _WAITS = Theme(
     dict.fromkeys([c.SendSignal, c.CopySignals, c.MoveMessages, c.EditMessage, c.Transact, c.Ack], 2)

@@ -5,7 +5,7 @@ The state machine implements this in `control_commands.py` and `ids_after_restor
 
 from __future__ import annotations
 
-from raftq.chaos.simulation.reference.queue_model.leases import record_attempt
+from raftq.chaos.simulation.reference.queue_model.leases import dead_letter_started, record_attempt
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.queues import replies
 from raftq.queues.replies import Reply
@@ -14,11 +14,14 @@ from raftq.replication.state_machine import Meta
 
 def incarnate(model: ModelState, meta: Meta) -> Reply:
     released = 0
-    for queue in model.running_queues():
+    for queue in sorted(model.running_queues(), key=lambda queue: queue.number):
         held = [(lease_id, slot) for lease_id, lease in queue.leases.items() for slot in lease]
         for lease_id, slot in [pair for pair in held if pair[1].state == "held"]:
             record_attempt(model, meta, queue, slot.message, lease_id, "released")
-            queue.make_ready(slot.message)
+            if not slot.has_started:
+                queue.make_ready(slot.message)
+            elif not queue.drop(slot.message):
+                dead_letter_started(model, meta, queue, [slot.message])
             queue.counts["released"] += 1
             released += 1
         queue.leases.clear()

@@ -5,11 +5,12 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from raftq.chaos.simulation.reference.queue_model import enqueue, external_ids
+from raftq.chaos.simulation.reference.queue_model.leases import dead_letter_started
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.refusals import UNKNOWN_QUEUE
 from raftq.chaos.simulation.reference.queue_state import Message, Queue, ReceivedCopy, split_into_singles
 from raftq.queues import message_format
-from raftq.queues.commands import EnqueueCopies, EnqueuePart, EnqueueRepair, Origin, Original
+from raftq.queues.commands import EnqueueCopies, EnqueuePart, EnqueueRepair, EnqueueStartedRepair, Origin, Original
 from raftq.queues.features import copy_records
 from raftq.queues.features.copies import DUPLICATE, PRESENT, REPEATED, REPLACED, TAKES_KEY, WITHOUT_ID, WITHOUT_KEY
 from raftq.queues.features.unique_jobs import HELD_PREFIX
@@ -89,7 +90,13 @@ def enqueue_copies(model: ModelState, meta: Meta, command: EnqueueCopies) -> Rep
         whole.next_enqueue_partition = (whole.next_enqueue_partition + uses_turn) % len(whole.keys)
         reply.queue_number = whole.number
         reply.queue_numbers = [copy.queue.number for copy in copies]
-    return enqueue.attach_options_of_reply(model, command, reply)
+    enqueue.attach_options_of_reply(model, command, reply)
+
+    for index in command.started if isinstance(command, EnqueueStartedRepair) else ():
+        copy = copies[index]
+        stored = [one for one in copy.queue.messages if copy.is_needed and one.number == copy.position[1]]
+        dead_letter_started(model, meta, copy.queue, stored)
+    return reply
 
 
 def _received(queue: Queue) -> list[ReceivedCopy]:

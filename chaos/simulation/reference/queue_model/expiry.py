@@ -14,6 +14,7 @@ from raftq.chaos.simulation.reference.message_options import ExpiringMessages, H
 from raftq.chaos.simulation.reference.queue_model.group_pauses import GroupPauseTimer
 from raftq.chaos.simulation.reference.queue_model.leases import (
     dead_letter,
+    dead_letter_started,
     is_last_failure,
     record_attempt,
     requeue,
@@ -22,7 +23,7 @@ from raftq.chaos.simulation.reference.queue_model.leases import (
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.pauses import end_pause, name_and_queues
 from raftq.chaos.simulation.reference.queue_model.redrives import step_redrive
-from raftq.chaos.simulation.reference.queue_state import Message, Queue, RedriveState, size_of
+from raftq.chaos.simulation.reference.queue_state import Message, Queue, RedriveState, Slot, size_of
 from raftq.queues import replies, retries, versions
 from raftq.queues.expiry import OVERDUE_COST, READ_BYTES_MAX
 from raftq.queues.features import tokens
@@ -116,12 +117,16 @@ def _run_timers(model: ModelState, meta: Meta, step: _Step, turn: int | None) ->
             step.budget -= 1 + (moved if which else 0)
             continue
         dead: list[Message] = []
-        returned = _expire_lease(model, meta, queue, which, step.budget, dead)
+        started: list[Message] = []
+        slots = _expire_lease(model, meta, queue, which, step.budget, dead, started)
+        returned = [slot.message for slot in slots]
         step.budget -= max(len(returned), 1)
         step.reads_left -= size_of(returned)
         done.leases += len(returned)
-        done.dead += len(dead)
+        done.dead += len(dead) + len(started)
         step.bytes_left -= size_of(dead) if model.dead_letters_to(queue) else 0
+        step.bytes_left -= size_of([slot.message for slot in slots if slot.has_started])
+        dead_letter_started(model, meta, queue, started)
         dead_letter(model, meta, queue, dead, "max_failures")
     while not step.is_exhausted and (found := list(filter(is_chosen, due_by_wall_time(model, meta)))):
         _, owner, record = min(found, key=lambda due: due[0])
@@ -207,8 +212,9 @@ def due_by_lease_time(model: ModelState, meta: Meta) -> list[tuple[Any, Queue, i
 
 
 def _expire_lease(
-    model: ModelState, meta: Meta, queue: Queue, lease_id: int, limit: int, dead: list[Message]
-) -> list[Message]:
+    model: ModelState, meta: Meta, queue: Queue, lease_id: int, limit: int, dead: list[Message], started: list[Message]
+) -> list[Slot]:
+    """Return the slots that have expired. The caller must dead-letter what this adds to `started` and `dead`."""
     lease = queue.leases[lease_id]
     passed = [slot for slot in lease if slot.deadline_ms <= meta.lease_ms]
     held = [slot for slot in passed if slot.state == "held"]
@@ -217,7 +223,10 @@ def _expire_lease(
         if lease_id in queue.excused_leases:
             record_attempt(model, meta, queue, slot.message, lease_id, "released")
             queue.counts["released"] += 1
-            requeue(meta, queue, slot.message, requeue_delay_ms(model, queue, slot.message, 0))
+            if not slot.has_started:
+                requeue(meta, queue, slot.message, requeue_delay_ms(model, queue, slot.message, 0))
+            elif not queue.drop(slot.message):
+                started.append(slot.message)
             continue
         record_attempt(model, meta, queue, slot.message, lease_id, "expired")
         last = is_last_failure(queue, slot.message)
@@ -228,6 +237,9 @@ def _expire_lease(
         queue.counts["expired"] += 1
         if queue.drop(slot.message):
             continue
+        if slot.has_started:
+            started.append(slot.message)
+            continue
         slot.message.reason = slot.expiry_reason or kept_reason
         if last:
             dead.append(slot.message)
@@ -235,12 +247,12 @@ def _expire_lease(
             requeue(meta, queue, slot.message, requeue_delay_ms(model, queue, slot.message, 0))
     later = [slot.deadline_ms for slot in lease if slot.deadline_ms > meta.lease_ms]
     if len(held) > limit:
-        return [slot.message for slot in held[:limit]]
+        return held[:limit]
     if not later:
         del queue.leases[lease_id]
     for slot in passed if later else []:
         slot.deadline_ms = min(later)
-    return [slot.message for slot in held]
+    return held
 
 
 def due_by_wall_time(model: ModelState, meta: Meta) -> list[tuple[Any, Any, Any]]:

@@ -24,6 +24,7 @@ from raftq.queues.commands import Ack, Extend, Lease, Nack, QueueSettings, Rejec
 from raftq.queues.features.message_history import Cancel
 from raftq.queues.replies import DONE, GONE, Leased, Refused, Reply, Settled
 from raftq.replication.state_machine import Meta
+from raftq.requests import STARTED_ONCE
 
 #: Settling command -> the outcome that it records in the message history.
 _OUTCOMES: Final = {Ack: "acked", Nack: "failed", commands.Release: "released", Reject: "rejected"}
@@ -150,6 +151,7 @@ def settle_messages(
         if isinstance(command, Ack) and command.queue_number == queue.number and lease_id not in queue.leases:
             is_acked = lease_id in _acked_leases(model, meta, queue, lease_id)[1]
             results[-1] = bytes(DONE if is_acked and slot == 0 else GONE for slot in command.leases[at].slots)
+        started: list[Message] = []
         for slot in queue.leases.get(lease_id, []):
             if slot in slots and slot.state == "held":
                 slot.state = "acked" if isinstance(command, Ack) else "gone"
@@ -157,10 +159,13 @@ def settle_messages(
                 outcome = next(name for kind, name in _OUTCOMES.items() if isinstance(command, kind))
                 error = getattr(command, "reason", "")
                 record_attempt(model, meta, queue, slot.message, lease_id, outcome, error)
-                if _settle_one(model, meta, command, queue, slot.message, result):
+                if slot.has_started and isinstance(command, Nack | commands.Release):
+                    started += _settle_started(command, queue, slot.message)
+                elif _settle_one(model, meta, command, queue, slot.message, result):
                     dead.append(slot.message)
                 if slot.state == "acked" and len(queue.leases[lease_id]) == 1:
                     _forget_acked_lease(model, meta, queue, lease_id)
+        dead_letter_started(model, meta, queue, started)
     reason = "max_failures" if isinstance(command, Nack) else "rejected"
     text = command.reason if isinstance(command, Reject) else ""
     dead_letter(model, meta, queue, dead, f"{reason}: {text}" if text else reason, getattr(command, "traceback", None))
@@ -189,6 +194,20 @@ def record_attempt(
         message.history.append(
             message_history_audit.make_attempt(outcome, meta.wall_ms, queue.workers.get(lease_id), error)
         )
+
+
+def _settle_started(command: Nack | commands.Release, queue: Queue, message: Message) -> list[Message]:
+    """Nack or release a message that must not start again. Return it if the caller must dead-letter it."""
+    reason = getattr(command, "reason", "")
+    queue.counts["nacked" if reason or isinstance(command, Nack) else "released"] += 1
+    if isinstance(command, Nack):
+        message.failures += 1
+        message.reason = reason
+    return [] if queue.drop(message) else [message]
+
+
+def dead_letter_started(model: ModelState, meta: Meta, queue: Queue, started: list[Message]) -> None:
+    dead_letter(model, meta, queue, started, f"rejected: {STARTED_ONCE}")
 
 
 def _settle_one(model: ModelState, meta: Meta, command: Any, queue: Queue, message: Message, result: bytes) -> bool:
@@ -241,7 +260,11 @@ def extend_leases(model: ModelState, meta: Meta, command: Extend, queue: Queue) 
         cancelled.append(bytes(slot is not None and slot in held and slot.message.cancelled for slot in slots))
         for slot in held:
             slot.message.progress = getattr(command, "progress", b"") or slot.message.progress
-            slot.expiry_reason = getattr(command, "reason", "") or slot.expiry_reason
+            reason = getattr(command, "reason", "")
+            if reason == STARTED_ONCE and model.version >= versions.SINGLE_STARTS:
+                slot.has_started = True
+            else:
+                slot.expiry_reason = reason or slot.expiry_reason
         # A lease also remembers its messages that were already settled, for example to answer a repeated ack. Each
         # extension moves their deadline too, which is when they are forgotten.
         for slot in queue.leases[named.lease_id] if held else []:
@@ -369,6 +392,11 @@ def is_last_failure(queue: Queue, message: Message) -> bool:
 
 def dead_letters_of(model: ModelState, command: Any, queue: Queue, held: set[Slot]) -> list[Message]:
     """Return those of the leased messages in `held` that the command would move to the dead-letter queue."""
-    if model.dead_letters_to(queue) is None or not isinstance(command, Nack | Reject):
+    if model.dead_letters_to(queue) is None or isinstance(command, Ack):
         return []
-    return [slot.message for slot in held if isinstance(command, Reject) or is_last_failure(queue, slot.message)]
+
+    def dies(slot: Slot) -> bool:
+        is_last = isinstance(command, Nack) and is_last_failure(queue, slot.message)
+        return isinstance(command, Reject) or is_last or slot.has_started
+
+    return [slot.message for slot in held if dies(slot)]

@@ -6,6 +6,7 @@ The state machine implements this in `queues/features/queue_moves.py`.
 from __future__ import annotations
 
 from raftq.chaos.simulation.reference.queue_model.enqueue import add_successor, route
+from raftq.chaos.simulation.reference.queue_model.leases import dead_letter_started
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import purge_queue
 from raftq.chaos.simulation.reference.queue_model.refusals import INVALID, TOO_EARLY, UNKNOWN_QUEUE
@@ -144,8 +145,11 @@ def _copy(model: ModelState, meta: Meta, queue: Queue, older: Message, target_ke
     add_successor(model, meta, target, message, (queue, older), origin, is_redrive=is_redrive)
     if expires_ms is not None:
         model.message_options.expire_at(message, expires_ms)
+    slots = [slot for lease in queue.leases.values() for slot in lease]
     if is_finished:
         target.remove(message, "cancelled" if older.cancelled else "replaced")
+    elif any(slot.has_started and slot.state == "held" and slot.message is older for slot in slots):
+        dead_letter_started(model, meta, target, [message])
     else:
         wake_if_signalled(model, target, message)
     target.update_round_robin()

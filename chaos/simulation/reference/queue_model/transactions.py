@@ -19,7 +19,7 @@ from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import create_
 from raftq.chaos.simulation.reference.queue_model.refusals import INVALID
 from raftq.chaos.simulation.reference.queue_state import Message, Partitioned, Slot, size_of
 from raftq.queues import commands, replies, retries
-from raftq.queues.commands import Enqueue, Nack, QueueSettings, Reject
+from raftq.queues.commands import Enqueue, QueueSettings
 from raftq.queues.replies import DONE, GONE, Enqueued, OperationFailure, Refused, Reply, Settled
 from raftq.replication.state_machine import Meta
 
@@ -143,7 +143,7 @@ def _operation_failures(model: ModelState, command: commands.Transact) -> list[O
                 failures.append(OperationFailure(at, "gone", "", [bytes(result) for result in results]))
                 continue
             dead += dead_letters_of(model, operation, queue, held)
-            if isinstance(operation, Nack | Reject) and size_of(dead) > retries.MOVED_BYTES_MAX:
+            if not isinstance(operation, commands.Ack) and size_of(dead) > retries.MOVED_BYTES_MAX:
                 failures.append(OperationFailure(at, "too_large"))
     return failures
 
