@@ -8,6 +8,9 @@ import logging
 import queue
 import threading
 import time
+from contextlib import suppress
+
+from raftq.common.url_secrets import without_secrets
 
 #: Minimum interval between two identical warnings of a `RateLimitedLog`.
 REPEAT_SECONDS = 60.0
@@ -22,7 +25,7 @@ _logs: dict[int, LogForwarder] = {}
 
 
 class Log(logging.LoggerAdapter[logging.Logger]):
-    """A raftq logger that stays enabled when the program configures logging.
+    """A raftq logger that stays enabled when the program configures logging, and hides the secrets of URLs.
 
     `logging.config.dictConfig` and `fileConfig` disable all existing loggers that they do not name. Without this class,
     job errors would be missing from the log of a program that imports raftq before it configures logging.
@@ -30,6 +33,7 @@ class Log(logging.LoggerAdapter[logging.Logger]):
 
     def __init__(self, name: str) -> None:
         super().__init__(logging.getLogger(name))
+        self.logger.addFilter(_hide_secrets)
         #: A logger that nothing logs to and no program names. If it is disabled, `dictConfig` or `fileConfig` has
         #: disabled all existing loggers, so the real logger was not disabled on purpose and may be enabled again.
         self._canary = logging.getLogger(f"{name}.witness")
@@ -45,6 +49,25 @@ class Log(logging.LoggerAdapter[logging.Logger]):
         if self._canary.disabled:
             self._canary.disabled = self.logger.disabled = False
         return super().isEnabledFor(level)
+
+
+def _hide_secrets(record: logging.LogRecord) -> bool:
+    """Change only a message that has a secret, since tools group records by their template. The exception stays."""
+    with suppress(Exception):  # the handler meets the same error, and reports it
+        message = record.getMessage()
+        if (hidden := without_secrets(message)) != message:
+            record.msg = hidden
+            record.args = ()
+    return True
+
+
+def is_of_raftq(record: logging.LogRecord) -> bool:
+    return str(record.name).partition(".")[0] == "raftq"  # a record of `makeLogRecord` may have no name
+
+
+def hide_in_own_line(record: logging.LogRecord, line: str) -> str:
+    """Return a formatted record, without the secrets of URLs if raftq has logged it. That includes its traceback."""
+    return without_secrets(line) if is_of_raftq(record) else line
 
 
 class RateLimitedLog:

@@ -8,6 +8,7 @@ import time
 from typing import Any
 
 from raftq.client.consuming.current_delivery import current_delivery
+from raftq.client.log import hide_in_own_line, is_of_raftq
 from raftq.client.worker.log_fields import NAMES as FIELD_NAMES
 from raftq.client.worker.log_fields import LogFields
 from raftq.common.systemd_journal import with_priorities
@@ -32,18 +33,14 @@ class _TextFormatter(logging.Formatter):
 
     def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802 - overrides `logging.Formatter`
         delivery = current_delivery.get()
-        if delivery is None or _is_raftqs(record):  # raftq's own records name their job
+        if delivery is None or is_of_raftq(record):  # raftq's own records name their job
             return super().formatMessage(record)
         return f"{record.asctime} {record.levelname} {record.name} [{delivery.id}]: {record.message}"
 
     def format(self, record: logging.LogRecord) -> str:
         """Escape raftq's own records, which quote messages and errors. The application may use colors on purpose."""
-        text = super().format(record)
-        return escape_lines(text) if _is_raftqs(record) else text
-
-
-def _is_raftqs(record: logging.LogRecord) -> bool:
-    return record.name.partition(".")[0] == "raftq"
+        text = hide_in_own_line(record, super().format(record))
+        return escape_lines(text) if is_of_raftq(record) else text
 
 
 class _JsonFormatter(logging.Formatter):
@@ -55,9 +52,9 @@ class _JsonFormatter(logging.Formatter):
         event = record.getMessage()
         line: dict[str, Any] = {"time": timestamp, "level": level, "logger": record.name, "event": event}
         if record.exc_info:
-            line["exception"] = self.formatException(record.exc_info)
+            line["exception"] = hide_in_own_line(record, self.formatException(record.exc_info))
         elif record.exc_text:  # a traceback that was already formatted in a handler subprocess
-            line["exception"] = record.exc_text
+            line["exception"] = hide_in_own_line(record, record.exc_text)
         for name, value in vars(record).items():
             if name not in _STANDARD_RECORD_FIELDS and not (value is None and name in FIELD_NAMES):
                 line[f"extra_{name}" if name in line else name] = value

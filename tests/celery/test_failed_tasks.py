@@ -59,6 +59,8 @@ def reasons(site):
     ("options", "error", "reason"),
     [
         ({}, KeyError("vat"), "KeyError: 'vat'"),
+        ({}, OSError("https://ada:pw@example.org/?key=abc"), "OSError: https://ada:***@example.org/?key=***"),
+        ({}, Reject("https://example.org/?key=abc"), "Reject: https://example.org/?key=***"),
         ({}, WorkerLostError("signal 9"), "WorkerLostError: signal 9"),
         ({"acks_late": False}, KeyError("vat"), None),
         ({"reject_failures": False}, KeyError("vat"), None),

@@ -10,7 +10,7 @@ from django.db import transaction
 from raftq import Client
 from raftq.django import task_options
 from raftq.django.backend import RaftqBackend
-from raftq.django.jobs import failure_reason
+from raftq.django.jobs import failure_reason, task_error
 from raftq.django.tasks_api import SUCCESSFUL, Task, TaskResultDoesNotExist
 from tests.django.conftest import Run
 from tests.django.tasks import fail, measure, note, reject
@@ -103,3 +103,11 @@ def test_the_reason_of_a_failure_names_a_line_of_the_program() -> None:
     with pytest.raises(ValueError, match="retries") as caught:
         task_options(retries=-1)
     assert f"({__file__}:" in failure_reason(caught.value)
+
+
+def test_the_text_of_a_failure_has_no_secret_of_a_url() -> None:
+    url = "https://ada:" + "hunter2@example.org/?key=" + "hunter2"
+    with pytest.raises(OSError, match="hunter2") as caught:
+        raise OSError(url)
+    for text in failure_reason(caught.value), task_error(caught.value).traceback:
+        assert "OSError: https://ada:***@example.org/?key=***" in text

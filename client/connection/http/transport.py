@@ -23,6 +23,7 @@ from raftq.client.connection.http.loop_lag import LoopLag
 from raftq.client.connection.http.traffic import SilenceTimeout, Traffic, current_traffic
 from raftq.client.encoding.tracing import no_new_http_trace
 from raftq.common.tls_trust import TrustStore, extension_hint, handshake_failure_reason
+from raftq.common.url_secrets import without_secrets
 
 if TYPE_CHECKING:
     import aiohttp
@@ -56,6 +57,9 @@ _CERTIFICATE_EXPIRED = 10
 
 class NotSent(Exception):
     """The node was not reached, so the request cannot have been applied."""
+
+    def __init__(self, reason: str) -> None:
+        super().__init__(without_secrets(reason))  # a traceback shows this error as the cause of another
 
 
 class Distrusted(NotSent):

@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from urllib.parse import urlsplit
 
 from raftq.common import units
+from raftq.common.url_secrets import printable_urls, without_secrets
 
 
 class DefaultUrl(str):
@@ -49,9 +50,13 @@ def node_url(text: str, *, secure: bool = False, exact: bool = False) -> str:
     except ValueError:  # the port is not a number, or an IPv6 address lacks its brackets
         is_valid = False
     if not is_valid or _INVALID.search(parts.netloc):
-        raise ValueError(f"{text!r} is not the URL of a node: write it like {DEFAULT_URL}")
+        raise _invalid_url(text)
     path = "" if _INVALID.search(parts.path) else _API.split(parts.path, maxsplit=1)[0].rstrip("/")
     return f"{parts.scheme}://{parts.netloc.removesuffix(':')}{path}"
+
+
+def _invalid_url(text: str) -> ValueError:
+    return ValueError(f"{printable_urls(text)!r} is not the URL of a node: write it like {DEFAULT_URL}")
 
 
 def without_path(url: str) -> str:
@@ -72,15 +77,24 @@ def node_urls(value: str | Iterable[str], *, secure: bool = False, exact: bool =
         return texts  # parsing would return a plain string
     for text in texts:
         units.check_one_line("the URL", _strip_quotes(text).replace("\r\n", "").replace("\n", ""))
-    parts = [part for text in texts for part in _strip_quotes(text).split(",") if _strip_quotes(part)]
-    urls = [node_url(part, secure=secure, exact=exact) for part in parts]
+    urls = [url for text in texts for url in _split_urls(text, secure=secure, exact=exact)]
     if not urls:
         raise ValueError(f"the URL is missing: name at least one node, like {DEFAULT_URL}")
     return urls
 
 
+def _split_urls(text: str, *, secure: bool, exact: bool) -> list[str]:
+    parts = [part for part in _strip_quotes(text).split(",") if _strip_quotes(part)]
+    try:
+        return [node_url(part, secure=secure, exact=exact) for part in parts]
+    except ValueError:
+        if "@" in text and len(parts) > 1:  # the invalid part may be a piece of a password that has a comma
+            raise _invalid_url(text) from None
+        raise
+
+
 def _strip_quotes(text: str) -> str:
     """Remove quotes and whitespace around a URL. Raises ValueError if it is not a string."""
     if not isinstance(text, str):
-        raise ValueError(f"a URL must be a string like {DEFAULT_URL!r}, not {text!r}")
+        raise ValueError(f"a URL must be a string like {DEFAULT_URL!r}, not {without_secrets(repr(text))}")
     return units.strip_quotes(text)

@@ -25,6 +25,7 @@ from raftq.client.encoding.body_encoding import encode_limited
 from raftq.client.errors import one_line
 from raftq.client.models import NewMessage
 from raftq.client.worker.delivery import Rejected
+from raftq.common.url_secrets import without_secrets
 from raftq.django.attempts import UNKNOWN_WORKER, Attempts
 from raftq.django.removed_task import removed_task, unimportable_task
 from raftq.django.tasks_api import (
@@ -234,7 +235,8 @@ def to_datetime(wall_ms: int | None) -> datetime | None:
 
 
 def task_error(error: BaseException) -> TaskError:
-    return TaskError(exception_class_path=_class_path(error), traceback="".join(traceback.format_exception(error)))
+    text = without_secrets("".join(traceback.format_exception(error)))
+    return TaskError(exception_class_path=_class_path(error), traceback=text)
 
 
 def error_line(error: BaseException) -> str:

@@ -22,6 +22,7 @@ from raftq.client.worker.processes.messages import HandlerKey
 from raftq.client.worker.processes.worker_import import ChildProgram
 from raftq.client.worker.threads.thread_pool import call_in_own_thread
 from raftq.client.worker.worker import Worker
+from raftq.common.url_secrets import printable_urls
 from raftq.django.backend import RaftqBackend
 from raftq.django.jobs import Job
 from raftq.django.task_check import TaskCheck
@@ -67,7 +68,8 @@ class TaskWorker(Worker):
             served = list(dict.fromkeys(owners.values()))
             for backend in served:
                 own = [queue for queue, owner in owners.items() if owner is backend]
-                _log.info("running the tasks of %s, at %s", ", ".join(own), backend.settings.access()["urls"])
+                nodes = printable_urls(backend.settings.access()["urls"])
+                _log.info("running the tasks of %s, at %s", ", ".join(own), nodes)
             await stack.enter_async_context(self._running_relays(served, until_empty))
             self._use_clients(clients)
             await super().run(signals=signals, until_empty=until_empty, queues=chosen, processes=processes)

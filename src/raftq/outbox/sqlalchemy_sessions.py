@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Any
 from weakref import WeakKeyDictionary
 
+from raftq.common.url_secrets import without_secrets
 from raftq.outbox.schema import TABLE, added_tables, qualified_name
 
 _ADVICE = (
@@ -88,9 +89,10 @@ def _check_atomic(session: Any, engine: Any) -> None:
         if has_written is None:
             has_written = not any(_has_written(each) for each in connections if each.engine is engine)
         if has_written:
+            # The repr of a URL hides its password, but not the parameter `password`.
+            databases = without_secrets(f"writes to {other.engine.url!r} and has the outbox in {engine.url!r}")
             raise ValueError(
-                f"the session writes to {other.engine.url!r} and has the outbox in {engine.url!r}, so one commit "
-                f"could fail after the other has succeeded: {_ADVICE}"
+                f"the session {databases}, so one commit could fail after the other has succeeded: {_ADVICE}"
             )
 
 

@@ -37,6 +37,10 @@ def work(what: str) -> str:
     match what:
         case "fails once" if not current_delivery().failures:
             raise ConnectionError("no route")
+        case "fetches":
+            url = "https://example.org/?key=" + "abc123"
+            log.info("fetching %s", url)
+            raise ConnectionError(url) from OSError(url)
         case "crashes":
             os._exit(3)
         case "floods":

@@ -118,6 +118,22 @@ async def test_each_attempt_keeps_the_end_of_its_own_lines(client, mode, monkeyp
     assert await logs_of(client, following) == ["follows, attempt 1\n"]
 
 
+@pytest.mark.parametrize("mode", MODES)
+async def test_only_the_lines_of_the_program_keep_the_key_of_a_url(client, mode, monkeypatch):
+    monkeypatch.setenv("LOGGING_MODE", mode)
+    worker, task = build(mode, client, retries=0)
+    job = await task.aenqueue("fetches")
+    with own_log() as stream:
+        await drain(worker)
+
+    story = await client.story(job.id, logs=True)
+    [attempt] = story.logs
+    assert "ConnectionError: https://example.org/?key=***" in attempt.log
+    assert "fetching https://example.org/?key=abc123" in attempt.log
+    assert repr(story).count("abc123") == 1
+    assert "OSError: https://example.org/?key=abc123" in stream.getvalue()
+
+
 @pytest.mark.parametrize("mode", IN_PROCESSES)
 async def test_a_process_that_dies_keeps_its_last_lines(client, mode, monkeypatch):
     monkeypatch.setenv("LOGGING_MODE", mode)

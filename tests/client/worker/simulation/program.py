@@ -34,6 +34,8 @@ from tests.client.worker.simulation.processes import persist
 
 #: The duration of the jobs that test whether all slots are free.
 PROBE_SECONDS = 4.0
+#: The text of errors. No request may contain its secrets.
+_URL = "https://shop:hunter2@example.org/?key=hunter2"
 
 
 async def produce(world, client, queue):
@@ -294,8 +296,8 @@ class Handler:
             message.has_paused = True
             return PauseQueue(plan.PAUSE_SECONDS, group=message.kind == "pauses-group")
         if message.kind == "rejected":
-            return KeyError("never") if "retry-on" in self._world.features else Rejected("never")
+            return KeyError(_URL) if "retry-on" in self._world.features else Rejected(_URL)
         if message.kind == "flaky" and not delivery.failures and "retry-later" in self._world.features:
             return RetryLater(delay_seconds=plan.BACKOFF_SECONDS)
         fails = message.kind in ("bad", "poison") or (message.kind == "flaky" and not delivery.failures)
-        return OSError("failed") if fails or self._world.now < self._world.dependency_down_until else None
+        return OSError(_URL) if fails or self._world.now < self._world.dependency_down_until else None

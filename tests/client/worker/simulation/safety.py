@@ -174,6 +174,7 @@ class Safety:
         *_, name, verb = exchange.url.partition("?")[0].split("/")
         queue = next((each for each in world.plan.queues if each.name == name), None)
         self._check(response.status != 500, "node-error", response.body)
+        self._check(b"hunter2" not in (exchange.body or b""), "secret-stored", exchange.body)
         if verb == "transactions" and response.status < 300:
             [receipt] = decode(exchange.body)["operations"][0]["ack"]["receipts"]
             self._leased[receipt].leases[receipt] = "ack"

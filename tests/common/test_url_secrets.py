@@ -1,0 +1,96 @@
+"""Which parts of a text count as the secrets of URLs."""
+
+from __future__ import annotations
+
+import json
+import string
+from urllib.parse import quote
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from raftq.common.url_secrets import printable_urls, without_secrets
+from raftq.common.urls import node_urls
+
+
+@pytest.mark.parametrize(
+    ("template", "secret"),
+    [
+        ("401 for url: https://shop:{}@example.org/orders", "hunter2"),
+        ("cannot reach redis://:{}@cache:6379/0", "12345"),
+        ("postgresql://shop:{}@db/shop is down", "p@ss#w?rd"),
+        ("amqp://shop:{}@broker//", "ab/cd+ef=="),
+        ("smtp://ada@example.org:{}@mail.example.org:587", "hunter2"),
+        ("http://a:7701,http://shop:{}@[::1]:7702", "x" * 5000),
+        ("Max retries exceeded with url: /me?access_token={} (Caused by a timeout)", "a.b-c_d"),
+        ("501, url='http://h/a.png?X-Amz-Signature={0}&page=2&api_key={0}'", "abc%2F"),
+        ("GET https://h/?city=Bern&amp;KEY={}.", "abc"),
+        ("(https://h/?sv=1&sig={0}&accessKey={0}), retrying", "a)b"),
+        ("postgresql://db/shop?sslpassword={0}&password={0}: refused", "hunter2"),
+        ("https://h/callback#id_token={}", "abc"),
+    ],
+    ids=lambda text: text[:30],
+)
+def test_only_the_secret_is_hidden(template: str, secret: str) -> None:
+    assert without_secrets(template.format(secret)) == template.format("***")
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "404 for url: https://example.org/items/7?page=2&keyword=red&author=ada&monkey=1&tokens=5&key=",
+        "no row with key=7, token=abc for ada@example.org at 12:30",
+        "cannot fetch ssh://git@example.org:22/shop.git or https://example.org:8443/@ada",
+        "git+ssh://git@example.org:shop/site.git@v1",
+        "http://example.org:8080?email=ada@example.org",
+        "http://[::1]:8080/@ada, file:///C:/ada@home",
+        '{"url":"http://example.org:80","email":"ada@example.org"}',
+    ],
+)
+def test_a_text_without_a_secret_stays_as_it_is(text: str) -> None:
+    assert without_secrets(text) == text
+
+
+@given(
+    before=st.text(string.printable),
+    after=st.text(string.printable),
+    secret=st.text(string.printable + "é", min_size=1),
+    template=st.sampled_from(["https://ada:{}@example.org/a", "https://example.org/?a=1&api_key={}&b=2"]),
+)
+def test_an_escaped_secret_is_hidden_in_any_text(before: str, after: str, secret: str, template: str) -> None:
+    url = template.format(quote(f"{secret}0", safe=""))
+    assert f" {template.format('***')} " in without_secrets(f"{before} {url} {after}")
+
+
+@given(st.lists(st.sampled_from([*'a1:/@?&=#"\\ \n,.', "://", "?key=", "http://a:"])).map("".join))
+def test_a_line_of_json_stays_valid(text: str) -> None:
+    assert json.loads(without_secrets(json.dumps({"event": text, "to": "ada@example.org"}))).keys() == {"event", "to"}
+
+
+@pytest.mark.parametrize(
+    ("start", "repeated"),
+    [
+        ("", "://a:"),
+        ("", "://"),
+        ("://", "a"),
+        ("://a:", "a:"),
+        ("://a:", "1"),
+        ("", "?a"),
+        ("?", "a_"),
+        ("?key=", "."),
+    ],
+)
+def test_a_large_text_takes_linear_time(start: str, repeated: str) -> None:
+    """A quadratic search would need hours for these, and so run into the timeout of every test."""
+    text = start + repeated * (1_000_000 // len(repeated))
+    assert without_secrets(text) == printable_urls(text) == text
+
+
+@pytest.mark.parametrize("password", ["SECRET", "SECRET,SECRET", "SECRET/SECRET", 'SECRET "SECRET', "SECRET@SECRET"])
+@pytest.mark.parametrize("template", ["raftq://shop:{}@a", "shop:{}@a:port", "http://a, http://shop:{}@b:port"])
+def test_the_refusal_of_a_url_does_not_show_its_password(template: str, password: str) -> None:
+    with pytest.raises(ValueError, match="is not the URL of a node") as caught:
+        node_urls(template.format(password))
+    assert "SECRET" not in str(caught.value)
+    assert "shop:***@" in str(caught.value)
