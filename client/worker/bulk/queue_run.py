@@ -17,6 +17,7 @@ from raftq.client.errors import RaftqError, failure_text
 from raftq.client.log import Log, RateLimitedLog
 from raftq.client.pauses import asks_for_group_pause, requested_pause_seconds
 from raftq.client.values.writing import Dumps
+from raftq.client.worker import failed_frames
 from raftq.client.worker.arguments import kind_routing
 from raftq.client.worker.bulk.crash_recovery import CrashRecovery
 from raftq.client.worker.bulk.handler import BulkHandler, record_outcomes
@@ -30,7 +31,7 @@ from raftq.client.worker.bulk.splitting import (
 from raftq.client.worker.bulk.unfinished import PauseHistory, pause_for
 from raftq.client.worker.calls import per_job_context
 from raftq.client.worker.concurrency_limit import ConcurrencyLimit
-from raftq.client.worker.failures import circuit_breaker, failed_frames
+from raftq.client.worker.failures import circuit_breaker
 from raftq.client.worker.failures.circuit_breaker import START_INTERVAL_SECONDS, CircuitBreaker
 from raftq.client.worker.failures.decision import DeliveryOutcome, Unfinished
 from raftq.client.worker.failures.poison import may_have_crashed

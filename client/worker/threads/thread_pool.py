@@ -21,18 +21,14 @@ from dataclasses import FrozenInstanceError
 from functools import partial
 from queue import SimpleQueue
 from types import AsyncGeneratorType, GeneratorType
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
-from raftq.client.errors import Rejected
 from raftq.client.log import Log
-from raftq.client.pauses import PauseQueue
-from raftq.client.worker.failures.retry_later import RetryLater
 from raftq.client.worker.threads.executor_threads import Leftovers, running_calls
 from raftq.client.worker.threads.forks import call_and_end_forks
 
 if TYPE_CHECKING:
     from raftq.client.worker.threads.call_queue import CallQueue
-    from raftq.client.worker.threads.held_thread import HeldThread
 
 #: Name of all handler threads.
 NAME = "raftq-handler"
@@ -57,6 +53,12 @@ class Outcome(NamedTuple):
 
 
 _Call = tuple[asyncio.Future[Outcome], Callable[[], Any]]
+
+
+class Runner(Protocol):
+    """Makes calls in a thread, as `HeldThread` does."""
+
+    def run(self, call: Callable[[], Any]) -> asyncio.Future[Outcome]: ...
 
 
 class Escaped(Exception):
@@ -102,11 +104,11 @@ class ThreadPool:
         *args: Any,
         scope: Scope = operator.call,
         is_async: bool | None = None,
-        thread: HeldThread | None = None,
+        thread: Runner | None = None,
     ) -> Any:
         """Call the function, in a thread unless it is async, and return its result. If it returns an awaitable or a
-        future, as an `async def` under a synchronous decorator does, wait for that too. Raises the errors of
-        `check_result`.
+        future, as an `async def` under a synchronous decorator does, wait for that too. Raises TypeError if it returns
+        a lazy iterator, whose work was not done.
 
         scope: is called in the thread with the call of a synchronous function, and makes that call.
         is_async: the result of `inspect.iscoroutinefunction`, which is slow, if the caller has cached it.
@@ -191,7 +193,7 @@ class ThreadPool:
 
 def _collect_after_abandoned_call() -> None:
     """The call has outlived its job, so the collection after that job could not free its variables."""
-    from raftq.client.worker.failures import failed_frames  # a program that only enqueues does not need it
+    from raftq.client.worker import failed_frames  # a program that only enqueues does not need it
 
     failed_frames.collector.collect_soon()
 
@@ -223,21 +225,10 @@ def _is_old_coroutine(result: Any) -> bool:
 
 
 def check_result(name: str, result: Any) -> None:
-    """Raises TypeError if the function `name` returned a lazy iterator, since its work was then not done.
-
-    Also raises as `raise_if_returned` does.
-    """
-    raise_if_returned(result)
+    """Raises TypeError if the function `name` returned a lazy iterator, since its work was then not done."""
     if has_type(result, *LAZY):
         kind = type(result).__name__
         raise TypeError(f"{name} returned a {kind}, whose work was not done: iterate over it there")
-
-
-def raise_if_returned(result: Any) -> None:
-    """Raise a returned `Rejected`, `PauseQueue` or `RetryLater`, or such a class. Other libraries teach `return`."""
-    result_type = result if has_type(result, type) else type(result)
-    if issubclass(result_type, (Rejected, PauseQueue, RetryLater)):
-        raise result
 
 
 def name_of(function: Callable[..., Any]) -> str:

@@ -197,3 +197,20 @@ def test_nothing_that_is_sent_exceeds_the_limit_of_a_node(repeated, random_size,
         else:
             assert len(msgspec.json.encode(msgspec.msgpack.decode(data))) <= bytes_max
             assert len(value) <= MIB
+
+
+def test_a_next_step_gets_a_plain_result_also_after_the_recorders_block():
+    worker, names = Worker(codec=Compressed()), []
+
+    @worker.task
+    def load() -> str:
+        return "ada"
+
+    @worker.task
+    def greet(name: str) -> None:
+        names.append(name)
+
+    with Recorder() as recorder:
+        load.using(then=greet.with_result()).enqueue()
+    recorder.work(worker, follow_failures=True)
+    assert names == ["ada"]

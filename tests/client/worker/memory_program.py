@@ -8,7 +8,7 @@ import os
 import weakref
 
 from raftq import BulkResult, Worker, checkpoint
-from raftq.client.worker.failures import failed_frames
+from raftq.client.worker import failed_frames
 from raftq.client.worker.processes.worker_import import WorkerLocation
 
 VARIABLE = "MEMORY_PROGRAM"

@@ -17,7 +17,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftq import NewMessage, Worker
-from raftq.client.worker.failures import failed_frames
+from raftq.client.worker import failed_frames
 from raftq.testing import Recorder
 from tests.client.worker import memory_program, virtual_time
 from tests.client.worker.helpers import at_work

@@ -16,7 +16,7 @@ from unittest.mock import Mock, patch
 
 from raftq.client.client import AsyncClient
 from raftq.client.models import LeasedMessage, Settled
-from raftq.client.worker.failures import failed_frames
+from raftq.client.worker import failed_frames
 
 #: Duration of each request.
 LATENCY_SECONDS = 0.002

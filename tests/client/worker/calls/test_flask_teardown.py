@@ -169,6 +169,6 @@ def test_the_last_step_runs_once_after_the_calls_of_its_thread_and_frees_that_th
             await until(lambda: not pool.busy)
 
     asyncio.run(job())
-    [held] = [thread for how, thread in events if how == "last step"]
+    [(end, held)] = [(index, thread) for index, (how, thread) in enumerate(events) if how == "last step"]
     held_calls = calls[: calls.index("is abandoned") + 1] if "is abandoned" in calls else calls
-    assert [how for how, thread in events if thread == held] == [*held_calls, "last step"]
+    assert [how for how, thread in events[:end] if thread == held] == held_calls

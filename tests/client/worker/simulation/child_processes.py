@@ -14,7 +14,6 @@ from raftq.client.worker.processes.messages import (
 )
 from raftq.client.worker.processes.pickling import safe_pickle
 from raftq.client.worker.processes.remote_errors import RemoteError
-from raftq.client.worker.threads.thread_pool import check_result
 
 #: The child in which the current job runs.
 current_child = ContextVar("current_child", default=None)
@@ -94,12 +93,10 @@ class SimulatedChild:
         async with asyncio.timeout(work.timeout_seconds):
             if not isinstance(delivery, list):
                 value = await handler.call(delivery)
-                check_result(handler.name, value)
                 handler.check_return(delivery, value)
                 return value
             with closing(handler.prepare_call(delivery)) as call:
                 value = await call.run()
-                check_result(handler.name, value)
             return [
                 JobResult(safe_pickle(result)) if error is None else JobResult(failure=RemoteError.of(error))
                 for result, error in call.outcomes(value)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 
-from raftq.client.worker.failures.failed_frames import Collector
+from raftq.client.worker.failed_frames import Collector
 
 #: The duration of a collection, which only the collector's clock shows.
 COLLECTION_SECONDS = 0.01

@@ -188,7 +188,7 @@ def deterministic(scheduler):
         "raftq.client.worker.processes.pool.ChildProcess": SimulatedChild,
         "raftq.client.worker.processes.pool.WorkerLocation.of": lambda worker: worker,
         "raftq.client.worker.calls.hanging_jobs.HangWatch._report": _checked_hang_report,
-        "raftq.client.worker.failures.failed_frames.collector": CollectorOfCurrentProcess(),
+        "raftq.client.worker.failed_frames.collector": CollectorOfCurrentProcess(),
         "secrets.token_bytes": random.randbytes,
         # An abandoned task is never freed, and would keep the whole run in memory.
         "raftq.client.worker.threads.thread_pool._abandon": lambda task, _name: task.cancel(),

@@ -78,6 +78,19 @@ async def test_a_returned_rejection_or_pause_counts_as_raised(client, returned, 
     assert worker.counts.ended == {("orders", outcome): 1 for outcome in outcomes}
 
 
+def test_a_bulk_handlers_returned_pause_rejects_nothing_in_a_recorder():
+    worker, results = Worker(), [None, PauseQueue(60)]
+
+    @worker.bulk_handler("orders", size=5)
+    def pay(orders: list[int]):
+        return results.pop()
+
+    with Recorder() as recorder:
+        pay.enqueue(7)
+        recorder.work(worker, follow_failures=True, seconds=120)
+    assert not results
+
+
 def test_a_returned_rejection_ends_a_chain_in_a_recorder():
     worker, shipped = Worker(), []
     charge = worker.task(name="charge")(lambda: Rejected("declined"))
