@@ -67,6 +67,9 @@ INEXPRESSIBLE = [
     # Only raftq's own workers name their release.
     "failure=another release, handler=SQS consumer|Recorder",
     "failure=another release, send=Celery task",
+    # Only a running worker of raftq cleans up after a job, and Django's tasks have no middleware.
+    "state=*, handler=SQS consumer|plain take|Recorder",
+    f"state=*, {_TASKS}|Celery task",
     # A bulk handler has no `kind`.
     "handler=bulk, kinds=*",
     # An SQS consumer runs no tasks, and the attribute `kind` would be one too many for AWS.

@@ -32,6 +32,7 @@ from raftq import (
 )
 from raftq.client.worker.logs.log_capture import own_sink
 from raftq.client.worker.processes.worker_import import WorkerLocation
+from tests.pairs.job_state import STATE
 from tests.pairs.task_adapter import TaskAdapter
 
 #: Part of bodies, results and failure reasons. With a codec, the cluster must never store it.
@@ -212,6 +213,8 @@ class Program:
         self.worker.place = WorkerLocation("tests.pairs.handler_process", "worker")
         if rows["handler"] == "process":
             self.worker.max_jobs_per_process = 3  # so that most scenarios replace their process
+        self.state = STATE[rows["state"]]()
+        self.state.install(self.worker)
         self._register_handlers()
 
     @property
@@ -255,6 +258,7 @@ class Program:
 
     def attempt(self, body: Any, key: Any = None, **metadata: Any) -> None:
         """Do the work of `job`: raise what the mode says, or record the call. key: the result of its checkpoint."""
+        _held = self.state.use()
         mode = (self.folder / "mode").read_text()
         tried = self.folder / f"tried-{hashlib.sha256(fingerprint(body).encode()).hexdigest()}"
         if mode == "hang":
@@ -316,19 +320,19 @@ class Program:
                 set_fields=sorted(getattr(body, "model_fields_set", ())),
             )
 
-        def returned_retry(error: ValueError) -> Any:
+        def returned(error: Exception) -> Any:
             """An unrelated row chooses the form, so that the second form needs no more scenarios."""
             if lifespan is None:
                 raise error
-            return RetryLater(f"ValueError: {error}")
+            return RetryLater(f"ValueError: {error}") if isinstance(error, ValueError) else error
 
         def job(body, delivery: SyncDelivery) -> str:
             try:
                 attempt(body, delivery, self.key())
             except ServiceDown as error:
                 delivery.release(delay_seconds=0.01, reason=str(error))
-            except ValueError as error:
-                return returned_retry(error)
+            except (ValueError, Rejected, PauseQueue) as error:
+                return returned(error)
             return SECRET
 
         async def async_job(body, delivery: Delivery) -> str:
@@ -336,8 +340,8 @@ class Program:
                 attempt(body, delivery, await self.async_key())
             except ServiceDown as error:
                 await delivery.release(delay_seconds=0.01, reason=str(error))
-            except ValueError as error:
-                return returned_retry(error)
+            except (ValueError, Rejected, PauseQueue) as error:
+                return returned(error)
             return SECRET
 
         def bulk_job(bodies, deliveries: list[SyncDelivery]) -> list[str | Exception]:
@@ -348,7 +352,10 @@ class Program:
                     return error
 
             if (self.folder / "mode").read_text() == "reject":
-                raise self.final_error() from KeyError(SECRET)  # so the list is split
+                try:
+                    raise self.final_error() from KeyError(SECRET)  # so the list is split
+                except Rejected as error:
+                    return returned(error)
             entries = map(entry, bodies, deliveries)
             if lifespan is None:  # an unrelated row chooses the form, so that the second form needs no more scenarios
                 return list(entries)
@@ -386,7 +393,7 @@ class Program:
         function, kind = async_job if self.rows["handler"] == "async" else job, KINDS[self.rows["kinds"]]
         if "size" in options:
             bulk_job.__annotations__["bodies"] = list[self.body_type]
-            self.job = self.worker.bulk_handler(self.queue, **options)(bulk_job)
+            self.job = self.worker.bulk_handler(self.queue, middleware=False, **options)(bulk_job)
         elif self.is_task:
             self.job = TaskAdapter(self.worker, function, function is async_job, queue=self.queue, **options)
         else:

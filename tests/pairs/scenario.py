@@ -227,7 +227,12 @@ class Scenario(Program):
         loop = self._runner.get_loop()
         timer = loop.call_later(WAIT_SECONDS, worker.stop)
         processes = self.rows["handler"] == "process" and self.depth(self.queue) > 0  # they are slow to start
-        self.await_(worker.run(until_empty=True, signals=False, queues=queues, processes=processes))
+
+        async def run() -> None:
+            async with self.state.around_run():
+                await worker.run(until_empty=True, signals=False, queues=queues, processes=processes)
+
+        self.await_(run())
         timer.cancel()
         assert loop.time() < timer.when(), "the worker cannot empty its queues"
 

@@ -10,6 +10,7 @@ from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
 from tests.pairs.events import EVENT, FAILURE, MEANWHILE
+from tests.pairs.job_state import STATE
 from tests.pairs.program import ACCESS, BODY, CHECKPOINT, CODEC, HANDLER, KINDS, LIFESPAN, LOG, NEVER_SECONDS, SECRET
 from tests.pairs.sending import SEND
 
@@ -81,5 +82,6 @@ TABLES: dict[str, dict[str, Any]] = {
     "lifespan": LIFESPAN,
     "checkpoint": CHECKPOINT,
     "log": LOG,
+    "state": STATE,
 }
 PLAIN = {table: next(iter(rows)) for table, rows in TABLES.items()}
