@@ -14,6 +14,7 @@ from random import Random
 from typing import Any, Generic, Protocol, TypeVar
 
 from raftq.client.consuming.delivery import Delivery
+from raftq.client.operations.queues import dead_letters_to
 from raftq.client.pauses import asks_for_group_pause
 from raftq.client.worker.bulk.unfinished import PauseHistory
 from raftq.client.worker.failures.decision import Retries
@@ -47,7 +48,8 @@ def is_last_attempt(message: Attempted, retries: Retries, settings: Mapping[str,
     A message whose lease has expired gets an extra attempt. `settings` are empty if they are unknown.
     """
     limit = failure_limit(settings)
-    if not message.failures or (settings and limit == math.inf):
+    is_retried_forever = bool(settings) and limit == math.inf and dead_letters_to(settings) is None
+    if is_retried_forever or not message.failures:
         return False
     return message.failures + 1 >= limit or retries.are_used_up(message.failures - may_have_crashed(message.delivery))
 

@@ -128,3 +128,9 @@ def test_the_pause_of_a_group_splits_a_call_with_several_groups(groups, is_for_g
 def test_a_last_retry_runs_alone_and_a_crash_earns_another(settings, retries, reason, first_alone) -> None:
     messages = [Message(failures=failures, nack_reason=reason) for failures in range(6)]
     assert [each for each in messages if is_last_attempt(each, Retries(retries), settings)] == messages[first_alone:]
+
+
+@pytest.mark.parametrize(("retries", "runs_alone"), [(2, True), (3, False), (None, False)])
+def test_the_last_retry_runs_alone_also_without_a_dead_letter_setting(retries, runs_alone):
+    settings = {"dead_letter_queue": None, "dead_letters_to": "jobs.dead", "max_failures": None}
+    assert is_last_attempt(Message(failures=2, nack_reason="failed"), Retries(retries), settings) is runs_alone
