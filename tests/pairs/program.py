@@ -37,6 +37,9 @@ from tests.pairs.task_adapter import TaskAdapter
 
 #: Part of bodies, results and failure reasons. With a codec, the cluster must never store it.
 SECRET = "s3cret"
+#: The password and the key of the URL in the texts of errors. The cluster must never store it.
+URL_SECRET = "hunter2"
+ERROR_TEXT = f"{SECRET} at https://shop:{URL_SECRET}@example.org/?key={URL_SECRET}"
 #: Too large for a checkpoint without a codec.
 NOTES = "note " * 8000
 #: Longer than any scenario, on any machine.
@@ -265,7 +268,7 @@ class Program:
             self._hang()
         if mode == "reject":
             tried.write_text(repr(key))
-            raise self.final_error() from KeyError(SECRET)
+            raise self.final_error() from KeyError(ERROR_TEXT)
         if tried.exists():
             metadata["kept_key"] = tried.read_text() == repr(key)
         elif mode != "succeed":
@@ -273,8 +276,8 @@ class Program:
             raise {
                 "pause": PauseQueue(0.02),
                 "pause group": PauseQueue(0.02, group=True),
-                "release": ServiceDown(SECRET),
-                "fail": ValueError(SECRET),
+                "release": ServiceDown(ERROR_TEXT),
+                "fail": ValueError(ERROR_TEXT),
             }[mode]
         self._record("job", {"body": fingerprint(body), **metadata})
 
@@ -286,7 +289,7 @@ class Program:
             (self.folder / "cleaned").touch()
 
     def final_error(self) -> Exception:
-        return LookupError(SECRET) if self.rows["failure"] == "retry_on" else Rejected(SECRET)
+        return LookupError(ERROR_TEXT) if self.rows["failure"] == "retry_on" else Rejected(ERROR_TEXT)
 
     def calls(self, handler: str) -> list[Any]:
         return [json.loads(file.read_text()) for file in sorted(self.folder.glob(f"{handler}-*"))]
@@ -353,7 +356,7 @@ class Program:
 
             if (self.folder / "mode").read_text() == "reject":
                 try:
-                    raise self.final_error() from KeyError(SECRET)  # so the list is split
+                    raise self.final_error() from KeyError(ERROR_TEXT)  # so the list is split
                 except Rejected as error:
                     return returned(error)
             entries = map(entry, bodies, deliveries)

@@ -8,7 +8,7 @@ from raftq import NotFound, Refused
 from raftq.client.errors import failure_text
 from raftq.testing import Recorder
 from tests.pairs.events import LATE
-from tests.pairs.program import CODEC, SECRET, fingerprint
+from tests.pairs.program import CODEC, SECRET, URL_SECRET, fingerprint
 from tests.pairs.scenario import Scenario
 from tests.pairs.sending import SEND
 
@@ -178,6 +178,8 @@ def _check_cluster(scenario: Scenario) -> None:
     changed = [name for name in before.keys() - {"pause"} if now[name] != before[name]]
     expect("settings", {name: now[name] for name in changed}, {name: before[name] for name in changed})
     expect("messages left over", {name: depth for name, depth in scenario.contents().items() if depth}, {})
+    if scenario.rows["failure"] != "none":
+        assert URL_SECRET not in repr(scenario.root.archived(scenario.queue)), "a failure has the secret of a URL"
     codecs = CODEC[scenario.rows["codec"]]
     if codecs.handler and (codecs.sender or SEND[scenario.rows["send"]].knows_handler):
         for queue in scenario.queue, scenario.after_queue:
