@@ -11,7 +11,8 @@ from __future__ import annotations
 
 import functools
 import marshal
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Any
 
 from raftq.client.values import rows, type_facts
@@ -24,9 +25,11 @@ def declares_rows(kind: Any) -> bool:
 
 
 def rows_in(value: Any) -> list[Any]:
-    if not rows.tables_may_exist() or _is_built_in(value):
-        return []
-    return [record for record in records_in(value) if rows.is_table(type(record))]
+    return list(filter(_is_table_row, _objects_in(value))) if rows.tables_may_exist() else []
+
+
+def _is_table_row(value: Any) -> bool:
+    return rows.is_table(type(value))
 
 
 def rows_in_model(model: Any) -> list[Any]:
@@ -41,16 +44,16 @@ def _may_hold_rows(kind: type) -> bool:
 
 
 def has_pending_row(value: Any) -> bool:
-    return rows.may_exist() and not _is_built_in(value) and any(map(rows.is_pending, objects_in(value)))
+    return rows.may_exist() and any(map(rows.is_pending, _objects_in(value)))
 
 
-def _is_built_in(value: Any) -> bool:
-    """Test for built-in types at any depth, much faster than a traversal in Python."""
+def _objects_in(value: Any) -> Iterator[Any]:
+    """Like `objects_in`, but yield nothing if the value has only built-in types, and never raise."""
     try:
-        marshal.dumps(value)
+        marshal.dumps(value)  # much faster than a traversal in Python
     except ValueError:
-        return False
-    return True
+        with suppress(Exception):  # reading a field may run the program's own code
+            yield from objects_in(value)
 
 
 def refuse_expired(found: list[Any]) -> None:

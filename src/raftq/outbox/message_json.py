@@ -24,7 +24,7 @@ from raftq.client.encoding.body_encoding import (
 from raftq.client.encoding.recipients import with_codec_marks
 from raftq.client.models import NewMessage, NextMessage
 from raftq.client.validation import queue_name
-from raftq.client.values.writing import to_json_value
+from raftq.client.values.writing import encode_for_any_reader, to_json_value
 from raftq.client.worker.enqueuing.enqueue_target import EnqueueTarget
 from raftq.requests import ID_BYTES_MAX
 
@@ -111,7 +111,7 @@ def from_json(text: str, age_seconds: float) -> NewMessage:
 
 def _to_fields(message: NewMessage) -> dict[str, Any]:
     alone = structs.replace(message, then=()) if message.then else message
-    fields: dict[str, Any] = to_json_value(alone)
+    fields: dict[str, Any] = to_json_value(alone, encode_for_any_reader)
     if not message.attributes:  # msgspec omits only a plain dict, and not one that carries a recipient
         fields.pop("attributes", None)
     if isinstance(message.body, bytes | bytearray | memoryview):
