@@ -1,10 +1,12 @@
-"""The exception `RetryLater`, with which a job asks for its next attempt."""
+"""`RetryLater`, with which a job asks for its next attempt, and the rule for exceptions that a job returns."""
 
 from __future__ import annotations
 
 import sys
+from typing import Any
 
-from raftq.client.errors import one_line
+from raftq.client.errors import Rejected, one_line
+from raftq.client.pauses import PauseQueue
 from raftq.client.validation import check_seconds
 from raftq.requests import DELAY_SECONDS_MAX
 
@@ -54,3 +56,10 @@ def retry_request(error: BaseException) -> RetryLater | None:
         requests = [found for found in map(retry_request, error.exceptions) if found is not None]
         return max(requests, key=lambda request: request.delay_seconds or 0.0, default=None)
     return error if isinstance(error, RetryLater) else None
+
+
+def raise_if_returned(result: Any) -> None:
+    """Raise a returned `Rejected`, `PauseQueue` or `RetryLater`, or such a class. Other libraries teach `return`."""
+    result_type = result if issubclass(type(result), type) else type(result)  # a lazy proxy's `__class__` may raise
+    if issubclass(result_type, (Rejected, PauseQueue, RetryLater)):
+        raise result
