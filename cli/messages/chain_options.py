@@ -14,8 +14,8 @@ from raftq.requests import When
 Command = Callable[..., Any]
 
 
-def chain_options(after: str, default: When) -> Callable[[Command], Command]:
-    """Add the options that `next_messages` takes. `after` names the triggering event in the help text."""
+def chain_options(after: str, default: str) -> Callable[[Command], Command]:
+    """Add the options that `next_messages` takes. `after` and `default` are parts of their help texts."""
     then = click.option(
         "--then",
         nargs=2,
