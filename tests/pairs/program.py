@@ -12,7 +12,7 @@ import time
 import uuid
 from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import dataclass
-from datetime import date
+from datetime import date, datetime
 from decimal import Decimal
 from functools import cache
 from pathlib import Path
@@ -42,6 +42,8 @@ URL_SECRET = "hunter2"
 ERROR_TEXT = f"{SECRET} at https://shop:{URL_SECRET}@example.org/?key={URL_SECRET}"
 #: Too large for a checkpoint without a codec.
 NOTES = "note " * 8000
+#: In UTC, it has another date.
+PLACED = datetime.fromisoformat("2026-12-31T22:00:00-05:00")
 #: Longer than any scenario, on any machine.
 NEVER_SECONDS = 900
 #: The environment variable that tells the process of a handler how to build its `Program`.
@@ -53,6 +55,7 @@ class Order:
     note: str
     price: Decimal
     id: uuid.UUID
+    placed: datetime
 
 
 class Payment(TypedDict):
@@ -80,7 +83,8 @@ def invoice_type() -> Any:
     import pydantic
 
     note = pydantic.Field(alias="Note")
-    return pydantic.create_model("Invoice", note=(str, note), lines=(dict[int, Decimal], ...), paid=(bool, False))
+    optional = {"paid": (bool, False), "memo": (str | None, None)}
+    return pydantic.create_model("Invoice", note=(str, note), lines=(dict[int, Decimal], ...), **optional)
 
 
 class ServiceDown(Exception):
@@ -106,7 +110,7 @@ class Body(NamedTuple):
 
 BODY = {
     "text": Body(lambda: str, lambda n, _: f"{SECRET} {n} é"),
-    "dataclass": Body(lambda: Order, lambda n, _: Order(SECRET, Decimal(f"{n}.10"), uuid.UUID(int=n))),
+    "dataclass": Body(lambda: Order, lambda n, _: Order(SECRET, Decimal(f"{n}.10"), uuid.UUID(int=n), PLACED)),
     "untyped": Body(lambda: Payment, _payment),  # see `Program.is_untyped`
     "pydantic": Body(invoice_type, lambda n, _: invoice_type()(Note=SECRET, lines={n: Decimal("0.10")})),
     "bytes": Body(lambda: bytes, lambda n, _: SECRET.encode() + bytes([0, 255, n])),

@@ -110,11 +110,14 @@ def _check_log(scenario: Scenario, call: dict[str, Any]) -> None:
 
 
 def _check_unset_fields(scenario: Scenario, call: dict[str, Any]) -> None:
-    """A task's unset field stays unset, unless the model has travelled as a result or as the sender's own JSON."""
+    """An unset field stays unset, unless the model has travelled as a result or as the sender's own JSON.
+
+    For a handler, that holds only if its value is None.
+    """
     rows = scenario.rows
-    is_argument = scenario.is_task and SEND[rows["send"]].knows_handler and rows["send"] != "chain result"
-    if is_argument and rows["body"] == "pydantic":
-        expect("set fields", call["set_fields"], ["lines", "note"])
+    knows_reader = SEND[rows["send"]].knows_handler and rows["send"] != "chain result"
+    if knows_reader and rows["body"] == "pydantic":
+        expect("set fields", call["set_fields"], ["lines", "note"] if scenario.is_task else ["lines", "note", "paid"])
 
 
 def _check_error_callbacks(scenario: Scenario) -> None:

@@ -62,8 +62,9 @@ def in_chunks(scenario: Scenario, numbers: list[int]) -> None:
     def messages() -> Iterator[Any]:
         for n in numbers:
             body = scenario.body(n)
-            yield scenario.job.message(body, **scenario.options(n))
+            message = scenario.job.message(body, **scenario.options(n))
             getattr(body, "__dict__", {}).clear()  # as a program does that reuses its object
+            yield message
 
     scenario.job.enqueue_many(messages(), atomic=False)
 

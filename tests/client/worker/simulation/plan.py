@@ -70,6 +70,8 @@ SHAPES = {
     "flask": "the workers run in an application context of Flask, and have a middleware",
     "bad-results": "some results that no batch needs cannot be stored",
     "numpy": "results are numbers of NumPy",
+    "reuses": "results are buffers, which the program overwrites as soon as the job has returned",
+    "refused-acks": "the jobs of the kind `rejected` raise the refusal of their own ack's result instead",
     "bulk": "the handlers take lists",
     "returns": "bulk handlers return their exceptions",
     "named": "with `returns`, bulk handlers return a BulkResult",

@@ -132,6 +132,12 @@ async def work(process):
     world.restart(process)
 
 
+def _short_lived(number):
+    buffer = np.array(number)
+    asyncio.get_running_loop().call_soon(buffer.fill, -1)
+    return buffer
+
+
 class Handler:
     def __init__(self, process, queue):
         self._process, self._queue, self._world = process, queue, process.world
@@ -206,7 +212,7 @@ class Handler:
             if "swallows" not in world.features:
                 raise
             return [None] * len(jobs)
-        errors = [self._error_of(*job) for job in jobs]
+        errors = [await self._refusal_of(*job) or self._error_of(*job) for job in jobs]
         if self._queue.size and {"returns", "named", "stops"} <= world.features:
             end = next((at + 1 for at, error in enumerate(errors) if isinstance(error, PauseQueue)), None)
             jobs, errors = jobs[:end], errors[:end]
@@ -229,6 +235,8 @@ class Handler:
         results = [math.nan if message.has_bad_result(world.features) else message.result for message, _ in jobs]
         if "numpy" in world.features:
             results = [each if each is None else np.array(each)[()] for each in results]
+        if "reuses" in world.features and not current_child.get():  # a real child pickles its result at once
+            results = [each if each is None else _short_lived(each) for each in results]
         return [error or result for result, error in zip(results, errors, strict=True)]
 
     async def _clean_up(self, deliveries):
@@ -290,6 +298,14 @@ class Handler:
         await request
         if self._world.now - began < 0.9:
             verdicts[delivery.receipt] = verdict
+
+    async def _refusal_of(self, message, delivery):
+        if message.kind == "rejected" and "refused-acks" in self._world.features and not delivery.lost:
+            try:
+                await delivery.ack(result=math.nan)
+            except ValueError as refusal:
+                return refusal
+        return None
 
     def _error_of(self, message, delivery):
         if message.kind.startswith("pauses") and not message.has_paused:
