@@ -56,7 +56,7 @@ from raftq.client.worker.handler_function import HandlerFunction
 from raftq.client.worker.lifespan import Lifespan
 from raftq.client.worker.log_fields import LogFields
 from raftq.client.worker.task_function import TaskCaller, TaskFunction
-from raftq.client.worker.task_job import TaskJob
+from raftq.client.worker.task_job import Cancellation, TaskJob
 from raftq.client.worker.worker import Worker
 
 __all__ = [
@@ -69,6 +69,7 @@ __all__ = [
     "Batching",
     "BulkResult",
     "Busy",
+    "Cancellation",
     "Cause",
     "Client",
     "Cluster",

@@ -82,6 +82,7 @@ class Node:
                 needs_token=config.tokens,
                 on_effects=self._api.on_effects,
                 on_ended=self._api.on_completed,
+                on_cancelled=self._api.on_cancelled,
                 archive=self.archive,
             ),
             on_role=self._on_role,

@@ -157,7 +157,7 @@ _TABLES_BY_PAGE: dict[str, dict[str, Callable[[], str]]] = {
         "settlement routes": partial(routes, "/(ack|nack|release|reject|extend)$"),
         "settlement fields": settlement_fields,
         "curl routes": partial(routes, "^/q/"),
-        "job routes": partial(routes, "/messages/{id}(?!/edit)|/jobs(/lookup)?$"),
+        "job routes": partial(routes, "/messages/{id}(?!/edit)|/jobs(/lookup)?$|/cancellations$"),
         "job fields": partial(fields, "a job", resp.JobState, ["id"]),
         "batch routes": partial(routes, "^/v1/batches"),
         "batch fields": partial(fields, "the definition", req.BatchRequest),

@@ -41,7 +41,7 @@ from raftq.api.diagnosis.standstill_rules import StandstillWatch
 from raftq.api.diagnosis.sweep_rules import SweepWatch
 from raftq.api.diagnosis.voter_rules import VoterWatch
 from raftq.api.diagnosis.wait_rules import WaitWatch, has_backlog
-from raftq.api.diagnosis.worker_rules import SLOW_MS_MIN, LeaseFacts, count_restarts
+from raftq.api.diagnosis.worker_rules import SLOW_MS_MIN, LeaseFacts, count_restarts, is_cancelled
 from raftq.api.history.activity_log import ActivityLog, query_last_pauses
 from raftq.api.history.stats_history import MINUTE_MS, StatsHistory
 from raftq.api.http import identifiers
@@ -361,6 +361,7 @@ class CauseFinder:
                 self._progress_of(lease),
                 pace,
                 count_restarts(view, lease),
+                is_cancelled(view, lease),
             )
             for lease, pace in zip(leases, self._lease_sampler.paces(leases), strict=True)
         ]

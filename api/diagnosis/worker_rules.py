@@ -46,6 +46,11 @@ _SAME_TIME_MS: Final = 60_000
 _INTERRUPTED_MS_MIN: Final = 20_000
 _RESTART: Final = "Restart that worker."
 _MAY_HANG: Final = "The handler may be hanging. Check the log of that worker, and restart the worker."
+_CANCELLED_JOB_HELP: Final = (
+    "The job {message} was cancelled, and keeps its slot and its group until its code has ended. A Python worker "
+    "abandons it at its timeout, or 10 minutes after the cancellation. `raftq leases end {queue} --message {message}` "
+    "frees both now, but the code may still be running. To stop sooner, a job in a thread must check `delivery.lost`."
+)
 _CHECK_PROGRESS: Final = "The job reports its progress. Restart the worker only if that progress no longer changes."
 
 
@@ -61,6 +66,8 @@ class LeaseFacts(NamedTuple):
     handler: HandlerPace | None = None
     #: How often the lease's first message was interrupted before.
     restarts: int = 0
+    #: Whether the lease's first message was cancelled, and so only waits for the end of its job's code.
+    is_cancelled: bool = False
 
     @property
     def message_id(self) -> str:
@@ -125,14 +132,17 @@ def _find(
     for item, pace in zip(leases, paces, strict=True):
         lease = item.lease
         may_progress = pace == "may-progress"
+        # The user expects a cancelled job to be gone, however long its handler usually takes.
+        delays_after_cancellation = detailed and item.is_cancelled and bool(item.waiting or workload.waiting)
+        is_reported = pace != "normal" or delays_after_cancellation
         if not is_silent(lease, consumers.workers.get(lease.worker, 0), now_ms):
-            if pace != "normal" and item.waiting:
-                level: Level = "stuck" if has_average and not may_progress else "look"
+            if is_reported and item.waiting:
+                level: Level = "stuck" if has_average and pace == "slow" else "look"
                 advice = _RESTART if has_average else _MAY_HANG
                 if may_progress:
                     advice = _CHECK_PROGRESS
                 yield _blocked_group_cause(queue, item, now_ms, "and still extends its lease", level, advice)
-            elif pace != "normal" and (workload.waiting or has_average):
+            elif is_reported and (workload.waiting or has_average):
                 slow.setdefault(lease.worker, (item, may_progress))
         elif item.waiting:
             until = f"until {format_time(lease.deadline_ms, now_ms)}"
@@ -150,7 +160,7 @@ def _find(
             queue,
             since_ms,
             queue=identifiers.queue_name(queue),
-            help_template=_restarted_help(oldest),
+            help_template=RESTARTED_JOB_HELP if oldest.restarts else None,
             message=oldest.message_id if oldest.restarts else None,
             worker=worker,
             leased=format_count(sum(item.messages for item in worker_leases), "message", "messages"),
@@ -209,7 +219,7 @@ def _long_lease_cause(
         queue,
         lease.since_ms,
         level=level,
-        help_template=_restarted_help(item),
+        help_template=_special_help(item),
         queue=identifiers.queue_name(queue),
         worker=lease.worker,
         message=item.message_id,
@@ -223,8 +233,15 @@ def _long_lease_cause(
     )
 
 
-def _restarted_help(item: LeaseFacts) -> str | None:
+def _special_help(item: LeaseFacts) -> str | None:
+    if item.is_cancelled:
+        return _CANCELLED_JOB_HELP
     return RESTARTED_JOB_HELP if item.restarts else None
+
+
+def is_cancelled(view: View, lease: ActiveLease) -> bool:
+    job = view.job((lease.queue_number, lease.priority, lease.number))
+    return job is not None and job.cancelled
 
 
 def count_restarts(view: View, lease: ActiveLease) -> int:
@@ -258,7 +275,7 @@ def _blocked_group_cause(queue: str, item: LeaseFacts, now_ms: int, until: str, 
         queue,
         lease.since_ms,
         level=level,
-        help_template=_restarted_help(item),
+        help_template=_special_help(item),
         advice=advice,
         queue=identifiers.queue_name(queue),
         message=item.message_id,

@@ -146,7 +146,7 @@ def int_parameter(ctx: RequestContext, name: str, default: int, *, minimum: int,
     text = ctx.query.get(name)
     if text is None:
         return default
-    if not (text.isascii() and text.isdigit() and len(text) < 10 and minimum <= int(text) <= maximum):
+    if not (text.isascii() and text.isdigit() and len(text) < 20 and minimum <= int(text) <= maximum):
         raise problems.invalid(f"query.{name}", f"give a whole number from {minimum} to {maximum:,}")
     return int(text)
 

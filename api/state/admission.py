@@ -301,6 +301,8 @@ class Admission:
         self.held_bytes = Budget(limits.held_bytes)
         #: Budget of the requests that wait for messages, for a completion or for a leader.
         self.long_polls = Budget(limits.waits)
+        #: Requests that wait for cancellations have their own budget, so that they displace no lease.
+        self.cancellation_watches = Budget(limits.waits)
         self.large_commands = LargeCommandGate()
         self.lease_sizes = LeaseSizeEstimator()
         #: Histogram of how long 429 responses were delayed.

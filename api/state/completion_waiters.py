@@ -34,8 +34,12 @@ class CompletionWaiters:
     def on_effects(self, effects: Iterable[Effect]) -> None:
         """Wake the requests that follow the queues in which the applied log entry has made messages ready."""
         for effect in effects if self._waiting else ():
-            for future in self._waiting.get(effect.queue, ()):
-                wake(future)
+            self.wake(effect.queue)
+
+    def wake(self, key: str) -> None:
+        """Wake the requests that wait under the key of this queue."""
+        for future in self._waiting.get(key, ()):
+            wake(future)
 
     @contextmanager
     def watching(self, position: MessagePosition | str) -> Iterator[asyncio.Future[None]]:

@@ -1,8 +1,8 @@
-"""Finds the step that stands for a chain in the simulated cluster, by the rules of `api/inspection/chains/steps.py`."""
+"""Follows a chain in the simulated cluster, by the rules of `api/inspection/chains/steps.py`."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
 from raftq.client.encoding.kinds import KIND
@@ -10,7 +10,7 @@ from raftq.client.errors import Refused
 from raftq.client.testing.simulated_cluster import Job, SimulatedCluster
 from raftq.client.worker.tasks.handler import KEEPS_RESULT
 
-_CANCELLED = "cancelled: this step has succeeded, but it or its next step is a part of a cancelled batch"
+_CANCELLED = "cancelled: this step has succeeded, but it, its batch or the batch of its next step was cancelled"
 #: The first step with the earliest of these verdicts stands for the chain.
 _ORDER = ("failed", "unfinished", "unknown", "last", "continued")
 
@@ -18,6 +18,7 @@ _ORDER = ("failed", "unfinished", "unknown", "last", "continued")
 class _Step(NamedTuple):
     verdict: str
     status: dict[str, Any]
+    job: Job
 
 
 def chain_status(cluster: SimulatedCluster, first: Job) -> dict[str, Any]:
@@ -27,27 +28,48 @@ def chain_status(cluster: SimulatedCluster, first: Job) -> dict[str, Any]:
     """
     step = min(_walk(cluster, first), key=lambda step: _ORDER.index(step.verdict))
     if step.verdict == "unknown":
-        detail = f"The state of the chain is unknown: give each step in {step.status['queue']} result_seconds."
-        raise Refused(404, {"title": "no such message", "detail": detail})
+        raise _unknown_chain(step)
     return step.status
 
 
-def _walk(cluster: SimulatedCluster, job: Job) -> Iterator[_Step]:
+def cancel_chain(cluster: SimulatedCluster, first: Job, cancel: Callable[[Job], str]) -> str:
+    """Cancel the steps that wait or run, except error callbacks, and return the `state` of the API's response.
+
+    cancel: cancels one step, and returns its state.
+    Raises Refused if a node would not know the state of the chain.
+    """
+    steps = list(_walk(cluster, first, with_callbacks=False))
+    if unknown := next((step for step in steps if step.verdict == "unknown"), None):
+        raise _unknown_chain(unknown)
+
+    states = [cancel(step.job) for step in steps if step.verdict == "unfinished"]
+    if not states:
+        return "finished"
+    return "leased" if "leased" in states else "dead"
+
+
+def _unknown_chain(step: _Step) -> Refused:
+    detail = f"The state of the chain is unknown: give each step in {step.status['queue']} result_seconds."
+    return Refused(404, {"title": "no such message", "detail": detail})
+
+
+def _walk(cluster: SimulatedCluster, job: Job, *, with_callbacks: bool = True) -> Iterator[_Step]:
     status = _status(cluster, job)
     queue = cluster.names.key(job.message.namespace, status["queue"])
     is_kept = queue in cluster.result_queues or bool(cluster.settings.get(queue, {}).get("result_seconds"))
     has_left = "ended_at_ms" in cluster.status(job.message.id)
     if has_left and not is_kept:
-        yield _Step("unknown", status)
+        yield _Step("unknown", status, job)
         return
 
     if status["state"] == "acked":
-        yield _Step("continued" if job.sent else "last", status)
+        yield _Step("continued" if job.sent else "last", status, job)
     else:
-        yield _Step("failed" if status["state"] == "dead" else "unfinished", status)
+        yield _Step("failed" if status["state"] == "dead" else "unfinished", status, job)
 
     for follower in job.sent if is_kept else ():
-        yield from _walk(cluster, follower)
+        if with_callbacks or follower.message.when not in ("failed", "always"):
+            yield from _walk(cluster, follower, with_callbacks=with_callbacks)
 
 
 def _status(cluster: SimulatedCluster, job: Job) -> dict[str, Any]:

@@ -91,8 +91,9 @@ class SimulatedNames:
             window_seconds: float = QueueSettings().dedup_window_seconds if defined is None else defined
             return self._cluster.now_seconds < holder.at_seconds + window_seconds
 
-        is_leased = self._cluster.job(holder.message.id) in self._cluster.leases
-        return self._is_unfinished(holder) and not (is_leased and holder.message.dedup_until == "leased")
+        job = self._cluster.job(holder.message.id)
+        has_started = job in self._cluster.leases and holder.message.dedup_until == "leased"
+        return self._is_unfinished(holder) and not has_started and not job.is_cancelled
 
     def _may_take(self, claimant: _Stored, holder: _Stored | None) -> bool:
         if holder is None:

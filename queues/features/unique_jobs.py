@@ -1,9 +1,9 @@
 """Unique jobs: dedup ids that a message holds while it is pending, regardless of the queue's dedup window.
 
-With `dedup_until` "done", the id is held as long as its message is in the queue. With "leased", it is held as long as
-the message is waiting, so one message can run while another waits. If the first message fails and returns while the
-second waits, both run. From `versions.EARLIER_ID_HOLDERS` on, each of them blocks duplicates whenever it waits.
-Otherwise a job that keeps failing would gain a copy each time that its latest copy runs.
+With `dedup_until` "done", the id is held as long as its message is in the queue, and not cancelled. With "leased", it
+is held as long as the message is waiting, so one message can run while another waits. If the first message fails and
+returns while the second waits, both run. From `versions.EARLIER_ID_HOLDERS` on, each of them blocks duplicates whenever
+it waits. Otherwise a job that keeps failing would gain a copy each time that its latest copy runs.
 
 An edited copy in the same queue inherits the id. Nothing leads from a message to its id, so the id's record keeps
 naming the first message, and two *links* connect that message with its latest copy.
@@ -22,6 +22,7 @@ from raftq.queues import dedup, keys, records, versions
 from raftq.queues.dedup import DedupRecord, decode_dedup
 from raftq.queues.expiry import QUEUE_TIMER_HANDLERS, TIMER_LOOKUPS, ExpiryStep
 from raftq.queues.features.message_options import MessageOption
+from raftq.queues.features.results import Results
 from raftq.queues.hooks import Feature
 from raftq.queues.keys import table
 from raftq.queues.reads import Reads
@@ -113,9 +114,14 @@ class UniqueJobs(Feature):
         if record.number >= queue.next_number:  # the current command claimed the id, but has not stored the message yet
             return True
         if not dedup_id.startswith(PREFIXES["leased"]):
-            return self._is_live(queue, record)
+            return self._is_live(queue, record) and not self._is_freed_by_cancellation(queue, record)
         self._state.blocks.close(queue.number)
         return Reads(self._state).waiting(queue, record.priority, record.number) is not None
+
+    def _is_freed_by_cancellation(self, queue: QueueRecord, record: DedupRecord) -> bool:
+        """A cancelled job may give no result, so a new job must not be dropped as its duplicate."""
+        job = self._state.component(Results).find((queue.number, record.priority, record.number))
+        return job is not None and job.cancelled and self._state.cluster.version >= versions.CANCELLED_UNIQUE_JOBS
 
     def _is_live(self, queue: QueueRecord, record: DedupRecord) -> bool:
         self._state.blocks.close(queue.number)

@@ -23,7 +23,7 @@ from raftq.api.request import advertised_urls
 from raftq.chaos.simulation.checkers import command_encoding
 from raftq.common.restart_safety import Lag
 from raftq.queues import commands
-from raftq.queues.features.results import CompletedRange
+from raftq.queues.features.results import CancelledLease, CompletedRange
 from raftq.queues.features.schedules import tick_proposer
 from raftq.queues.features.tokens import NODE_TOKEN
 from raftq.queues.machine import Machine
@@ -55,6 +55,7 @@ class LocalReplica:
     ) -> None:
         self.node_id = node_id
         self.machine = Machine(MemoryTxn())
+        self.on_cancelled: Callable[[list[CancelledLease]], None] = lambda _cancelled: None
         self.leading = True
         self.leader: str | None = node_id
         #: Injected errors: `propose` raises `refuse` at once, and the future that it returns raises `unsure`.
@@ -131,6 +132,7 @@ class LocalReplica:
         self.applied.append(command)
         self._on_effects(effects)
         self._on_ended(self.machine.take_completed())
+        self.on_cancelled(self.machine.take_cancelled())
         size = sum(len(one.data) for one in messages or () if one is not None)
         return Committed(self.index, 0, reply, messages, self.clock_ms, size)
 
@@ -324,6 +326,7 @@ class LocalNode:
         #: Overrides the result of `leads`, for tests in which it must differ from the replica's role.
         self.believes: bool | None = None
         self.replica = LocalReplica(node_id, self._on_effects, self._on_ended, machine_version)
+        self.replica.on_cancelled = self._on_cancelled
         #: Number of backups in progress, the content of a backup, and the error to inject into it.
         self.backups, self.backup_body = 0, b"tables"
         self.backup_fault: Exception | None = None
@@ -336,6 +339,10 @@ class LocalNode:
     def _on_ended(self, ended: list[CompletedRange]) -> None:
         for node in (self, *self.replica.below.values()):
             node.api.on_completed(ended)
+
+    def _on_cancelled(self, cancelled: list[CancelledLease]) -> None:
+        for node in (self, *self.replica.below.values()):
+            node.api.on_cancelled(cancelled)
 
     def leads(self) -> bool:
         return self.replica.leading if self.believes is None else self.believes

@@ -44,3 +44,17 @@ def test_the_panel_lists_the_steps_as_calls_and_links_to_each(page: Any, url: st
     see(page, 'done, with the result "thanked"')
     page.reload()
     page.get_by_role("link", name="shop.ship(order=7)").wait_for()  # the arguments are in the archive
+
+
+def test_the_first_step_of_a_chain_cancels_the_step_that_waits(page: Any, url: str, client: Client) -> None:
+    client.define_queue("orders", {"result_seconds": 600})
+    refund = NextMessage(queue="orders", body="refund", when="failed")
+    first = client.queue("orders").enqueue("charge", then=NextMessage(queue="orders", body="ship", then=refund))
+    client.ack("orders", [client.lease("orders")[0].receipt])
+
+    page.goto(f"{url}/#/messages/{first.id}")
+    for text in "Its chain has failed", "Nothing was cancelled":
+        page.get_by_role("button", name="Cancel the chain").click()
+        page.get_by_role("dialog").get_by_role("button", name="Cancel the chain").click()
+        see(page, text)
+    assert [message.body for message in client.find("orders")] == ["refund"]

@@ -259,6 +259,16 @@ async def test_a_worker_in_a_shell_reports_progress_learns_of_a_cancellation_and
     assert (await raftq("messages", "show", "jobs", "1-0-1", "--json")).json["result"] == {"pages": 3}
 
 
+async def test_cancel_with_chain_removes_a_later_step_by_the_first_id(raftq: Raftq) -> None:
+    await raftq("queues", "create", "jobs", "--result-seconds", "1h")
+    await raftq("enqueue", "jobs", "charge", "--then", "jobs", "ship")
+    await raftq("lease", "jobs")
+    await raftq("ack", "jobs", "1.1.0")
+    cancel = "messages", "cancel", "jobs", "1-0-1", "--chain", "--yes"
+    assert (await raftq(*cancel)).out == "removed the waiting steps of the chain of 1-0-1\n"
+    assert (await raftq(*cancel, "--json")).json == {"id": "1-0-1", "state": "finished"}
+
+
 async def test_show_labels_the_body_and_the_result_and_says_that_lines_come_later(raftq: Raftq) -> None:
     await raftq("queues", "create", "jobs", "--result-seconds", "1h")
     await raftq("enqueue", "jobs", "a")

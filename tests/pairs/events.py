@@ -356,6 +356,18 @@ def watch_and_cancel(scenario: Scenario, queue: str) -> None:
             assert [(job.state, job.reason) for job in watch] == [("dead", "cancelled")]
 
 
+def cancel_chain(scenario: Scenario, queue: str) -> None:
+    """Add a unique job with a next step behind the scenario's messages, and cancel its chain. Neither may run."""
+    client = scenario.receiver
+    step = NextMessage(queue=scenario.after_queue, body="cancelled")
+    key = {"dedup_id": "cancelled chain", "dedup_until": "done"}
+    for _ in range(2):
+        message = NewMessage(body="cancelled", group=scenario.options(0).get("group"), then=[step], **key)
+        [sent] = client.enqueue(scenario.queue, [message]).messages
+        state = client._loop.run(client._wrapped._cancel_chain(scenario.queue, sent.id))
+        assert (sent.duplicate, state) == (False, "dead"), (sent, state)
+
+
 def look_up_and_reschedule(scenario: Scenario, queue: str) -> None:
     """Move the scenario's long delays away and back. Also add jobs, move them, look them up, and cancel them."""
     client = scenario.receiver
@@ -433,6 +445,7 @@ MEANWHILE = {
     "cancelled batch": Steps(second=cancel_batch),
     "failed batch": Steps(second=leave_batch_open),
     "cancelled job": Steps(second=watch_and_cancel),
+    "cancelled chain": Steps(second=cancel_chain),
     "rescheduled job": Steps(second=look_up_and_reschedule),
     "raised limit": Steps(second=raise_limit),
     "waiting poll": Steps(waiting_poll.start, waiting_poll.finish),

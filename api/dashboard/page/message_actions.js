@@ -181,6 +181,8 @@ export const runBulkAction = async (queue, action, { messages: listed, cursor, b
   return true;
 };
 
+const mayCancel = (queue) => may("consume", queue) || may("cancel", queue);
+
 /** Return the button that cancels a live message, if the token may do so. `changed` is called after the cancellation. */
 export const cancelMessageButton = (queue, message, changed) => {
   const cancel = async () => {
@@ -192,5 +194,21 @@ export const cancelMessageButton = (queue, message, changed) => {
     });
     if (response) changed();
   };
-  return !message.cancelled && (may("consume", queue) || may("cancel", queue)) && h("button", { type: "button", class: "cancel", click: cancel }, "Cancel the message");
+  return !message.cancelled && mayCancel(queue) && h("button", { type: "button", class: "cancel", click: cancel }, "Cancel the message");
+};
+
+/** Return the button that cancels the later steps of a message's `history`, if one of them waits or runs. `changed` is called after the cancellation. */
+export const cancelChainButton = (history, changed) => {
+  const cancel = async () => {
+    const response = await requestDialog({
+      title: `Cancel the chain of ${history.now_id}?`,
+      text: "Its waiting steps are removed, and the workers of its running steps are told to stop. Error callbacks are not cancelled.",
+      button: "Cancel the chain",
+      buildRequest: () => ({ method: "POST", path: `${path`v1/queues/${history.queue}/messages/${history.now_id}/cancel`}?chain=true`, body: {} }),
+    });
+    if (response?.state === "finished") notice("Nothing was cancelled: no step waits or runs, except error callbacks.");
+    if (response) changed();
+  };
+  const isUnfinished = (step) => ["ready", "delayed", "leased"].includes(step.state) && mayCancel(step.queue);
+  return (history.chain ?? []).some(isUnfinished) && mayCancel(history.queue) && h("button", { type: "button", class: "cancel", click: cancel }, "Cancel the chain");
 };

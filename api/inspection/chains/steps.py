@@ -17,7 +17,7 @@ from raftq.api.request.context import RequestContext
 from raftq.api.request.moved_jobs import may_read
 from raftq.api.routes.messages import job_status
 from raftq.queues import message_format
-from raftq.queues.features.batches.sent_steps import SentRecord, SentStep
+from raftq.queues.features.batches.sent_steps import MarkedStep, SentRecord
 from raftq.queues.features.message_history import Move
 from raftq.queues.features.redrives import EDITED, REDRIVEN
 from raftq.queues.message_format import DeadLetter
@@ -30,7 +30,7 @@ _LOOKUPS_MAX: Final = 10
 _OUT_OF_REACH: Final = "a step is in a queue that was purged or deleted, or for which the token lacks the scope `read`"
 _NOT_KEPT: Final = "a step has left {}, and its outcome is not kept. Give each step result_seconds to outlast the chain"
 _TOO_OLD: Final = "a step has ended before all nodes were upgraded to a release that records next steps"
-_CANCELLED: Final = "cancelled: this step has succeeded, but it or its next step is a part of a cancelled batch"
+_CANCELLED: Final = "cancelled: this step has succeeded, but it, its batch or the batch of its next step was cancelled"
 
 
 class Verdict(IntEnum):
@@ -47,7 +47,7 @@ class Verdict(IntEnum):
 
 @dataclass(frozen=True)
 class Step:
-    link: SentStep
+    link: MarkedStep
     depth: int
     verdict: Verdict
     #: Why the verdict is FAILED or UNKNOWN.
@@ -57,7 +57,7 @@ class Step:
     outcome: MessageOutcome | None = None
     #: The position and the content of the step's message, if that is still in a queue.
     live: tuple[MessagePosition, PeekedMessage] | None = None
-    sent: tuple[SentStep, ...] = ()
+    sent: tuple[MarkedStep, ...] = ()
 
 
 async def walk(ctx: RequestContext, position: MessagePosition) -> list[Step]:
@@ -68,7 +68,7 @@ async def walk(ctx: RequestContext, position: MessagePosition) -> list[Step]:
     moves = _moves(ctx.node.replica.stale(), position)
     first = (moves[0].queue_number, moves[0].priority, moves[0].number) if moves else position
 
-    steps = [await _read(ctx, SentStep(first), 0)]
+    steps = [await _read(ctx, MarkedStep(first), 0)]
     pending = [(link, 1) for link in reversed(steps[0].sent)]
     while pending:
         await asyncio.sleep(0)
@@ -87,7 +87,7 @@ def queue_name(view: View, key: str) -> str:
     return identifiers.queue_name(view.names(key)[-1])
 
 
-async def _read(ctx: RequestContext, link: SentStep, depth: int) -> Step:
+async def _read(ctx: RequestContext, link: MarkedStep, depth: int) -> Step:
     """Read a step by its first id. Its outcome and its record are read at one log index, since they expire together."""
     position = link.position
     for _ in range(_LOOKUPS_MAX):
@@ -120,7 +120,7 @@ async def _read(ctx: RequestContext, link: SentStep, depth: int) -> Step:
     return Step(link, depth, Verdict.UNKNOWN, _OUT_OF_REACH)
 
 
-def _judged(ctx: RequestContext, step: Step, record: SentRecord | None) -> Step:
+def _judged(ctx: RequestContext, step: Step, record: SentRecord[MarkedStep] | None) -> Step:
     """Add the verdict and the sent steps to a step that is live, or has an outcome."""
     view = ctx.node.replica.stale()
     step = replace(step, sent=tuple((record and record.steps) or ()))
@@ -138,7 +138,7 @@ def _judged(ctx: RequestContext, step: Step, record: SentRecord | None) -> Step:
     return replace(step, verdict=Verdict.CONTINUED if step.sent else Verdict.LAST)
 
 
-def _failure(ctx: RequestContext, step: Step, record: SentRecord | None) -> str | None:
+def _failure(ctx: RequestContext, step: Step, record: SentRecord[MarkedStep] | None) -> str | None:
     """Return why the chain has failed at this step, or None if it has not."""
     if step.outcome is not None and step.outcome.state == "dead":
         return step.outcome.reason

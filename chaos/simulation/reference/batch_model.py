@@ -22,7 +22,7 @@ from raftq.queues.features.batches import commands as limits
 from raftq.queues.features.batches import follow_up_backlog
 from raftq.queues.features.batches.batch_reads import BatchState
 from raftq.queues.features.batches.follow_ups import SendCondition
-from raftq.queues.features.batches.sent_steps import SentRecord, SentStep, Stop
+from raftq.queues.features.batches.sent_steps import MarkedStep, SentRecord, Stop
 from raftq.queues.records import MessagePosition
 from raftq.queues.replies import Refused, Reply
 from raftq.queues.skip_budget import SkipBudget
@@ -46,6 +46,8 @@ class BatchPart:
     outcome_id: MessagePosition | None = None
     #: Whether a purge or a deletion has removed the message, and an undo may return it with its chain.
     can_return: bool = False
+    #: The `failure` that the message has for its error callbacks, if it was acked after its cancellation.
+    cancellation: tuple[str, str, str] | None = None
 
     def complete(self, outcome: str, result: bytes = b"") -> None:
         if not self.outcome and self.batch.final_state is None:
@@ -106,6 +108,10 @@ class PendingFollowUp:
     #: The outcome on which the follow-up is sent. None selects the default: "always" for a follow-up of a named batch
     #: that was neither cancelled nor left open, and otherwise "succeeded".
     when: str | None
+
+    @property
+    def is_callback(self) -> bool:
+        return self.when in ("failed", "always")
 
     def counts_dead_letters(self) -> bool:
         batch = None if self.part is None else self.part.batch
@@ -218,7 +224,7 @@ class Batches:
         #: The ids with which the removed parts of cancelled batches were enqueued.
         self.removed_parts: set[tuple[int, int, int]] = set()
         #: Id of a chain step -> what its end has sent. A record is visible as long as the step's outcome.
-        self.sent_steps: dict[MessagePosition, SentRecord] = {}
+        self.sent_steps: dict[MessagePosition, SentRecord[MarkedStep]] = {}
 
     def cancelled_by(self, part: BatchPart | None) -> str | None:
         """Return who cancelled the batch of this part, if leases must skip the part."""
@@ -362,6 +368,11 @@ class Batches:
         ]:
             for batch in done:
                 self._complete(meta, batch, "done")
+                named = batch if batch.parent_part is None else batch.parent_part.batch
+                is_cancelled = named in self.stored and named.cancelled_by is not None
+                if not is_cancelled and self._drops_step_after_ack(batch):
+                    is_cancelled = True
+                    batch.parts[0].failure = batch.parts[0].cancellation
                 if (
                     self._version() >= versions.FAILED_JOB_ATTRIBUTE
                     and not batch.definition.batch
@@ -370,8 +381,6 @@ class Batches:
                     key, message_id, reason = batch.parts[0].failure
                     key = next((name for name, whole in self._partitioned.items() if key in whole.keys), key)
                     batch.failure_attribute = {"batch_failure": f"{key.partition('/')[2]} {message_id} {reason}"}
-                named = batch if batch.parent_part is None else batch.parent_part.batch
-                is_cancelled = named in self.stored and named.cancelled_by is not None
                 is_stopped = is_cancelled or batch.has_failed
                 batch.has_succeeded = not is_stopped and all(part.outcome == "acked" for part in batch.parts)
                 if not batch.definition.batch and self._version() >= versions.SENT_STEPS:
@@ -388,6 +397,12 @@ class Batches:
                     self.stored.remove(batch)
                 if batch.parent_part is not None:
                     batch.parent_part.complete(batch.parts[0].outcome, batch.parts[0].result)
+
+    def _drops_step_after_ack(self, batch: Batch) -> bool:
+        """Return whether this is a chain step that was acked after its cancellation, and an ordinary step follows."""
+        if batch.definition.batch or self._version() < versions.CANCELLED_CHAINS:
+            return False
+        return batch.parts[0].cancellation is not None and not all(pending.is_callback for pending in batch.then)
 
     def send_next(self, meta: Meta) -> int:
         """Send the follow-up messages of the batch that has waited longest since it completed.
@@ -417,14 +432,15 @@ class Batches:
             self._attach(message, pending.part, pending.then)
             attributes = msgspec.json.decode(message_format.unpack_message(message.data).attributes)
             kind = attributes.get("kind")
+            is_callback = pending.is_callback if self._version() >= versions.CANCELLED_CHAINS else None
             if isinstance(kind, str | None):
-                steps.append(SentStep(message_id, kind, attributes.get("raftq_keeps_result", False)))
+                steps.append(MarkedStep(message_id, kind, attributes.get("raftq_keeps_result", False), is_callback))
             else:
-                steps.append(SentStep(message_id))
+                steps.append(MarkedStep(message_id, is_callback=is_callback))
         self._record_sent(batch, steps, [pending for pending in due if pending in dropped])
         return len(sent) + len(dropped)
 
-    def _record_sent(self, batch: Batch, steps: list[SentStep] | None, cancelled: list[PendingFollowUp]) -> None:
+    def _record_sent(self, batch: Batch, steps: list[MarkedStep] | None, cancelled: list[PendingFollowUp]) -> None:
         stop: Stop | None = None
         if batch.step_id is None:
             return

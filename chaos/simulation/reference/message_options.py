@@ -88,11 +88,13 @@ class MessageOptions:
             for entry in self._expiring
         )
 
-    def holder(self, queue: Queue, dedup_id: str) -> Message | None:
+    def holder(self, queue: Queue, dedup_id: str, version: int) -> Message | None:
         """Return the message that currently holds this `dedup_until` id, or None if the id is free."""
         for slot in range(-1, unique_jobs.EARLIER_HOLDERS_MAX):
             held = self._live(queue, dedup_id, slot)
-            if held is not None and not (dedup_id.startswith(PREFIXES["leased"]) and held.message.state == "leased"):
+            if held is None or (held.message.cancelled and version >= versions.CANCELLED_UNIQUE_JOBS):
+                continue
+            if not (dedup_id.startswith(PREFIXES["leased"]) and held.message.state == "leased"):
                 return held.message
         return None
 

@@ -572,6 +572,8 @@ class Queue:
                 self.outcomes.dead_letter_stays_dead and message.part.named_part.is_dead_letter
             ):
                 message.part.complete("acked", b"" if result == DROPPED else result)
+                if message.cancelled:
+                    message.part.cancellation = self.key, "-".join(map(str, self.id_of(message))), "cancelled"
             else:
                 message.part.complete("cancelled" if reason == "cancelled" else "lost")
         nack_reason = message.nack_reason if state == "dead" else None

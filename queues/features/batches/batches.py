@@ -110,13 +110,13 @@ class BatchRecord(msgspec.Struct, array_like=True, gc=False):
     lost: int = 0
     #: Wall time at which the batch ended. A batch that has failed ends after its parts if it has an error callback.
     ended_ms: int | None = None
-    #: The batch was not closed in time. In the copy that sends the follow-ups, and in the unnamed batch of a purged
+    #: The batch was not closed in time. In the copy that sends the follow-ups, and in the unnamed batch of a
     #: step: a cancellation rules out a success.
     failed: bool = False
     #: The job's result, if this is an unnamed batch: one that tracks a single message with follow-ups. Such a batch
     #: completes and is deleted in the command that sets the result. So the result is written to a table only if the
     #: follow-ups are postponed, and this record waits in `follow_up_backlog` until they are sent. For a job
-    #: that has failed, the field contains the failure instead: read it with `failed_jobs.split`.
+    #: that has failed, the field also contains the failure: read it with `failed_jobs.split`.
     result: bytes = b""
 
     def is_done(self) -> bool:
@@ -357,6 +357,8 @@ class Batches(Feature):
             stop = "cancelled"
 
         steps = list(map(sent_steps.describe, positions, [follow_up.part.blob for follow_up in selected]))
+        if self._state.cluster.version >= versions.CANCELLED_CHAINS:
+            steps = list(map(sent_steps.mark, steps, map(follow_ups.is_sent_on_failure, selected)))
         self._sent_steps.put(sender.step, SentRecord(steps, stop))
 
     def _select(self, record: BatchRecord) -> tuple[list[FollowUp], int]:
@@ -722,7 +724,27 @@ class Batches(Feature):
                 else:
                     part_results = results[before + offset : before + offset + count]
                     self.part_ended((record.batch, record.part), count, "acked", part_results, dead=record.dead)
+                    self._stop_if_cancelled(record.batch, queue, message_range.priority, message_range.first + offset)
             before += message_range.count
+
+    def _stop_if_cancelled(self, batch: int, queue: QueueRecord, priority: int, number: int) -> None:
+        """Fail the chain of an acked step that was cancelled while it ran, if an ordinary step follows.
+
+        The step itself stays a success. Without an ordinary step, nothing is dropped, so the chain has succeeded too.
+        """
+        record = self._dirty.get(batch)
+        if record is None or record.key or self._state.cluster.version < versions.CANCELLED_CHAINS:
+            return
+
+        job = self._results.find((queue.number, priority, number))
+        if job is None or not job.cancelled or all(map(follow_ups.is_sent_on_failure, record.then)):
+            return
+
+        # The cancellation of a batch stops the chain anyway, and names no job, whether or not it has reached this part.
+        if not self._as_sender(batch, record).record.failed:
+            record.failed = True
+            failure = failed_jobs.describe(self._state, queue, priority, number, "cancelled")
+            record.result = failed_jobs.join(record.result, failure)
 
     @override
     def on_drop(

@@ -26,6 +26,14 @@ def describe(state: State, queue: QueueRecord, priority: int, number: int, reaso
     return _PREFIX + msgspec.json.encode(f"{name} {queue.number}-{priority}-{number} {reason}")
 
 
+def join(result: bytes, failure: bytes) -> bytes:
+    """Return both in one value, for a job that was acked after its cancellation. A failure has no line break."""
+    return failure + b"\n" + result
+
+
 def split(stored: bytes) -> tuple[bytes, bytes]:
-    """Return (result, failure) for the `result` of an unnamed batch. At least one of them is empty."""
-    return (b"", stored) if stored.startswith(_PREFIX) else (stored, b"")
+    """Return (result, failure) for the `result` of an unnamed batch."""
+    if not stored.startswith(_PREFIX):
+        return stored, b""
+    failure, _, result = stored.partition(b"\n")
+    return result, failure

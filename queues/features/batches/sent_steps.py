@@ -7,7 +7,7 @@ nor finished before SENT_SINCE, and has no record, then it has sent nothing.
 
 from __future__ import annotations
 
-from typing import Final, Literal
+from typing import Final, Generic, Literal, TypeVar
 
 import msgspec
 
@@ -27,7 +27,7 @@ SENT_SINCE = table(b"\xf5")
 _KIND_CHARACTERS_MAX: Final = 200
 
 #: Why a chain did not continue after a step. "failed": the step has failed. "cancelled": the step has succeeded, but it
-#: or a next step is a part of a cancelled batch.
+#: was cancelled before an ordinary step, or it or a next step is a part of a cancelled batch.
 Stop = Literal["failed", "cancelled"]
 
 
@@ -41,9 +41,19 @@ class SentStep(msgspec.Struct, array_like=True, gc=False, frozen=True):
     keeps_result: bool = False
 
 
-class SentRecord(msgspec.Struct, array_like=True, gc=False):
+class MarkedStep(SentStep, frozen=True):
+    """The entry from `versions.CANCELLED_CHAINS` on. Readers get this type for all entries."""
+
+    #: Whether the step's `when` is "failed" or "always". None if a `SentStep` was decoded.
+    is_callback: bool | None = None
+
+
+_Step = TypeVar("_Step", bound=SentStep)
+
+
+class SentRecord(msgspec.Struct, Generic[_Step], array_like=True, gc=False):
     #: In the order of `then`. None while the steps wait in `follow_up_backlog`.
-    steps: list[SentStep] | None = None
+    steps: list[_Step] | None = None
     #: It stays set if a redrive lets the step succeed later, because its next steps were dropped.
     stop: Stop | None = None
 
@@ -53,7 +63,7 @@ class _Attributes(msgspec.Struct):
     raftq_keeps_result: bool = False
 
 
-decode_sent = msgspec.msgpack.Decoder(SentRecord).decode
+decode_sent = msgspec.msgpack.Decoder(SentRecord[MarkedStep]).decode
 _decode_attributes = msgspec.json.Decoder(_Attributes).decode
 
 
@@ -67,6 +77,10 @@ def describe(position: MessagePosition, blob: bytes) -> SentStep:
 
     kind = attributes.kind and attributes.kind[:_KIND_CHARACTERS_MAX]
     return SentStep(position, kind, attributes.raftq_keeps_result)
+
+
+def mark(step: SentStep, is_callback: bool | None) -> MarkedStep:
+    return MarkedStep(step.position, step.kind, step.keeps_result, is_callback)
 
 
 def on_upgrade(state: State, wall_ms: int) -> None:
@@ -95,7 +109,7 @@ class SentSteps:
         queue = self._state.queues.by_number(position[0])
         return position if queue is not None and queue.key in self._retention_ms else None
 
-    def put(self, position: MessagePosition, record: SentRecord) -> None:
+    def put(self, position: MessagePosition, record: SentRecord[_Step]) -> None:
         """Store the record, unless the outcome at this position is gone."""
         if ResultReads(self._state).outcome(position) is not None:
             self.queues.add(position[0])
@@ -121,7 +135,7 @@ class SentReads(Reads):
 
     __slots__ = ()
 
-    def sent_by(self, position: MessagePosition) -> SentRecord | None:
+    def sent_by(self, position: MessagePosition) -> SentRecord[MarkedStep] | None:
         """Return what the end of a message has sent, if that is recorded under this position."""
         value = self._state.txn.get(keys.position_key(SENT, *position))
         return None if value is None else decode_sent(value)

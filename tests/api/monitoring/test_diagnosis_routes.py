@@ -389,6 +389,34 @@ async def test_a_queue_names_the_group_that_waits_its_message_and_worker(client:
     assert " `ada` waits for 1-0-1, which `worker-3` has leased since " in found["text"]
 
 
+@pytest.mark.parametrize(("settings", "kind"), [({}, "long-lease"), ({"max_leased_per_group": 1}, "blocked-group")])
+async def test_messages_that_wait_for_a_cancelled_job_are_explained_although_long_jobs_are_normal(
+    client: Client, settings: dict[str, int], kind: str
+) -> None:
+    await client("PUT", "/v1/queues/jobs", settings)
+    await client.node.api.shared.history.sample_queues()
+    await client.enqueue("long")
+    [message] = await client.lease(lease_seconds=600)
+    for _ in range(3):
+        client.replica.later(60)
+        await client.node.api.shared.history.sample_queues()
+    await client("POST", "/v1/queues/jobs/ack", {"receipts": [message["receipt"]]})
+    client.replica.later(60)
+    await client.node.api.shared.history.sample_queues()
+
+    await client("POST", "/v1/queues/jobs/messages", {"messages": [{"body": 1, "group": "ada"}] * 2})
+    [message] = await client.lease(lease_seconds=600)
+    client.replica.later(61)
+    assert not [each for each in await types(client, CAUSES) if each.startswith(kind)]
+
+    await client("POST", f"/v1/queues/jobs/messages/{message['id']}/cancel", {})
+    client.node.forget_causes()
+    [cause] = [cause for cause in (await client("GET", CAUSES)).json["causes"] if cause["type"] == kind]
+    assert cause["level"] == "look"
+    assert cause["help"].startswith(f"The job {message['id']} was cancelled, and keeps its slot and its group")
+    assert f"`raftq leases end jobs --message {message['id']}`" in cause["help"]
+
+
 @pytest.mark.parametrize(("acked", "level"), [(3, "stuck"), (0, "look")])
 async def test_the_list_of_all_queues_has_each_hung_job_that_its_queue_calls_stuck(
     client: Client, acked: int, level: str

@@ -123,7 +123,20 @@ def test_the_id_is_free_when_the_message_is_gone(driver: Driver, until: str, way
     assert not duplicate
 
 
-def test_a_cancelled_message_holds_its_id_until_its_work_ends(driver: Driver) -> None:
+@pytest.mark.parametrize("end", [Ack, Release])
+def test_a_cancellation_frees_the_id_at_once_and_the_next_job_keeps_it(driver: Driver, end: Any) -> None:
+    number = driver.do(command("done", "a")).queue_number
+    leased = driver.lease()
+    assert enqueue(driver, "done", "a") == [AGAIN]
+
+    driver.do(CancelMessage(QUEUE, number, 0, 1))
+    assert enqueue(driver, "done", "a", "a") == [(0, 2, False), (0, 2, True)]
+    driver.settle(leased, 0, kind=end)
+    assert enqueue(driver, "done", "a") == [(0, 2, True)]
+
+
+@pytest.mark.machine_version(versions.CANCELLED_UNIQUE_JOBS - 1)
+def test_in_an_older_version_a_cancelled_message_holds_its_id_until_its_work_ends(driver: Driver) -> None:
     number = driver.do(command("done", "a")).queue_number
     leased = driver.lease()
     driver.do(CancelMessage(QUEUE, number, 0, 1))

@@ -264,6 +264,33 @@ class BatchRules(RuleBasedStateMachine):
             self.work(name, what, which, data)
             self.end_entry()  # compares the views
 
+    @rule(
+        version=st.sampled_from([versions.CANCELLED_CHAINS - 1, versions.CANCELLED_CHAINS, versions.CANCELLED_CHAINS]),
+        cancels_batch=st.booleans(),
+        data=st.data(),
+    )
+    def cancelled_steps_are_acked(self, version: int, cancels_batch: bool, data: st.DataObject) -> None:
+        """Cancel running steps, of which one is a part, and ack them with results."""
+        self.do(SetVersion(version))
+        self.do(DefineQueueWithOptions("default/a", QueueSettings(), True, ["paused"], options={"result_ms": 60_000}))
+        name = f"default/s{len(self.model.batches.stored)}"
+        self.do(CreateBatch(name, [], 600_000, 1_000))
+        for batch in None, None, name:
+            self.add_parts(InBatch(batch, data.draw(then_of((name,), True))), 1)
+
+        self.lease("default/a", 1_000, None, None, 8 << 20, False)
+        queue = self.model.queues.get("default/a")
+        for message in [each for each in queue.messages if each.state == "leased"] if queue else ():
+            self.do(CancelMessage(queue.key, *queue.id_of(message)))
+        if cancels_batch:
+            self.do(CancelBatch(name, "web"))
+
+        if self.leases:
+            key, number, lease_id, slots = self.leases[-1]
+            named = [Slots(lease_id, list(range(slots)))]
+            self.do(AckWithResults(key, number, named, results=results_of(named)))
+        self.end_entry()  # compares the views
+
     def add_parts(self, option: InBatch, count: int) -> None:
         self.do(EnqueueWithOptions("default/a", small(b"part", count), options=[AppliedOption(raw(option))]))
 

@@ -157,6 +157,7 @@ class Replicas:
         for machine in (self.leader, self._follower):
             machine.end_entry(Meta(self.index, 0, 1, self.lease_ms, self.wall_ms))
             machine.take_completed()
+            machine.take_cancelled()
         self.leader.audit_streaks()
         ours, theirs = self.tables.values, self._follower_tables.values
         assert ours == theirs, f"the replicas differ: {sorted(ours.items() ^ theirs.items())[:4]}"

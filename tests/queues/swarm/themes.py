@@ -50,6 +50,17 @@ _CANCELLED_BATCHES = Theme(
     {c.CreateBatch: 4, c.EnqueueWithOptions: 4, c.CancelBatch: 3, c.CloseBatch: 0, c.LeaseBy: 2, c.LeaseGroups: 1},
     {"no batch": 0.2, "then": 0.7, "when": 0.5},
 )
+_CANCELLED_STEPS = Theme(
+    {
+        c.EnqueueWithOptions: 4,
+        c.LeaseBy: 3,
+        c.CancelMessage: 4,
+        c.CancelMessageBy: 4,
+        c.AckWithResults: 3,
+        c.Enqueue: 0,
+    },
+    {"then": 0.8, "when": 0.5, "no batch": 0.5, "held ids": 0.4, "ack at once": 0},
+)
 _REPAIRS = Theme(
     dict.fromkeys(
         [c.EnqueueCopies, c.EnqueuePlainCopies, c.EnqueueRepair, c.MoveMessages, c.EditMessage, c.PurgeQueue], 2
@@ -60,7 +71,7 @@ _IMPLICIT_QUEUES = Theme({c.Reject: 5, c.DefineQueueWithOptions: 5}, {"no dead l
 _STARTED_JOBS = Theme({c.ExtendWithReason: 15, c.EnqueueStartedRepair: 3, c.Release: 2, c.MoveMessages: 2}, {})
 THEMES = (
     *(_NONE, _NONE, _BUSY_FAIR_QUEUES, _FAILING_BATCHES, _FAILING_CHAINS),
-    *(_CANCELLED_BATCHES, _REPAIRS, _STARTED_JOBS, _IMPLICIT_QUEUES),
+    *(_CANCELLED_BATCHES, _CANCELLED_STEPS, _REPAIRS, _STARTED_JOBS, _IMPLICIT_QUEUES),
 )
 _WAITS = Theme(
     dict.fromkeys([c.SendSignal, c.CopySignals, c.MoveMessages, c.EditMessage, c.Transact, c.Ack], 2)

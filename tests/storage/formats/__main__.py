@@ -227,6 +227,7 @@ class Story:
         await self._deployed()
         await self._linked_steps()
         await self._purged_chains()
+        await self._cancelled_step()
         await self._named()
         await self._large()
         await self._do(SkipIds())
@@ -340,6 +341,20 @@ class Story:
 
         dead_step = AppliedOption(_raw(commands.DeadStep(None, [FollowUp("default/parcels", _part("ship"))])))
         await self._do(EnqueueWithOptions("default/dead-steps", [_part("charge")], options=[dead_step]))
+
+    async def _cancelled_step(self) -> None:
+        """A unique step that is cancelled, loses its id to a new job, and is acked. Only its error callback is sent."""
+        name = "default/cancelled-steps"
+        await self._do(DefineQueueWithOptions(name, QueueSettings(), options={"result_ms": MONTH_MS}))
+        then = [FollowUp(name, _part("ship")), FollowUp(name, _part("refund"), [_raw(SendCondition("failed"))])]
+        options = [AppliedOption(_raw(InBatch(None, then))), AppliedOption(_raw(HoldsId()))]
+        charge = EnqueueWithOptions(name, [_part("charge", dedup_ids=[f"{PREFIXES['done']}ada"])], options=options)
+        await self._do(charge)
+
+        number, lease = await self._lease(name, 1)
+        await self._do(CancelMessageBy(name, number, 0, 1, "ops"))
+        await self._do(charge)
+        await self._do(Ack(name, number, [Slots(lease, [0])]))
 
     async def _named(self) -> None:
         """Jobs with external ids: one is acked, one is an edited copy, and one is a dropped duplicate."""

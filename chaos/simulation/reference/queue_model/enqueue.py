@@ -108,7 +108,7 @@ def find_duplicate(model: ModelState, queue: Queue, dedup_id: str) -> tuple[int,
     if not dedup_id.startswith(HELD_PREFIX):
         found = queue.find_duplicate(dedup_id) if dedup_applies(queue, dedup_id) else None
         return None if found is None or _is_cancelled_part(model, queue, (found[2], *found[:2])) else found
-    message = model.message_options.holder(queue, dedup_id)
+    message = model.message_options.holder(queue, dedup_id, model.version)
     return None if message is None else (message.priority, message.number, queue.number)
 
 

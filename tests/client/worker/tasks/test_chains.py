@@ -5,7 +5,7 @@ from datetime import date
 
 import pytest
 
-from raftq import AsyncClient, Client, JobFailed, NotFound, Rejected, Worker
+from raftq import AsyncClient, Client, JobFailed, NotFound, Rejected, Worker, current_async_delivery
 from raftq.testing import Recorder
 from tests.client.memory_node import URL, MemoryNode
 from tests.client.worker.helpers import at_work
@@ -170,3 +170,79 @@ def test_plain_code_follows_a_chain():
         assert job.status(chain=True) == client.job(job.queue, job.id, chain=True) == next(job.watch(chain=True))
         with pytest.raises(TypeError, match="wait_seconds"):
             job.result(chain=True, timeout=1)
+
+
+async def cancel_chains(client, work):
+    """Return what `try_cancel` has found each time, and the steps that have run."""
+    worker = Worker(client)
+    found, ran = [], []
+
+    @worker.task(result_seconds=600)
+    async def step(name: str) -> str:
+        failed = current_async_delivery().failed
+        ran.append(f"{name}: {failed.reason}" if failed else name)
+        if name in cancelled_in:
+            found.append(await cancelled_in[name].atry_cancel(chain=True))
+            await current_async_delivery().ack(result=name)
+        return name
+
+    def order(name, *later):
+        refund = step.using(when="failed").message(f"refund of {name}")
+        last = step.using(then=refund).message(later[-1])
+        return step.using(then=step.using(then=last).message(later[0]) if later[1:] else last).aenqueue(name)
+
+    await client.define_queue(step.queue, {"result_seconds": 600})
+    cancelled_in = {}
+    waiting = await order("a", "never")
+    found += [await waiting.atry_cancel(chain=True), await waiting.atry_cancel(chain=True)]
+    await work(worker)
+    middle = cancelled_in["middle"] = await order("b", "middle", "never")
+    await work(worker)
+    last = cancelled_in["last"] = await order("c", "last")
+    await work(worker)
+
+    states = [await job.astatus(chain=True) for job in (waiting, middle, last)]
+    return found, ran, [(state.state, state.cancelled) for state in states]
+
+
+CANCELLED = (
+    ["removed", "finished", "stopping", "stopping"],
+    ["refund of a: cancelled", "b", "middle", "refund of b: cancelled", "c", "last"],
+    [("dead", True), ("dead", True), ("acked", True)],
+)
+
+
+@with_memory_node
+async def test_a_node_cancels_a_chain_by_its_first_job(client):
+    assert await cancel_chains(client, drain) == CANCELLED
+
+
+async def test_a_recorder_cancels_a_chain_in_the_same_way():
+    with Recorder() as recorder:
+        async with AsyncClient() as client:
+            assert await cancel_chains(client, recorder.work) == CANCELLED
+
+
+@with_memory_node
+async def test_a_chain_that_cannot_be_followed_is_not_reported_as_cancelled(client):
+    shop = Shop(Worker(client))
+    job = await shop.log.using(then=shop.thank.message(7)).aenqueue(7)
+    await client.ack("logs", [(await client.lease("logs"))[0].receipt])
+    with pytest.raises(NotFound, match="result_seconds"):
+        await job.acancel(chain=True)
+
+
+@with_memory_node
+async def test_try_cancel_says_what_it_has_found_and_only_a_removal_is_true(client):
+    charge = Shop(Worker(client)).charge
+    await client.define_queue(charge.queue, {"result_seconds": 600})
+    jobs = [await charge.aenqueue(order) for order in range(4)]
+    _, acked, failed = await client.lease(charge.queue, max=3)
+    await client.ack(charge.queue, [acked.receipt])
+    await client.reject(charge.queue, [failed.receipt])
+    jobs.append(charge.job(f"{jobs[0].id}99"))
+
+    found = [await job.atry_cancel() for job in jobs]
+    assert found == ["stopping", "finished", "finished", "removed", "unknown"]
+    assert list(map(bool, found)) == [False, False, False, True, False]
+    assert await jobs[0].acancel() is False

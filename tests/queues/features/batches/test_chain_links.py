@@ -17,7 +17,7 @@ from raftq.queues.commands import (
 )
 from raftq.queues.features.batches import follow_up_backlog
 from raftq.queues.features.batches.parts_ahead import PARTS_AHEAD
-from raftq.queues.features.batches.sent_steps import SENT, SentRecord, SentStep, describe
+from raftq.queues.features.batches.sent_steps import SENT, MarkedStep, SentRecord, SentStep, describe
 from raftq.queues.message_format import pack, pack_message
 from raftq.replication.commands import SetVersion
 from tests.queues.conftest import QUEUE
@@ -38,7 +38,7 @@ def test_the_sent_steps_expire_with_the_outcome_also_after_a_restart(driver):
     first = chain(driver, later(), later())
     driver.enqueue(b"plain")
     ack(driver)
-    steps = [SentStep((driver.info(NEXT).number, 0, number)) for number in (1, 2)]
+    steps = [MarkedStep((driver.info(NEXT).number, 0, number), is_callback=False) for number in (1, 2)]
     assert (driver.machine.view().sent_by(first), len(driver.keys(SENT))) == (SentRecord(steps), 1)
 
     driver.restart()
@@ -67,7 +67,7 @@ def test_postponed_steps_are_recorded_when_they_are_sent(driver, monkeypatch, is
         driver.enqueue(b"plain")
         driver.do(PurgeQueue(QUEUE))
     driver.do(Expire())
-    record = SentRecord([SentStep((driver.info(NEXT).number, 0, 1))])
+    record = SentRecord([MarkedStep((driver.info(NEXT).number, 0, 1), is_callback=False)])
     assert driver.machine.view().sent_by(first) == (None if is_purged else record)
 
 
