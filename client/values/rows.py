@@ -99,10 +99,11 @@ def with_primary_keys(rows: Iterable[Any]) -> Iterator[None]:
 
 def convert_columns(row: Any) -> None:
     """Give the columns of a row that was read from JSON their types. A value that does not fit stays as it is."""
+    kind: Any = type(row)
     values = vars(row)
     for name in row.model_fields_set & values.keys():
         with suppress(Exception):  # an annotation is arbitrary code
-            values[name] = _column_reader(type(row), name)(values[name])
+            values[name] = _column_reader(kind, name)(values[name])
 
 
 def unload_missing(row: Any) -> None:
