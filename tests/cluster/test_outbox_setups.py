@@ -595,3 +595,38 @@ def test_a_relay_alone_serves_its_metrics_and_stays_healthy_without_its_database
     assert 'missing.db"} 0' in http_probe.request("GET", f"{address}/metrics", seconds=60).text
     relay.terminate()
     done(relay)
+
+
+def test_a_probe_finds_the_rows_of_served_schemas_and_leaves_no_lock(url, new_relay):
+    store(url, "sent", schema='"100%"')
+    store(url, "not served")
+    strict = "options=-cdefault_transaction_isolation%3Dserializable"
+    relay = new_relay(f"{url}&schema=100%25&{strict}")
+    relay.send_waiting()
+    finds_nothing = relay._outbox.probe()
+
+    with psycopg.connect(f"{url}&{strict}") as application:
+        application.execute("SELECT count(*) FROM raftq_outbox_messages")  # this keeps others' predicate locks
+        assert finds_nothing()
+        locks = "SELECT count(*) FROM pg_locks WHERE relation = %s::regclass"
+        assert application.execute(locks, ['"100%".raftq_outbox_messages']).fetchone() == (0,)
+
+    store(url, "new", schema='"100%"')
+    assert not finds_nothing()
+
+
+def test_a_probe_stops_waiting_for_a_migration(url, new_relay):
+    store(url, "sent")
+    relay = new_relay(url)
+    relay.send_waiting()
+    with psycopg.connect(url) as migration:
+        migration.execute("LOCK TABLE raftq_outbox_messages")
+        with pytest.raises(psycopg.errors.LockNotAvailable):
+            relay._outbox.probe()()
+
+
+def test_behind_pgbouncer_a_relay_with_a_url_does_not_probe(url, pooled_url, new_relay):
+    store(url, "sent")
+    relay = new_relay(pooled_url)
+    relay.send_waiting()
+    assert relay._outbox.probe() is None

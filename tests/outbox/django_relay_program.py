@@ -8,7 +8,7 @@ import os
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import closing, nullcontext, suppress
 from unittest.mock import patch
 
 import django
@@ -197,6 +197,19 @@ def locked_table(_client):
     with transaction.atomic(), connection.cursor() as cursor:
         cursor.execute(f"LOCK TABLE raftq_outboxtask {'WRITE' * (connection.vendor == 'mysql')}")
         return [before, outbox.is_idle(is_cleaning_due=True)]
+
+
+def probes(client):
+    """Return for each relay what its probes find before and after a task is stored, or None if it does not probe."""
+    [outbox] = outboxes()
+    with closing(table_discovery.open_outbox(settings.OUTBOX_URL)) if settings.OUTBOX_URL else nullcontext() as alone:
+        relayed = [each for each in (outbox, alone) if each is not None]
+        for each in relayed:
+            Relay(each, client).send_waiting()
+        functions = [each.probe() for each in relayed]
+        before = [function and function() for function in functions]
+        store()
+        return [before, [function and function() for function in functions]]
 
 
 def main(function, given):

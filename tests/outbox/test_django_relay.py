@@ -49,6 +49,11 @@ def test_an_idle_poll_is_one_request_and_a_claim_does_not_read_the_backlog(datab
     assert all(10 <= rows < 300 for rows in found["rows_read"]), found
 
 
+def test_only_postgresql_is_probed_for_tasks(database):
+    found = run("probes", DATABASES={"default": database.direct}, OUTBOX_URL=database.url)
+    assert found == ([[True, True], [False, False]] if database.url else [[None], [None]])
+
+
 def test_raftq_dev_leaves_the_tasks_of_a_database_that_a_deployment_relays(database):
     assert run("development_relay", DATABASES={"default": database.direct}) == {"alone": 0, "beside": 1, "deployed": 0}
 
