@@ -12,17 +12,22 @@ import marshal
 import typing
 from collections import deque
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from datetime import UTC, datetime
 from enum import Enum
 from typing import Any
 
 import msgspec
 
+from raftq.client.values.records import objects_in
 from raftq.client.values.rows import unloaded_attributes
 from raftq.client.values.type_facts import JSON_TYPES, union_members
 from raftq.client.values.writing import to_json_value
 
 _SEQUENCES = (list, tuple, deque)
+#: In msgpack, binary data begins with one of these.
+_BINARY_STARTS = (0xC4, 0xC5, 0xC6)
+_encode_known_types = msgspec.msgpack.Encoder(enc_hook=lambda _: None).encode
 
 LOSSES = (
     "JSON loses excluded fields, masked secrets, NaN, infinity, the input of one-way serializers, and which of two "
@@ -35,6 +40,15 @@ class _Base64Path(str):
     """The path of bytes that have arrived as their base64 text."""
 
     __slots__ = ()
+
+
+def holds_bytes(value: Any) -> bool:
+    """Search the msgpack form first, which is much faster than a traversal in Python."""
+    with suppress(OverflowError, TypeError, ValueError, RecursionError):
+        data = _encode_known_types(value)
+        if not any(start in data for start in _BINARY_STARTS):
+            return False
+    return any(isinstance(each, bytes | bytearray) for each in objects_in(value))
 
 
 def has_bytes_as_text(declared: Any, sent: Any, received: Any) -> bool:
@@ -126,12 +140,12 @@ def _is_plain_and_equal(sent: Any, received: Any) -> bool:
 def _is_plain_form(declared: Any, sent: Any, received: Any) -> bool:
     """Fast path: return whether an untyped container differs only by standard conversions, such as dates to strings.
 
-    This is much faster than comparing each item.
+    This is much faster than comparing each item. Bytes need that comparison, since their place may declare `str`.
     """
     if not isinstance(sent, dict | list):
         return False
     try:
-        return _is_untyped(declared) and bool(to_json_value(sent) == received)
+        return _is_untyped(declared) and bool(to_json_value(sent) == received) and not holds_bytes(sent)
     except TypeError:  # an unhashable annotation, or a value that only pydantic can convert
         return False
 

@@ -10,12 +10,12 @@ from typing import Any, NamedTuple
 
 from msgspec import UNSET, structs
 
-from raftq.client.encoding.body_encoding import as_new_message
+from raftq.client.encoding.body_encoding import as_new_message, encode
 from raftq.client.encoding.codec import LOOKS_ENCODED, is_encoded
 from raftq.client.encoding.recipients import Recipient, addressed, recipient_of
 from raftq.client.models import Attribute, NewMessage, NextMessage
 from raftq.client.values.hand_over import IMMUTABLE, copy_of_body
-from raftq.client.values.writing import DumpingOnce, encode_hook
+from raftq.client.values.writing import DumpingOnce, encode_for_any_reader, encode_hook
 from raftq.client.worker.arguments import wait_for_warnings
 from raftq.client.worker.arguments.kind_routing import with_kind
 from raftq.client.worker.arguments.parameters import RESULT_MARK, BodyConverter
@@ -169,11 +169,11 @@ class EnqueueTarget(NamedTuple):
             self._check_fit(body)
             return body
         if self.recipient is None:
-            return copy_of_body(body)
+            return _copy_or_refuse(body, encode_for_any_reader)
 
         with DumpingOnce() as dumps:
             self._check_fit(body)
-            copied = copy_of_body(body, encode_hook)
+            copied = _copy_or_refuse(body, encode_hook)
         if not dumps:
             return copied
 
@@ -214,3 +214,12 @@ def _with_options(message: NextMessage, options: Mapping[str, Any]) -> NextMessa
         {**(options.get("attributes") or {}), **message.attributes}, recipient_of(message.attributes)
     )
     return NextMessage(**fields)
+
+
+def _copy_or_refuse(body: Any, hook: Callable[[Any], Any]) -> Any:
+    """Raises what sending would raise. Otherwise the program could still change a body that has no copy."""
+    with DumpingOnce():
+        copied = copy_of_body(body, hook)
+        if copied is body:
+            encode({"body": body})
+    return copied

@@ -9,14 +9,17 @@ from __future__ import annotations
 import functools
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
+from contextlib import suppress
+from inspect import Parameter
 from typing import Any, NamedTuple
 
 from raftq.client.consuming.delivery import Delivery
-from raftq.client.values.check import Receiver, check_result
+from raftq.client.values.check import Receiver, check_result, refuse_base64
 from raftq.client.values.columns import has_pending_row
 from raftq.client.values.hand_over import IMMUTABLE, hand_over
 from raftq.client.values.value_type import ValueType
 from raftq.client.values.writing import DumpingOnce, Dumps
+from raftq.client.worker.arguments.parameters import resolve_annotation, signature_of
 from raftq.client.worker.threads.thread_pool import LAZY
 
 
@@ -31,9 +34,19 @@ class WrittenResult(NamedTuple):
 class ResultWriter:
     """declared: returns the type with which the results are read back, or None."""
 
-    def __init__(self, name: str, declared: Callable[[], ValueType | None]) -> None:
+    def __init__(self, name: str, function: Callable[..., Any], declared: Callable[[], ValueType | None]) -> None:
         self._name = name
+        self._function = function
         self._declared = declared
+
+    @functools.cached_property
+    def _annotated(self) -> ValueType:
+        """A handler's return annotation, which its reader may use. One that cannot be resolved counts as `Any`."""
+        with suppress(Exception):  # an annotation is arbitrary code
+            annotation = signature_of(self._function).return_annotation
+            parameter = Parameter("result", Parameter.POSITIONAL_ONLY, annotation=annotation)
+            return ValueType(resolve_annotation(self._function, parameter, {}))
+        return ValueType()
 
     def at_return(self, delivery: Delivery, result: Any, dumps: Dumps | None = None) -> Any:
         """Return a `WrittenResult`, or the result itself if it is written later.
@@ -66,7 +79,10 @@ class ResultWriter:
         bytes_max = delivery._result_bytes_max
         with DumpingOnce(dumps):
             handed = hand_over(result, bytes_max)
-            check_result(self._name, handed, self._declared(), receiver, bytes_max)
+            declared = self._declared()
+            check_result(self._name, handed, declared, receiver, bytes_max)
+            if declared is None:
+                refuse_base64(result, handed.text, self._annotated, receiver)
         return result if issubclass(type(result), str) else handed  # the codec looks for its prefix in a text
 
 

@@ -1,5 +1,6 @@
 """A body arrives as it was handed over: with its offsets, its unset fields and its bytes."""
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, timezone
 from typing import Any, Literal
@@ -99,6 +100,13 @@ def test_a_partial_update_has_only_the_fields_that_were_set(fields):
     assert delivered(tuple[Patch], (Patch(**fields),))[0].model_dump(exclude_unset=True) == fields
 
 
+def test_a_partial_update_with_an_iterator_has_only_the_fields_that_were_set():
+    class Tagging(Patch):
+        tags: Iterable[str]
+
+    assert delivered(Tagging, Tagging(name="a", tags=["new"])).model_fields_set == {"name", "tags"}
+
+
 def test_a_reader_that_would_not_restore_an_unset_field_gets_it():
     assert delivered(dict, Patch()) == delivered(Any, Patch()) == {"name": None, "email": None}
     assert delivered(WithAddress, Patch()).email is None
@@ -138,3 +146,22 @@ def test_bytes_are_refused_where_they_would_become_base64_for_a_str():
 
     assert delivered(str, b"abc") == "abc"
     assert delivered(Version, Version("abc", extra=b"abc")) == Version("abc", extra="YWJj")
+
+
+@pytest.mark.parametrize(("kind", "body"), [(list[str], [b"abc"]), (dict[str, str | None], {"a": b"abc"})])
+def test_bytes_in_a_container_of_text_are_refused(kind, body):
+    with pytest.raises(TypeError, match="base64"):
+        delivered(kind, body)
+
+
+@pytest.mark.parametrize("kind", [dict, dict[str, Any]])
+def test_bytes_in_an_untyped_container_arrive_as_base64(kind):
+    assert delivered(kind, {"a": [b"abc", (1, "Č")], "b": {1: 2}}) == {"a": ["YWJj", [1, "Č"]], "b": {"1": 2}}
+
+
+def test_a_body_without_an_encoding_is_refused_before_the_program_can_change_it():
+    @Worker().handler("jobs")
+    def take(body: dict): ...
+
+    with pytest.raises(TypeError, match="a body cannot contain object"):
+        take.message({"a": object()})

@@ -3,6 +3,7 @@
 import itertools
 import math
 from dataclasses import dataclass, field
+from typing import Any
 
 import pydantic
 import pytest
@@ -142,3 +143,31 @@ async def test_a_checkpoint_that_converts_a_dict_is_equal_in_each_attempt(client
     assert await run(client, work) == (2, [])
     assert got[0] == got[1]
     assert got[0]["cents"] == cents
+
+
+@pytest.mark.parametrize("is_task", [False, True], ids=["handler", "task"])
+@pytest.mark.parametrize(
+    ("annotation", "result", "is_refused"),
+    [
+        (str, b"abc", True),
+        (bytes, "abcd", True),
+        (list[str], [b"abc"], True),
+        (dict[str, str], {"a": b"abc"}, True),
+        (Version, Version(b"abc"), True),
+        (bytes, b"abc", False),
+        (list[str], ["Č", 0xC4], False),
+        (dict[str, Any], {"a": b"abc"}, False),
+        (tuple[str, bytes], ("a", b"abc"), False),
+    ],
+)
+@with_memory_node
+async def test_only_a_result_that_would_pass_through_base64_is_refused(client, is_task, annotation, result, is_refused):
+    async def give():
+        return result
+
+    give.__annotations__["return"] = annotation
+    worker = Worker(client)
+    declare = worker.task if is_task else worker.handler
+    job = await declare(queue="orders", result_seconds=60)(give).aenqueue()
+    await drain(worker)
+    assert ("misread" in ((await client.job("orders", job.id)).reason or "")) == is_refused
