@@ -38,6 +38,16 @@ def pickle_result(value: Any) -> bytes:
     return file.getvalue()
 
 
+class PickledResult:
+    """Stands for a value within a larger pickle. It arrives as that value, or as the placeholder."""
+
+    def __init__(self, value: Any) -> None:
+        self._data = pickle_result(value)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return safe_unpickle, (self._data,)
+
+
 class _TranslatingPickler(pickle.Pickler):
     def reducer_override(self, value: Any) -> Any:
         return (str, (encode_text_too(value),)) if is_lazy_text(value) else NotImplemented
