@@ -1,10 +1,39 @@
 from __future__ import annotations
 
+from billiard.einfo import ExceptionInfo
+from celery.concurrency.base import BasePool
 from kombu import Exchange
 
 from raftq.celery import envelope
 
 SHOP = Exchange("shop", "topic")
+
+
+class PausedPool(BasePool):
+    """Runs nothing. The test reports the start and the end of the last task, as the pool prefork would."""
+
+    def on_apply(self, *_, **callbacks):
+        self.callbacks = callbacks
+
+    def start_task(self, message):
+        self.callbacks["accept_callback"](1, 0)
+        finish_settlements(message)
+
+    def succeed(self):
+        self.callbacks["callback"]((False, None, 0))
+
+    def fail(self, error):
+        try:
+            raise error
+        except BaseException:
+            self.callbacks["error_callback"](ExceptionInfo())
+
+
+def finish_settlements(message):
+    """Wait until the cluster has all that the message's channel has to tell."""
+    receiver = message.channel.receiver
+    for _ in range(2):  # a start that is not recorded leads to an ack
+        receiver.broker.run(receiver.finish_settlements(120))
 
 
 def receive(connection, queues, count, **options):

@@ -14,9 +14,12 @@ from _pytest.runner import runtestprotocol
 
 from raftq.celery import installer, patches
 
-FILES = [f"tests/celery/test_{name}.py" for name in ("failed_tasks", "unsent_tasks", "settings", "channel")]
+FILES = [
+    f"tests/celery/test_{name}.py" for name in ("failed_tasks", "early_acks", "unsent_tasks", "settings", "channel")
+]
 #: The module of hooks and the last part of a patched name or a frame -> a part of the name of the test that needs it.
 TESTS = {
+    "early_acks.apply_async": "keeps_its_lease_after_the_early_ack",
     "dropped_tasks.apply_async": "the_pool_of_threads_drops",
     "sent_retries.send_task": "whatever_follows[backend is down",
     "sent_retries.apply_async": "whatever_follows[backend is down",
@@ -44,6 +47,7 @@ TESTS = {
     "frame.trace_task": "is_stored_once[step]",
     "frame._dispatch_callbacks_and_chain": "[step-no route-late]",
     "frame.apply_async": "[step-no route-late]",
+    "frame.cancel": "the_pool_solo_cannot_cancel",
     "frame.on_replace": "[replace-no route-late]",
 }
 #: The entries that Celery 5.7 does not need.
@@ -73,7 +77,7 @@ def remove(key):
 
     installer._patch = patch_others
     patches.SENDERS = tuple(frame for frame in patches.SENDERS if frame_key(frame) != key)
-    for name in ("TRACER", "REPLACER"):
+    for name in ("TRACER", "REPLACER", "CANCELLER"):
         if frame_key(getattr(patches, name)) == key:
             setattr(patches, name, ("removed", "removed"))
 

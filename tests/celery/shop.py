@@ -15,7 +15,7 @@ if os.environ.get("BACKOFF_SECONDS"):
     receiver.BACKOFF_SECONDS = (float(os.environ["BACKOFF_SECONDS"]),) * 10_000
 
 app = Celery("shop")
-app.conf.task_acks_late = app.conf.task_reject_on_worker_lost = True
+app.conf.task_acks_late = app.conf.task_reject_on_worker_lost = "EARLY_ACKS" not in os.environ
 app.conf.broker_transport_options = {"lease_seconds": float(os.environ["LEASE_SECONDS"]), "timeout_seconds": 120}
 app.conf.broker_transport_options["reject_failures"] = "REJECT_FAILURES" in os.environ
 app.conf.beat_schedule = {"tick": {"task": "job", "args": ["tick"], "schedule": 0.2}}
@@ -46,6 +46,8 @@ def end(self, how):
             raise Ignore
         case "rejects" | "requeues":
             raise Reject("no stock", requeue=how == "requeues")
+        case "exits":
+            os._exit(1)
         case "hangs":
             time.sleep(900)
     return None

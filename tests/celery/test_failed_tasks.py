@@ -64,11 +64,14 @@ def reasons(site):
         ({}, WorkerLostError("signal 9"), "WorkerLostError: signal 9"),
         ({"acks_late": False}, KeyError("vat"), None),
         ({"reject_failures": False}, KeyError("vat"), None),
+        ({"reject_failures": False}, WorkerLostError("signal 9"), "WorkerLostError: signal 9"),
         ({"reject_failures": False}, Reject(KeyError("vat")), "KeyError: 'vat'"),
         ({"reject_failures": False, "reject_on_worker_lost": True}, WorkerLostError("9"), "WorkerLostError: 9"),
     ],
 )
-def test_a_reject_always_has_its_reason_and_only_the_option_replaces_a_late_ack(site, options, error, reason):
+def test_a_reject_always_has_its_reason_and_only_the_option_or_a_crash_replaces_a_late_ack(
+    site, options, error, reason
+):
     (task := define_task(site, **options)).delay()
     with next_request(task) as request:
         fail(request, error)
@@ -145,7 +148,7 @@ def test_a_task_that_exceeds_its_time_limit_is_a_dead_letter(site):
 
 @pytest.mark.parametrize("method", ["on_unknown_task", "on_unknown_message", "on_invalid_task", "on_decode_error"])
 def test_a_message_that_the_worker_cannot_run_is_a_dead_letter_with_a_reason(site, method):
-    (task := define_task(site)).delay()
+    (task := define_task(site, reject_failures=False)).delay()
     body = [] if method == "on_decode_error" else [None]
     error = [] if method == "on_unknown_message" else [ValueError("garbled")]
     with next_request(task) as request:

@@ -1,4 +1,4 @@
-"""A worker says at its start if a crash would lose its tasks."""
+"""A worker says at its start if `reject_failures` would miss its tasks."""
 
 from __future__ import annotations
 
@@ -7,40 +7,8 @@ from unittest.mock import Mock
 
 import pytest
 from celery import Celery, signals
-from celery.concurrency import get_implementation
 
 from raftq.celery import worker_hooks
-
-BOTH = {"acks_late": True, "reject_on_worker_lost": True}
-
-
-@pytest.mark.parametrize(
-    ("broker", "pool", "settings", "task_options", "advised"),
-    [
-        ("raftq://", "prefork", {}, {}, ["acks_late", "reject_on_worker_lost"]),
-        ("raftq://", "prefork", {"acks_late": True}, {}, ["reject_on_worker_lost"]),
-        ("raftq://", "threads", {}, {}, ["acks_late"]),
-        ("raftq://", "prefork", BOTH, {}, []),
-        ("raftq://", "prefork", {}, BOTH, []),
-        ("raftq://", "prefork", BOTH, {"acks_late": False}, []),
-        ("memory://", "prefork", {}, {}, []),
-    ],
-)
-def test_a_worker_names_the_settings_without_which_it_loses_tasks(
-    broker, pool, settings, task_options, advised, caplog
-):
-    worker_hooks.install()
-    with Celery(broker=broker, set_as_current=False, fixups=[]) as app:
-        app.conf.update({f"task_{name}": value for name, value in settings.items()})
-        for name in [name for name in app.tasks if not name.startswith("celery.")]:
-            del app.tasks[name]  # the shared tasks of other tests
-
-        @app.task(shared=False, **task_options)
-        def send(): ...
-
-        consumer = Mock(app=app, connection=app.connection(), pool=get_implementation(pool)(1, app=app))
-        assert [error for _, error in signals.worker_ready.send(consumer) if error] == []
-    assert re.findall(r"task_(\w+) = True", caplog.text) == advised
 
 
 @pytest.mark.parametrize(

@@ -13,6 +13,7 @@ import pytest
 from raftq.bench.cluster import LOG_FILE, running_process
 from raftq.celery import declare
 from raftq.node.local.polling import wait_until
+from raftq.requests import STARTED_ONCE
 
 pytestmark = [pytest.mark.extended, pytest.mark.real_node]
 
@@ -88,6 +89,55 @@ def test_only_final_failures_become_dead_letters_and_each_has_its_reason(site, s
         how = letter.body["headers"]["id"]
         assert reasons[how] in f"{letter.dead_letter.reason} {letter.nack_reason}"
         assert how != "raises" or letter.dead_letter.traceback.startswith('File "shop.py"')
+
+
+def start_endless_task(site, start, pool):
+    """Return the worker, when the cluster knows that its task without `acks_late` has started."""
+
+    def is_extended():
+        page = site.client.read("/v1/queues/celery/messages?state=leased", dict)
+        return any(message["deadline_ms"] - message["leased_at_ms"] > 900_005 for message in page["messages"])
+
+    site.app().send_task("job", ["endless", "never"])
+    worker = start("--pool", pool, "--without-mingle", EARLY_ACKS="1")
+    wait_until(is_extended, 120, "the start is recorded")
+    return worker
+
+
+@pytest.mark.parametrize("pool", ["prefork", "threads", "solo", "gevent"])
+def test_the_running_task_of_a_killed_worker_becomes_a_dead_letter(site, start, pool):
+    os.killpg(start_endless_task(site, start, pool).pid, signal.SIGKILL)
+    [task] = site.client.peek("celery", state="leased").messages
+    site.client.end_leases("celery", ids=[task.id])
+
+    [letter] = site.client.peek("celery.dead").messages
+    assert (site.tasks(), letter.dead_letter.reason) == ([], f"rejected: {STARTED_ONCE}")
+
+
+@pytest.mark.parametrize("pool", ["prefork", "solo", "gevent"])  # a thread cannot be interrupted
+def test_a_task_that_a_cold_shutdown_interrupts_becomes_a_dead_letter(site, start, pool):
+    start_endless_task(site, start, pool).send_signal(signal.SIGQUIT)
+    wait_until(lambda: not site.tasks(), 120, "the task has left its queue")
+
+    assert site.tasks("celery.dead") == ["job"]
+
+
+@pytest.mark.parametrize("pool", ["prefork", "threads", "solo", "gevent"])
+def test_without_acks_late_only_a_task_that_has_not_reached_its_end_is_kept(site, start, pool):
+    ends = ["succeeds", "raises", "retries", "is replaced", "is ignored", "rejects", "requeues"]
+    ends += {"prefork": ["hangs", "exits"], "gevent": ["hangs"]}.get(pool, [])
+    app = site.app()
+    for how in ends:
+        app.send_task("end", [how], task_id=how, time_limit=0.2 if how == "hangs" else None)
+    app.send_task("renamed", task_id="unknown")
+    with app.producer_or_acquire() as producer:
+        producer.publish("{", routing_key="celery", headers={"id": "broken"}, content_type="application/json")
+
+    start("--pool", pool, "--without-mingle", EARLY_ACKS="1")
+    wait_until(lambda: not site.tasks(), 120, "all tasks are settled")
+
+    kept = {letter.body["headers"]["id"] for letter in site.client.peek("celery.dead").messages}
+    assert kept == {"unknown", "broken"} | ({"exits"} & set(ends))
 
 
 def test_a_restart_hides_no_task_and_repeats_none(site, start, tmp_path):

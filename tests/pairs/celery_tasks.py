@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from itertools import cycle
 from typing import TYPE_CHECKING, Any
 
 from raftq import Rejected
+from raftq.client.errors import one_line
 from raftq.node.local.polling import wait_until
 from tests.pairs.services import WAIT_SECONDS
 
@@ -41,26 +43,44 @@ def send(scenario: Scenario, numbers: list[int]) -> None:
 
 def drain(scenario: Scenario) -> None:
     from billiard.einfo import ExceptionInfo
-    from celery.exceptions import Reject
+    from celery.exceptions import Reject, WorkerLostError
     from celery.worker.request import Request
 
+    from tests.celery.helpers import PausedPool
+
+    turns = cycle([False, True])
+
     def fail(message: Any) -> None:
-        task = app.task(name="job", shared=False, lazy=False, acks_late=True)(handle)
-        settle = {"on_ack": message.ack_log_error, "on_reject": message.reject_log_error}
-        Request(message, app=app, task=task, **settle).on_failure(ExceptionInfo(), return_ok=True)
+        request_of(message, acks_late=True).on_failure(ExceptionInfo(), return_ok=True)
+
+    def request_of(message: Any, *, acks_late: bool) -> Any:
+        task = app.task(name=f"job {acks_late}", shared=False, lazy=False, acks_late=acks_late)(handle)
+        return Request(message, app=app, task=task, on_ack=message.ack_log_error, on_reject=message.reject_log_error)
+
+    def end_after_early_ack(message: Any, error: Exception | None = None) -> None:
+        pool = PausedPool()
+        request_of(message, acks_late=False).execute_using_pool(pool)
+        pool.start_task(message)
+        if error is None:
+            pool.succeed()
+        else:
+            death = WorkerLostError(one_line(error)).with_traceback(error.__traceback__)
+            death.__cause__ = error.__cause__ or error.__context__
+            pool.fail(death)
 
     def handle(payload: Any, message: Any) -> None:
+        acks_late = next(turns)
         try:
             scenario.attempt(payload[0][0], priority=message.properties["priority"])
-        except Rejected:  # a final failure, which Celery acks
-            fail(message)
+        except Rejected as error:  # a final failure, which Celery acks, or else the death of the task's process
+            fail(message) if acks_late else end_after_early_ack(message, error)
         except ValueError as error:
             try:
                 raise Reject(error, requeue=True).with_traceback(error.__traceback__)
             except Reject:
                 fail(message)
         else:
-            message.ack()
+            message.ack() if acks_late else end_after_early_ack(message)
 
     def is_empty() -> bool:
         with suppress(TimeoutError):

@@ -28,6 +28,7 @@ class Protection(NamedTuple):
 
 TRACER: Final = "celery.app.trace", "trace_task"
 REPLACER: Final = "celery.app.task", "on_replace"
+CANCELLER: Final = "celery.worker.request", "cancel"
 _DISPATCHER: Final = "celery.app.trace", "_dispatch_callbacks_and_chain"
 #: The functions with which Celery's tracer sends a task's callbacks and the next step of its chain.
 #: Early releases of 5.6 call `apply_async` directly.
@@ -38,6 +39,7 @@ SILENT_POOLS: Final = ("celery.concurrency.thread", "celery.concurrency.gevent")
 _REQUEST: Final = "celery.worker.request:Request"
 _CONSUMER: Final = "celery.worker.consumer:Consumer"
 _TRACE_INFO: Final = "celery.app.trace:TraceInfo"
+_REVOKES: Final = "celery.worker.state:revoked", "celery.worker.state:revoked_stamps"
 
 #: The first version of Celery that must have the name or the frame. Earlier versions do not need it.
 ADDED_IN: Final[dict[str | Frame, tuple[int, ...]]] = {
@@ -56,6 +58,13 @@ _SENT_ONCE: Final = Protection(
 
 #: If two protections patch the same name, the hook of the later protection is called first.
 PROTECTIONS: Final = (
+    # It is first, because it hides the callback by which the other hooks find the request.
+    Protection(
+        "a task without acks_late becomes a dead letter if its worker dies",
+        hooks="early_acks",
+        patched=("celery.concurrency.base:BasePool.apply_async",),
+        used=(*SILENT_POOLS, *_REVOKES, "celery.worker.state:active_requests"),
+    ),
     Protection(
         "a task that Celery cannot finish returns to its queue",
         hooks="dropped_tasks",
@@ -87,7 +96,7 @@ PROTECTIONS: Final = (
         requires=_SENT_ONCE,
     ),
     Protection(
-        "reject_failures keeps failed and expired tasks, and their dead letters have a reason",
+        "a task whose process dies is kept, reject_failures keeps failed and expired tasks, and each has a reason",
         hooks="failed_tasks",
         patched=(
             f"{_REQUEST}.on_failure",
@@ -96,10 +105,11 @@ PROTECTIONS: Final = (
             f"{_REQUEST}._success_was_stored",
             f"{_REQUEST}._retry_worker_lost",
         ),
-        used=("celery.worker.state:revoked", "celery.worker.state:revoked_stamps"),
+        frames=(CANCELLER,),
+        used=_REVOKES,
     ),
     Protection(
-        "reject_failures keeps undecodable messages, and the dead letters of unknown or invalid tasks have a reason",
+        "undecodable messages are kept, and the dead letters of unknown or invalid tasks have a reason",
         hooks="failed_tasks",
         patched=(
             f"{_CONSUMER}.on_unknown_task",

@@ -41,14 +41,21 @@ class Start(Protocol):
 
 class Suspects:
     """held: the tasks that Celery has not settled, by their first receipt.
+    running: the tasks that still have a lease after Celery's early ack, in the same form.
     wake: makes Celery's main loop send its acks for as long as a suspect has its turn.
     """
 
     def __init__(
-        self, client: AsyncClient, held: Mapping[str, Delivery], lease_seconds: float, wake: Callable[[], None]
+        self,
+        client: AsyncClient,
+        held: Mapping[str, Delivery],
+        running: Mapping[str, Delivery],
+        lease_seconds: float,
+        wake: Callable[[], None],
     ) -> None:
         self.client = client
         self._held = held
+        self._running = running
         self._lease_seconds = lease_seconds
         self._wake = wake
         self._consumers: set[Consumer] = set()
@@ -102,6 +109,12 @@ class Suspects:
                 return True
         return False
 
+    async def keeps_started_tasks(self, queue: str) -> bool:
+        """Return whether the cluster dead-letters a started task. Until its upgrade ends, it would repeat the task."""
+        cache = self.settings[queue]
+        settings = cache.latest if "dead_letters_to" in cache.latest else await cache.cached(self.client, queue)
+        return "dead_letters_to" in settings
+
     async def first_suspect(self, deliveries: Iterable[Delivery]) -> Delivery | None:
         for delivery in deliveries:
             if await self._isolation.treatment(_Task(self, delivery)) != "none":
@@ -131,9 +144,13 @@ class Suspects:
             try:
                 await self._handle(_Task(self, delivery, partial(start, is_alone=True)), None)
             except BaseException:
-                if not delivery.settling and delivery not in self._held.values():
+                if self.is_unclaimed(delivery):
                     self.client.leases.release([delivery])
                 raise
+
+    def is_unclaimed(self, delivery: Delivery) -> bool:
+        """Return whether the task was neither handed over to Celery nor settled."""
+        return not (delivery.settling or delivery in self._held.values() or delivery in self._running.values())
 
     def stop(self) -> None:
         """Stop polling for the settlement of a lone attempt, because the client may be closed next."""
@@ -149,6 +166,8 @@ class Suspects:
                     self._wake()
                     self._has_settled.clear()
                     await self._has_settled.wait()
+            if delivery._lease_key in self._running:  # it cannot run again, and may be waiting for a subtask
+                self._isolation.resume_early()
         except TimeoutError:
             _log.warning(
                 "task %s of %s has run alone for %g s: other tasks start again, since it may be waiting for one",

@@ -22,6 +22,8 @@ class Run:
     start: int
     end: float = float("inf")
     has_sent_retry: bool = False
+    #: Its worker has died afterwards, perhaps before the ack.
+    has_died: bool = False
 
 
 class Oracle:
@@ -38,6 +40,8 @@ class Oracle:
         self._tasks = {task["name"]: task for workflow in episode.workflows for task in tasks_of(workflow)}
         self._was_backend_down = episode.fault == "stopped backend"
         self._has_worker_died = any(event["event"] == "death" for event in events)
+        #: A task without late acks may have been interrupted, and does not run again.
+        self._has_interrupted_tasks = self._has_worker_died and not settings["acks_late"]
         self._requeues = Counter(event["message"] for event in events if event["event"] == "requeue")
         self._sent = {(event["name"], event["retries"]) for event in events if event["event"] == "sent"}
         self._runs = defaultdict(list)
@@ -51,7 +55,10 @@ class Oracle:
             for message in {run.message for run in runs if run.has_sent_retry}:
                 # After a death or a lost ack the message runs again, and that run may fail to send the retry.
                 unsent = sum(run.message == message and not run.has_sent_retry for run in runs)
-                if message in self._dead and not unsent:
+                has_crashed = self._has_interrupted_tasks and any(
+                    run.message == message and run.has_died for run in runs
+                )
+                if message in self._dead and not unsent and not has_crashed:
                     yield f"{name} is a dead letter, although its retry was sent"
                 if self._requeues[message] > unsent:
                     yield f"{name} was requeued, although its retry was sent"
@@ -65,14 +72,16 @@ class Oracle:
 
     def losses(self):
         """Yield what is still missing."""
-        if not self._settings["acks_late"] and (self._has_worker_died or self._was_backend_down):
+        if not self._settings["acks_late"] and self._was_backend_down:
+            return
+        if self._has_interrupted_tasks and not (self._settings["keeps_started_tasks"] and self._knows_all_dead_letters):
             return
         for name, retries in self._sent:
             if name in self._tasks and all(run.retries != retries for run in self._runs[name]):
                 yield f"attempt {retries} of {name} was sent, and has not run"
         for workflow in self._workflows:
             yield from self._due(workflow)
-        if not self._was_backend_down:
+        if not self._was_backend_down and not self._has_interrupted_tasks:
             yield from self._unfinished_results()
 
     def _due(self, node):
@@ -119,6 +128,11 @@ class Oracle:
         if "link" in task:
             yield from self._due(task["link"])
         return True
+
+    @property
+    def _knows_all_dead_letters(self):
+        """False if a worker has died between the start of a task and its first line, which names it in the journal."""
+        return self._dead.keys() <= {run.message for runs in self._runs.values() for run in runs}
 
     @property
     def _keeps_failures(self):
@@ -182,6 +196,7 @@ def _read_runs(events):
             for each in runs.values():
                 if each.worker == event["worker"]:
                     each.end = min(each.end, position)
+                    each.has_died = True
         elif run and event["event"] == "end":
             run.end = position
         elif run and event["retries"]:

@@ -66,6 +66,7 @@ class RaftqBroker:
         self._client = stack.enter_context(Client(node_url, namespace=namespace, patience=patience))
         self._proxy = stack.enter_context(closing(HttpProxy(node_url)))
         self.settings = {"broker_url": f"{self._proxy.url.replace('http', 'raftq')}/{namespace}", "has_dedup_ids": True}
+        self.settings["keeps_started_tasks"] = True
         self._client.define_queue("dead", {})
         for queue in QUEUES:
             settings = {"dead_letter_queue": "dead", "max_failures": 100, "dedup_window_seconds": 3600}
@@ -109,6 +110,7 @@ class RedisBroker:
         self._server = RedisServer(stack, folder / "broker")
         self._dropped = set()
         self.settings = {"broker_url": self._server.url, "has_dedup_ids": False, "reject_failures": False}
+        self.settings["keeps_started_tasks"] = False
 
     def unsettled(self, events):
         """A task that its pool drops returns after each visibility timeout, forever. It counts for two runs."""

@@ -1,0 +1,77 @@
+"""Tells the channel when a task without `acks_late` starts and ends. `started_tasks.py` keeps its lease meanwhile.
+
+Celery's ack cannot mark the start: the pool `solo` sends it only after the task. Celery settles nothing at the end, and
+sends its signals in the pool's process. So this module wraps the callbacks that a request gives to the pool.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from celery.exceptions import WorkerLostError
+from celery.worker import state
+
+from raftq.celery.channel import Failure
+from raftq.celery.patches import SILENT_POOLS
+from raftq.celery.task_requests import is_revoked, submitted_request
+from raftq.client.errors import one_line
+
+_INTERRUPTED: Final = "its worker shut down while it ran, so it may be partly or fully done"
+
+
+def apply_async(celery_apply: Any, pool: Any, target: Callable[..., Any], *args: Any, **options: Any) -> Any:
+    request = submitted_request(options)
+    if request is None or request.task.acks_late:
+        return celery_apply(pool, target, *args, **options)
+
+    hooks = {
+        "accept_callback": _on_start,
+        "callback": _on_end,
+        "error_callback": _on_end,
+        "timeout_callback": _on_limit,
+    }
+    for name, hook in hooks.items():
+        if options.get(name):
+            options[name] = partial(hook, request, options[name])
+
+    if pool.on_apply.__module__ in SILENT_POOLS:
+        target = partial(_end_on_error, request, target)
+    return _end_on_error(request, celery_apply, pool, target, *args, **options)  # `solo` runs the task in this call
+
+
+def _on_start(request: Any, celery_callback: Callable[..., Any], /, *args: Any, **named: Any) -> Any:
+    if not request.acknowledged:
+        request.message.channel.on_task_start(request.message.delivery_tag)
+    return celery_callback(*args, **named)
+
+
+def _on_limit(request: Any, celery_callback: Callable[..., Any], /, soft: bool, timeout: float) -> Any:
+    """After a soft time limit, the task still runs."""
+    return celery_callback(soft, timeout) if soft else _on_end(request, celery_callback, soft, timeout)
+
+
+def _on_end(request: Any, celery_callback: Callable[..., Any], /, *args: Any, **named: Any) -> Any:
+    # A cold shutdown cancels a task as a revoke does: Celery forgets the task before the pool reports its end.
+    was_cancelled = request not in state.active_requests and not is_revoked(request)
+    failure = Failure(_INTERRUPTED, is_always_kept=True) if was_cancelled else None
+    try:
+        return celery_callback(*args, **named)
+    except BaseException as error:
+        # Without processes, a pool reports an exit of the task in a form that Celery cannot read.
+        cause = error.__context__ if isinstance(error.__context__, WorkerLostError) else error
+        if isinstance(cause, WorkerLostError | SystemExit | KeyboardInterrupt):
+            failure = Failure(one_line(cause), is_revoked=is_revoked(request), is_always_kept=True)
+        raise
+    finally:
+        request.message.channel.on_task_end(request.message.delivery_tag, failure)
+
+
+def _end_on_error(request: Any, function: Callable[..., Any], /, *args: Any, **named: Any) -> Any:
+    """No callback follows an error of Celery's tracer, as when the result backend is down."""
+    try:
+        return function(*args, **named)
+    except Exception:
+        request.message.channel.on_task_end(request.message.delivery_tag)
+        raise

@@ -1,0 +1,50 @@
+"""Keeps the leases of the tasks that Celery acks before they run, so that a crash leaves a dead letter.
+
+Such an ack means "never start this again". So the node is told that the task has started, and from then on it
+dead-letters the task if the lease ends without an ack. Everything here runs in the background thread.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+
+from raftq.client.client import AsyncClient
+from raftq.client.consuming.delivery import LINGER_SECONDS, Delivery
+from raftq.client.errors import RaftqError
+from raftq.requests import STARTED_ONCE
+
+
+class StartedTasks:
+    """on_unrecorded: called with the first receipt and the delivery of a task whose start no node has recorded."""
+
+    def __init__(self, client: AsyncClient, on_unrecorded: Callable[[str, Delivery], None]) -> None:
+        self._client = client
+        self._on_unrecorded = on_unrecorded
+        #: First receipt -> a task that is running. It outlasts its channel.
+        self.running: dict[str, Delivery] = {}
+
+    def add(self, receipt: str, delivery: Delivery) -> None:
+        if not delivery.lost:  # nothing extends a lost lease, so the task would become a dead letter while it runs
+            self.running[receipt] = delivery
+            self._client.leases.unstoppable.add(delivery)
+
+    async def record(self, receipts: Sequence[str], keeps_dead_letters: Callable[[str], Awaitable[bool]]) -> None:
+        """Tell the cluster of these starts. A task that ends within the usual delay of an ack needs only that ack."""
+        await asyncio.sleep(LINGER_SECONDS)
+        running = [receipt for receipt in receipts if receipt in self.running]
+        await asyncio.gather(*[self._record(receipt, self.running[receipt], keeps_dead_letters) for receipt in running])
+
+    async def _record(
+        self, receipt: str, delivery: Delivery, keeps_dead_letters: Callable[[str], Awaitable[bool]]
+    ) -> None:
+        leases = self._client.leases
+        options = {"lease_seconds": delivery.lease_seconds, "expiry_reason": STARTED_ONCE}
+        with suppress(RaftqError):
+            if await keeps_dead_letters(delivery.queue) and await leases.settle(delivery, "extend", options) == "done":
+                return
+
+        if self.running.pop(receipt, None) is not None:
+            leases.unstoppable.discard(delivery)
+            self._on_unrecorded(receipt, delivery)

@@ -1,0 +1,132 @@
+"""How a task without `acks_late` is settled, with Celery's own requests. `test_workers.py` has real pools."""
+
+from contextlib import contextmanager, suppress
+from unittest.mock import Mock
+
+import pytest
+from celery.concurrency import solo, thread
+from celery.exceptions import Ignore, Reject, Retry, Terminated, WorkerLostError
+from celery.worker import state
+from celery.worker.request import Request
+
+from raftq.requests import STARTED_ONCE
+from tests.celery.helpers import PausedPool, finish_settlements, receive
+
+
+@pytest.fixture
+def task(site):
+    site.client.define_queue("celery.dead", {})
+    task = site.app(result_backend="cache+memory://").task(name="charge", shared=False)(charge)
+    task.delay()
+    yield task
+    state.reset_state()
+    state.revoked.clear()
+
+
+def charge(): ...
+
+
+@contextmanager
+def next_request(task, on_ack=None):
+    with task.app.connection() as connection:
+        [message] = receive(connection, [task.app.amqp.default_queue], 1, prefetch_count=1)
+        yield Request(message, on_ack or message.ack_log_error, app=task.app, task=task)
+    assert (message.channel.failures, message.channel.running) == ({}, set())
+
+
+@contextmanager
+def running(task):
+    with next_request(task) as request:
+        request.execute_using_pool(pool := PausedPool())
+        pool.terminate_job = Mock()
+        pool.start_task(request.message)
+        yield request, pool
+
+
+def reasons(site):
+    assert site.tasks() == []
+    return [letter.dead_letter.reason.removeprefix("rejected: ") for letter in site.client.peek("celery.dead").messages]
+
+
+def end_lease(site):
+    site.client.end_leases("celery", ids=[each.id for each in site.client.peek("celery", state="leased").messages])
+
+
+def test_a_task_keeps_its_lease_after_the_early_ack_and_a_soft_time_limit(site, task):
+    with running(task) as (request, pool):
+        pool.callbacks["timeout_callback"](soft=True, timeout=1)
+        finish_settlements(request.message)
+        assert site.tasks(state="leased") == ["charge"]
+        pool.succeed()
+    assert reasons(site) == []
+
+
+@pytest.mark.parametrize(
+    "error", [KeyError("vat"), NotImplementedError(), Retry(), Ignore(), Reject(requeue=True), None]
+)
+def test_a_task_that_celery_ends_is_acked(site, task, error):
+    with running(task) as (_, pool):
+        pool.fail(error) if error else pool.callbacks["timeout_callback"](False, 1)
+    assert reasons(site) == []
+
+
+def test_a_task_whose_process_dies_is_a_dead_letter(site, task):
+    with running(task) as (_, pool):
+        pool.fail(WorkerLostError("signal 9"))
+    assert reasons(site) == ["WorkerLostError: signal 9"]
+
+
+@pytest.mark.parametrize("error", [Terminated(15), WorkerLostError("signal 9")])
+def test_a_task_that_is_revoked_while_it_runs_is_acked(site, task, error):
+    with running(task) as (request, pool):
+        state.revoked.add(request.id)
+        request.terminate(pool)
+        pool.fail(error)
+    assert reasons(site) == []
+
+
+def test_a_task_that_a_cold_shutdown_cancels_is_a_dead_letter(site, task):
+    with running(task) as (request, pool):
+        request.cancel(pool)
+        pool.fail(Terminated(15))
+    [reason] = reasons(site)
+    assert "shut down" in reason
+
+
+def test_a_task_that_the_pool_solo_cannot_cancel_is_a_dead_letter(site, task):
+    with running(task) as (request, pool):
+        with pytest.raises(NotImplementedError) as raised:
+            request.cancel(solo.TaskPool())  # Celery's signal handler calls this within the task
+        pool.fail(raised.value)
+    [reason] = reasons(site)
+    assert "NotImplementedError" in reason
+
+
+def test_a_task_that_ends_after_its_channel_is_acked_before_the_worker_can_exit(site, task):
+    with running(task) as (request, pool):
+        request.message.channel.close()
+        pool.succeed()
+        assert reasons(site) == []
+
+
+def test_the_start_is_recorded_although_the_ack_waits_for_the_end_of_the_task(site, task, monkeypatch):
+    def trace(*_):
+        finish_settlements(request.message)
+        end_lease(site)
+        return False, None, 0
+
+    monkeypatch.setattr("celery.worker.request.trace_task_ret", trace)
+    with next_request(task, on_ack=Mock()) as request:
+        request.execute_using_pool(solo.TaskPool())
+    assert reasons(site) == [STARTED_ONCE]
+
+
+@pytest.mark.parametrize("kind", [solo.TaskPool, thread.TaskPool])
+@pytest.mark.parametrize(("error", "kept"), [(ConnectionError(), []), (SystemExit(3), [True])])
+def test_a_task_that_its_pool_drops_is_settled(site, task, monkeypatch, kind, error, kept):
+    monkeypatch.setattr("celery.worker.request.trace_task_ret", Mock(side_effect=error))
+    pool = kind(1, app=task.app)
+    with next_request(task) as request, suppress(ConnectionError, TypeError):
+        request.execute_using_pool(pool).wait()
+    pool.stop()
+    assert ["SystemExit" in reason for reason in reasons(site)] == kept

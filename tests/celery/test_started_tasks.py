@@ -1,0 +1,161 @@
+"""A task that Celery acks early keeps its lease while it runs, and never starts again. In virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+from random import Random
+
+import pytest
+
+from raftq import Unavailable
+from raftq.queues import versions
+from tests.celery.receiver_helpers import LEASE_SECONDS, consuming, crash, refuse, send, tasks
+from tests.client.memory_node import MemoryNode
+from tests.client.worker.memory_worker import with_memory_node
+from tests.client.worker.virtual_time import until
+
+
+async def report(celery, index, verb):
+    celery.receiver.report(celery.received[index]["delivery_tag"], verb)
+    await asyncio.sleep(1)
+
+
+async def start(celery, index):
+    await report(celery, index, "start")
+    await celery.settle(index, "early ack")
+
+
+async def leased(client):
+    return (await client.peek("jobs", state="leased")).messages
+
+
+@with_memory_node
+async def test_a_started_task_makes_room_only_with_the_ack_of_celery_and_keeps_its_lease(client):
+    await client.define_queue("dead", {})
+    await send(client, "abc")
+    async with consuming(client, limit=1) as celery:
+        await report(celery, 0, "start")
+        assert celery.names == "a"
+
+        await celery.settle(0, "early ack")
+        await asyncio.sleep(3 * LEASE_SECONDS)
+        assert (celery.names, await tasks(client, "leased")) == ("ab", {"a": 0, "b": 0})
+
+        await report(celery, 0, "ack")
+    assert (list(await tasks(client, "any")), await tasks(client, "any", "dead")) == (["b", "c"], {})
+
+
+@with_memory_node
+async def test_a_short_task_costs_no_extension(client, monkeypatch):
+    verbs = []
+    settle = client.leases.settle
+    monkeypatch.setattr(
+        client.leases, "settle", lambda each, verb, *rest: verbs.append(verb) or settle(each, verb, *rest)
+    )
+    await send(client, "a")
+    async with consuming(client) as celery:
+        celery.receiver.report(celery.received[0]["delivery_tag"], "start")
+        await asyncio.sleep(0.005)
+        await report(celery, 0, "ack")
+    assert verbs == ["ack"]
+
+
+@pytest.mark.parametrize("has_early_ack", [False, True])
+@with_memory_node
+async def test_a_started_task_outlasts_its_channel(client, has_early_ack):
+    await send(client, "ab")
+    async with consuming(client) as celery:
+        celery.receiver.report(celery.received[0]["delivery_tag"], "start")
+        if has_early_ack:
+            celery.receiver.settle(celery.received[0]["delivery_tag"], "early ack")
+    await asyncio.sleep(3 * LEASE_SECONDS)
+    assert (await tasks(client, "leased"), await tasks(client, "ready")) == ({"a": 0}, {"b": 0})
+
+    await client.leases.close()  # the worker exits
+    assert list(await tasks(client, "any", "dead")) == ["a"]
+
+
+@with_memory_node
+async def test_an_outage_neither_repeats_nor_fails_a_started_task(client, monkeypatch):
+    await send(client, "ab")
+    async with consuming(client) as celery:
+        for index in 0, 1:
+            await start(celery, index)
+
+        began_ms = client._custom_transport._now_ms()
+        monkeypatch.setattr(MemoryNode, "_now_ms", lambda _: began_ms)  # without a leader, lease time stands still
+        with monkeypatch.context() as outage:
+            outage.setattr(MemoryNode, "send", refuse)
+            await report(celery, 0, "ack")
+            await asyncio.sleep(2 * LEASE_SECONDS)
+        await asyncio.sleep(LEASE_SECONDS)
+        assert await tasks(client, "leased") == {"b": 0}
+
+        await report(celery, 1, "ack")
+    assert (celery.names, (await client.stats("jobs"))["totals"]["acked"]) == ("ab", 2)
+
+
+@pytest.mark.parametrize("version", [versions.SINGLE_STARTS - 1])
+@with_memory_node
+async def test_a_cluster_that_would_repeat_a_started_task_gets_its_ack_when_celery_sends_it(client, version):
+    await send(client, "ab")
+    async with consuming(client) as celery:
+        await report(celery, 0, "start")
+        celery.receiver.report(celery.received[1]["delivery_tag"], "start")
+        await celery.settle(1, "early ack")
+        assert list(await tasks(client, "any")) == ["a"]
+
+        await celery.settle(0, "early ack")
+        assert await tasks(client, "any") == {}
+
+
+@with_memory_node
+async def test_a_task_whose_start_cannot_be_recorded_is_acked(client, monkeypatch):
+    def refuse_extensions(delivery, verb, *options, settle=client.leases.settle):
+        if verb == "extend":
+            raise Unavailable("no leader")
+        return settle(delivery, verb, *options)
+
+    monkeypatch.setattr(client.leases, "settle", refuse_extensions)
+    await send(client, "a")
+    async with consuming(client) as celery:
+        await start(celery, 0)
+        assert await tasks(client, "any") == {}
+
+
+@with_memory_node
+async def test_a_suspect_that_has_started_once_lets_other_tasks_start(client):
+    await send(client, "a", max_failures=2)
+    await crash(client, 1)
+    async with consuming(client) as celery:
+        await until(lambda: celery.received)
+        await send(client, "b", max_failures=2)
+        await start(celery, 0)
+        assert celery.names == "ab"
+
+
+@pytest.mark.parametrize("seed", range(20))
+@with_memory_node
+async def test_each_started_task_is_acked_or_a_dead_letter_and_is_never_received_again(client, seed):
+    random = Random(seed)
+    await client.define_queue("dead", {})
+    await send(client, "abcdefgh")
+    started, succeeded = [], set()
+    async with consuming(client, limit=random.choice([1, 3])) as celery:
+        for index in range(8):
+            name = celery.names[index]
+            started.append(name)
+            await report(celery, index, "start")
+
+            steps = random.sample(["early ack", random.choice(["ack", "reject", "wait"]), "wait"], 3)
+            for step in steps:
+                await (asyncio.sleep(LEASE_SECONDS) if step == "wait" else report(celery, index, step))
+            succeeded |= {name} if "ack" in steps else set()
+
+            if random.random() < 0.3 and name in await tasks(client, "leased"):
+                [task] = [each for each in await leased(client) if each.attributes["task"] == name]
+                await client.end_leases("jobs", ids=[task.id])
+    await client.leases.close()
+
+    assert (sorted(started), await tasks(client, "any")) == (list("abcdefgh"), {})
+    assert set(await tasks(client, "any", "dead")) == set(started) - succeeded
