@@ -24,6 +24,7 @@ from sqlalchemy.sql.dml import UpdateBase
 from raftq import Client, outbox
 from raftq.bench import temporary_postgres
 from raftq.client.connection import development
+from raftq.client.errors import Unavailable
 from raftq.node.local import http_probe
 from raftq.outbox import deployment, presence, table_discovery
 from raftq.outbox.relay_thread import Relay
@@ -511,6 +512,35 @@ def test_a_relay_that_has_lost_its_connection_renews_its_heartbeat_at_once(url, 
     for _ in range(2):
         deployed.send_waiting()
     assert new_relay(url)._outbox.deployment.exists()
+
+
+def test_a_relay_keeps_its_heartbeat_while_its_cluster_is_down(client, url, new_relay, monkeypatch, caplog):
+    def fail(*_: Any, **__: Any) -> None:
+        raise Unavailable("no node responds")
+
+    store(url, "of production")
+    monkeypatch.setattr(type(client.queue("jobs")), "enqueue_many", fail)
+    deployed = new_relay(url)
+    deployed.send_waiting()
+
+    assert "no node responds" in caplog.text
+    assert holds_heartbeat(deployed)
+
+
+def test_a_relay_keeps_its_heartbeat_while_a_table_fails(url, new_relay, caplog):
+    store(url, "of production")
+    execute(url, "ALTER TABLE raftq_outbox_messages RENAME message TO renamed")
+    deployed = new_relay(url)
+    deployed.send_waiting()
+
+    assert "cannot send" in caplog.text
+    assert holds_heartbeat(deployed)
+
+
+def holds_heartbeat(relay: Relay) -> bool:
+    """The server may release the lock of a closed connection late, so only the present connection counts."""
+    heartbeats = presence.heartbeats_query(deployment._KEY_CLASS)
+    return bool(relay._outbox.deployment._connection.execute(f"{heartbeats} AND pid = pg_backend_pid()"))
 
 
 def test_a_row_with_an_infinite_time_stops_no_other(client, url, new_relay):
