@@ -26,19 +26,20 @@ CHOOSE_CLUSTER = "os.environ['RAFTQ_URL'] += '/'"
 @pytest.mark.parametrize(
     ("url", "code", "exported", "flags", "warns", "rows_left"),
     [
-        (URL, "", False, [], True, 1),
-        (URL, CHOOSE_CLUSTER, False, [], False, 0),
-        (URL, CHOOSE_CLUSTER, False, ["--namespace=images"], True, 1),
-        (URL, "outbox.relay(worker, os.environ['RAFTQ_OUTBOX'])", False, [], False, 0),
-        (URL, "", True, ["--outbox="], False, 1),
+        (URL, "", None, [], True, 1),
+        (URL, CHOOSE_CLUSTER, None, [], False, 0),
+        (URL, CHOOSE_CLUSTER, None, ["--namespace=images"], True, 1),
+        (URL, "outbox.relay(worker, os.environ['RAFTQ_OUTBOX'])", None, [], False, 0),
+        (URL, "", URL, ["--outbox="], False, 1),
+        (URL, f"{CHOOSE_CLUSTER}; os.environ['RAFTQ_OUTBOX'] = {URL!r}", "", [], False, 1),
     ],
 )
 async def test_the_worker_relays_only_if_its_import_has_also_chosen_the_cluster(
     raftq, url, code, exported, flags, warns, rows_left
 ):
     (raftq.folder / "tasks.py").write_text(PROGRAM % url + code)
-    if exported:
-        raftq.environment["RAFTQ_OUTBOX"] = url
+    if exported is not None:
+        raftq.environment["RAFTQ_OUTBOX"] = exported
 
     with closing(sqlite3.connect(raftq.folder / "shop.db", isolation_level=None)) as db:
         for statement in outbox.statements("sqlite"):
