@@ -86,6 +86,7 @@ def check(
                 imported.workers += loaded.values()
             for worker in loaded.values():
                 check_namespace(worker)
+                worker._warn_of_atomic_requests()  # the import may have set up Django after the declarations
             with errors_as_fatal(_HINTS):
                 reports = asyncio.run(check_workers(loaded, queues=queues, prefix=prefix, since=since, limit=limit))
     except SystemExit as error:  # from an import or a validator. Its code may be 0, which would count as a passed check

@@ -17,6 +17,7 @@ from hypothesis import settings as hypothesis_settings
 from hypothesis import strategies as st
 
 from raftq import AsyncClient, Worker, outbox
+from raftq.cli.main import run
 from raftq.client.worker.enqueuing.worker_client import WorkerClient
 from raftq.testing import Recorder
 from tests.django.conftest import REVERSED
@@ -190,6 +191,30 @@ def test_a_callback_ignores_the_block_of_another_database_but_not_its_own(app):
     assert app.run() == sorted(WAYS)
 
 
+def test_with_an_outbox_a_callback_of_a_commit_survives_the_rollback_of_another_database(app):
+    def callback():
+        assert app.book.enqueue("handler").id
+        assert app.render.enqueue("task").id
+
+        with rolled_back():
+            app.book.enqueue("rolled back")
+        with transaction.atomic():
+            app.book.enqueue("rolled back with the outer block")
+
+    with rolled_back(), transaction.atomic("orders"):
+        transaction.on_commit(callback, using="orders")
+    assert app.run() == ["handler", "task"]
+
+
+@pytest.mark.parametrize("setting", [None, "tests.django.tasks.worker"])
+def test_with_the_app_a_block_that_a_callback_opens_in_another_database_refuses_the_call(app, setting):
+    callback = transaction.atomic("orders")(partial(app.book.enqueue, "refused"))
+
+    refused = pytest.raises(TransactionManagementError, match="using='orders'")
+    with override_settings(RAFTQ_WORKER=setting), refused, transaction.atomic():
+        transaction.on_commit(callback)
+
+
 @pytest.mark.usefixtures("no_outbox")
 def test_the_transaction_of_a_test_case_raises_nothing_but_a_block_within_it_does(app):
     with in_a_test_case():
@@ -228,6 +253,55 @@ def test_a_worker_whose_calls_the_relay_would_send_otherwise_is_refused(app, dif
 
     with transaction.atomic(), pytest.raises(TransactionManagementError, match="another cluster, namespace, token or"):
         index.enqueue()
+
+
+def test_in_a_named_namespace_the_outbox_takes_only_the_calls_of_its_own_token(app, monkeypatch):
+    own, other = (f"rq_{'0' * 12}_{letter * 43}" for letter in "ab")
+    monkeypatch.setenv("RAFTQ_NAMESPACE", "office")
+    monkeypatch.setenv("RAFTQ_TOKEN", own)
+
+    with transaction.atomic():
+        for client in None, AsyncClient(), AsyncClient(token=own):
+            Worker(client).handler("index")(lambda: None).enqueue()
+        with pytest.raises(TransactionManagementError, match="token"):
+            Worker(AsyncClient(token=other)).handler("bills")(lambda: None).enqueue()
+    assert connection.cursor().execute("SELECT queue FROM raftq_outbox_messages").fetchall() == [("index",)] * 3
+
+
+def test_a_group_is_refused_in_a_transaction_since_a_later_call_could_overtake_it(app):
+    calls = [
+        partial(app.book.enqueue, "refused", group="ada"),
+        partial(app.book.enqueue_many, ["refused", app.book.message("refused", group="ada")]),
+        partial(app.render.using(group="ada").enqueue, "refused"),
+    ]
+    with transaction.atomic():
+        for call in calls:
+            with pytest.raises(TransactionManagementError, match=r"group.*outbox\.enqueue.*on_commit.*outbox=False"):
+                call()
+    assert app.run() == []
+
+
+@pytest.mark.parametrize("way", ["on_commit", "outbox.enqueue"])
+def test_each_advised_way_keeps_the_order_of_a_group(app, way):
+    def enqueue(text):
+        if way == "on_commit":
+            transaction.on_commit(partial(app.book.enqueue, text, group="ada"))
+        else:
+            outbox.enqueue(connection, app.book, text, group="ada")
+
+    with transaction.atomic():
+        enqueue("created")
+    enqueue("deleted")
+
+    app.worker.concurrency = 1
+    app.run()
+    assert app.seen == ["created", "deleted"]
+
+
+def test_a_task_of_the_projects_worker_keeps_its_group_in_a_transaction(app):
+    with Recorder() as recorder, transaction.atomic():
+        app.note.using(group="ada").enqueue("stored")
+    assert [each.group for each in recorder.enqueued(app.note)] == ["ada"]
 
 
 def test_a_handler_has_the_limits_of_the_outbox_and_its_usual_checks(app):
@@ -279,12 +353,12 @@ def test_a_client_and_the_explicit_outbox_need_no_setting(app, client):
 
 def test_an_eager_recorder_runs_a_handlers_message_in_a_transaction_with_its_options(app):
     with Recorder(run=app.worker) as recorder, transaction.atomic():
-        app.book.enqueue("one", group="ada", priority=5)
+        app.book.enqueue("one", attributes={"user": "ada"}, priority=5)
         awaiting(app.book.aenqueue_many)(["many"])
         assert app.seen == ["one", "many"]
 
     first = recorder.enqueued(app.book)[0]
-    assert (first.group, first.priority) == ("ada", 5)
+    assert (first.attributes["user"], first.priority) == ("ada", 5)
 
 
 @pytest.mark.parametrize(
@@ -308,4 +382,11 @@ def test_a_task_warns_of_atomic_requests_too(shop, monkeypatch, caplog):
     monkeypatch.setitem(settings.DATABASES["default"], "ATOMIC_REQUESTS", True)
     with override_settings(RAFTQ_WORKER=None):
         shop.worker.task(ship)
+    assert "ATOMIC_REQUESTS" in caplog.text
+
+
+@pytest.mark.usefixtures("no_outbox")
+def test_the_check_warns_of_atomic_requests_that_were_configured_after_the_declarations(app, monkeypatch, caplog):
+    monkeypatch.setitem(settings.DATABASES["default"], "ATOMIC_REQUESTS", True)
+    assert run(["check", "tests.django.tasks:worker"]) == 0
     assert "ATOMIC_REQUESTS" in caplog.text

@@ -20,6 +20,10 @@ _SET_UP_OUTBOX = (
     'With PostgreSQL or SQLite, add "raftq.django" to INSTALLED_APPS, migrate, and name the worker in the setting '
     "RAFTQ_WORKER"
 )
+_GROUP_PROBLEM = (
+    "a later call of its group could overtake it in the outbox. To keep the order, send all calls of that group with "
+    "outbox.enqueue(connection, message), also those outside a transaction"
+)
 
 _log = Log("raftq.worker")
 
@@ -34,6 +38,8 @@ class Project(Protocol):
     def owns(self, client: Any) -> bool: ...
 
     def relays_for(self, client: Any) -> bool: ...
+
+    def surrounds_callback(self, connection: Any) -> bool: ...
 
     def store(self, messages: Sequence[NextMessage], transactions: Sequence[Any]) -> bool: ...
 
@@ -119,20 +125,32 @@ def _follow(project: Project | None, call: Call, transactions: Sequence[Any]) ->
                 _warn_without_autocommit(connection.alias)
         return False
 
-    if project is not None and project.relays_for(call.client):
-        return project.store(call.messages(), blocks)
-
-    # A callback of `on_commit` may run within the block of another database, as with ATOMIC_REQUESTS on both. An error
-    # would then lose the job of a committed row.
-    if committed := django_threads.committed_connections():
-        blocks = [each for each in blocks if each in committed]
+    blocks = _without_blocks_around_callback(project, blocks)
     if not blocks:
         return False
 
-    problem = f"there is no outbox. {_SET_UP_OUTBOX}"
-    if _has_outbox(project):
-        problem = "its worker has another cluster, namespace, token or codec than RAFTQ_WORKER"
-    raise refusal(problem, blocks[0])
+    if project is None or not project.has_worker():
+        raise refusal(f"there is no outbox. {_SET_UP_OUTBOX}", blocks[0])
+    if not project.relays_for(call.client):
+        raise refusal("its worker has another cluster, namespace, token or codec than RAFTQ_WORKER", blocks[0])
+
+    messages = call.messages()
+    if any(message.group is not None for message in messages):
+        raise refusal(_GROUP_PROBLEM, blocks[0])
+    return project.store(messages, blocks)
+
+
+def _without_blocks_around_callback(project: Project | None, blocks: list[Any]) -> list[Any]:
+    """A callback of `on_commit` may run within the block of another database, as with ATOMIC_REQUESTS on both. An
+    error, or that block's rollback, would then lose the job of a committed row.
+
+    Only the app can tell such a block from one that the callback itself has opened.
+    """
+    if project is not None:
+        return [each for each in blocks if not project.surrounds_callback(each)]
+
+    committed = django_threads.committed_connections()
+    return [each for each in blocks if not committed or each in committed]
 
 
 def refusal(problem: str, connection: Any) -> Exception:
@@ -169,7 +187,7 @@ def _databases() -> Mapping[str, Any]:
 
 
 def warn_of_atomic_requests() -> None:
-    """Called when a task or a handler is declared, so that checks and tests report what the views would raise."""
+    """Lets checks and tests report what the views would raise."""
     has_atomic_requests = any(database.get("ATOMIC_REQUESTS") for database in _databases().values())
     if has_atomic_requests and not getattr(django_settings(), "RAFTQ_WORKER", None):
         _log.warning_once(
