@@ -33,6 +33,7 @@ def test_an_old_task_passes_its_calls_on(raftq_server: Server, tmp_path: Path) -
         return subprocess.Popen(command.split(), cwd=tmp_path, env=environ, stdout=subprocess.PIPE, text=True)
 
     run(sys.executable, "-c", declare)
+    run("raftq", "queues", "create", "celery.dead")  # as the first dead letter would
     run("/bin/sh", "-ec", "".join(commands))
     run(sys.executable, "-c", "import shop; shop.resize.delay('cat.png', 100)")
     old = start(f"{old_worker} --concurrency=1 --loglevel=ERROR")
