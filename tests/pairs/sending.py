@@ -313,7 +313,9 @@ def by_django_outbox(scenario: Scenario, numbers: list[int]) -> None:
     url = scenario.django_url
     option = scenario.rows["option"]
     at_once = 0 if option == "batch part" else 1  # a refused scenario must send nothing
-    explicit = len(numbers) if option == "replace key" else 3  # only `outbox.enqueue` takes that in a transaction
+    has_refused_group = "group" in scenario.options(0) and not scenario.is_task
+    needs_explicit_outbox = option == "replace key" or has_refused_group
+    explicit = len(numbers) if needs_explicit_outbox else 3
     with transaction.atomic():
         with mock.patch.object(scenario.worker._client, "uses_outbox", False):
             by_handler(scenario, numbers[:at_once])
