@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
-from raftq import NotFound, Refused
+from raftq import AsyncClient, NotFound, Refused, Worker
 from raftq.client.errors import failure_text
+from raftq.client.worker.enqueuing import shared_reads
 from raftq.testing import Recorder
 from tests.pairs.events import LATE
 from tests.pairs.program import CODEC, SECRET, URL_SECRET, fingerprint
@@ -153,9 +155,11 @@ def _check_names(scenario: Scenario, handled: list[int]) -> None:
     rows = scenario.rows
     is_kept = rows["queue"] == "results" and rows["send"] != "declared schedule"
     is_undisturbed = rows["event"] == rows["failure"] == "none"
+    ids = []
     for n in scenario.sent:
         try:
             job = scenario.job.task.job_by_external_id(f"row {n}")
+            ids.append(job.id)
             state = scenario.root.job(job.queue, job.id).state
         except NotFound:
             state = "unknown"
@@ -163,6 +167,26 @@ def _check_names(scenario: Scenario, handled: list[int]) -> None:
         allowed = {"acked"} if is_kept and is_undisturbed and has_run else {"acked", "dead", "unknown"}
         assert state in allowed, f"the external id of message {n} is {state}"
         assert state != "acked" or has_run, f"the external id of message {n} is done, but its job has not run"
+
+    scenario.await_(_check_gathered_results(scenario, ids[:1] + ids[-1:]))
+
+
+async def _check_gathered_results(scenario: Scenario, ids: list[str]) -> None:
+    """Calls of `aresult` that share their first read end as each does alone."""
+
+    async def any_task() -> Any: ...
+
+    async def outcome(message_id: str) -> Any:
+        try:
+            return await reader.job(message_id).aresult()
+        except Exception as error:
+            return repr(error)
+
+    async with AsyncClient(**scenario.handler_arguments) as client:
+        reader = Worker(client).task(queue=scenario.queue, result_seconds=60)(any_task)
+        alone = [await outcome(each) for each in ids]
+        gathered = await asyncio.gather(*map(outcome, ids * shared_reads.CALLS_MIN))
+    expect("gathered results", gathered, alone * shared_reads.CALLS_MIN)
 
 
 def _check_group_order(scenario: Scenario, handled: list[int]) -> None:
