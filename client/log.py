@@ -65,11 +65,6 @@ def is_of_raftq(record: logging.LogRecord) -> bool:
     return str(record.name).partition(".")[0] == "raftq"  # a record of `makeLogRecord` may have no name
 
 
-def hide_in_own_line(record: logging.LogRecord, line: str) -> str:
-    """Return a formatted record, without the secrets of URLs if raftq has logged it. That includes its traceback."""
-    return without_secrets(line) if is_of_raftq(record) else line
-
-
 class RateLimitedLog:
     """Logs a repeated warning only once a minute."""
 

@@ -1,4 +1,4 @@
-"""The two formats of a worker's log: text and JSON."""
+"""The two formats of a worker's log: text and JSON. Both hide the secrets of URLs, which libraries log too."""
 
 from __future__ import annotations
 
@@ -8,11 +8,12 @@ import time
 from typing import Any
 
 from raftq.client.consuming.current_delivery import current_delivery
-from raftq.client.log import hide_in_own_line, is_of_raftq
+from raftq.client.log import is_of_raftq
 from raftq.client.worker.log_fields import NAMES as FIELD_NAMES
 from raftq.client.worker.log_fields import LogFields
 from raftq.common.systemd_journal import with_priorities
 from raftq.common.terminals import escape_lines
+from raftq.common.url_secrets import without_secrets
 
 _FIELDS = LogFields()
 
@@ -39,7 +40,7 @@ class _TextFormatter(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         """Escape raftq's own records, which quote messages and errors. The application may use colors on purpose."""
-        text = hide_in_own_line(record, super().format(record))
+        text = without_secrets(super().format(record))
         return escape_lines(text) if is_of_raftq(record) else text
 
 
@@ -49,12 +50,12 @@ class _JsonFormatter(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         timestamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created)) + f".{record.msecs:03.0f}Z"
         level = record.levelname.lower()
-        event = record.getMessage()
+        event = without_secrets(record.getMessage())
         line: dict[str, Any] = {"time": timestamp, "level": level, "logger": record.name, "event": event}
         if record.exc_info:
-            line["exception"] = hide_in_own_line(record, self.formatException(record.exc_info))
+            line["exception"] = without_secrets(self.formatException(record.exc_info))
         elif record.exc_text:  # a traceback that was already formatted in a handler subprocess
-            line["exception"] = hide_in_own_line(record, record.exc_text)
+            line["exception"] = without_secrets(record.exc_text)
         for name, value in vars(record).items():
             if name not in _STANDARD_RECORD_FIELDS and not (value is None and name in FIELD_NAMES):
                 line[f"extra_{name}" if name in line else name] = value

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import json
 import string
-from urllib.parse import quote
+import traceback
+from http.client import InvalidURL
+from urllib.parse import quote, urlsplit
+from urllib.request import urlopen
 
 import pytest
 from hypothesis import given
@@ -29,6 +32,16 @@ from raftq.common.urls import node_urls
         ("(https://h/?sv=1&sig={0}&accessKey={0}), retrying", "a)b"),
         ("postgresql://db/shop?sslpassword={0}&password={0}: refused", "hunter2"),
         ("https://h/callback#id_token={}", "abc"),
+        ("Redirect location: '/login?next=%2Fr%3Ftoken%3D{}&page=2'", "abc"),
+        ("https://h/?next=%2Fr%3Fa%3D1%26key%3D{}", "abc"),
+        ("https://h/?authkey={0}&appkey={0}&jwt={0}&auth[token]={0}&auth%5Btoken%5D={0}", "abc"),
+        ("docker://shop:{}@registry/nginx:1.25@sha256:ab12", "hunter2"),
+        ("Invalid port: '{0}'\nCaused by ValueError: invalid literal for int() with base 10: '{0}'", "hunter2"),
+        ("Failed to parse: 'shop:{}' is not a valid host or port", "hunter2"),
+        ("No connection adapters were found for 'shop:{}@example.org:80/'", "hunter2"),
+        ("NonHttpUrlClientError: shop:{}@example.org:80/", "hunter2"),
+        ('invalid percent-encoded token: "{}"', "hunter%z"),
+        ("failed to resolve host '{}@db'", "hunter2"),
     ],
     ids=lambda text: text[:30],
 )
@@ -44,6 +57,10 @@ def test_only_the_secret_is_hidden(template: str, secret: str) -> None:
         "cannot fetch ssh://git@example.org:22/shop.git or https://example.org:8443/@ada",
         "git+ssh://git@example.org:shop/site.git@v1",
         "http://example.org:8080?email=ada@example.org",
+        "docker://nginx:1.25@sha256:ab12",
+        "ValueError: invalid literal for int() with base 10: 'seven'",
+        "failed to resolve host 'db', and No connection adapters were found for 'example.org:80/'",
+        "KeyError in row[name]=7, for mailto:ada@example.org",
         "http://[::1]:8080/@ada, file:///C:/ada@home",
         '{"url":"http://example.org:80","email":"ada@example.org"}',
     ],
@@ -63,7 +80,7 @@ def test_an_escaped_secret_is_hidden_in_any_text(before: str, after: str, secret
     assert f" {template.format('***')} " in without_secrets(f"{before} {url} {after}")
 
 
-@given(st.lists(st.sampled_from([*'a1:/@?&=#"\\ \n,.', "://", "?key=", "http://a:"])).map("".join))
+@given(st.lists(st.sampled_from([*'a1:/@?&=#"\\ \n,.', "://", "?key=", "http://a:", "Invalid port: '"])).map("".join))
 def test_a_line_of_json_stays_valid(text: str) -> None:
     assert json.loads(without_secrets(json.dumps({"event": text, "to": "ada@example.org"}))).keys() == {"event", "to"}
 
@@ -79,6 +96,10 @@ def test_a_line_of_json_stays_valid(text: str) -> None:
         ("", "?a"),
         ("?", "a_"),
         ("?key=", "."),
+        ("", "%3Fa"),
+        ("", "failed to resolve host 'a"),
+        ("Failed to parse: '", "a"),
+        ("NonHttpUrlClientError: a:", "a:"),
     ],
 )
 def test_a_large_text_takes_linear_time(start: str, repeated: str) -> None:
@@ -94,3 +115,15 @@ def test_the_refusal_of_a_url_does_not_show_its_password(template: str, password
         node_urls(template.format(password))
     assert "SECRET" not in str(caught.value)
     assert "shop:***@" in str(caught.value)
+
+
+@pytest.mark.parametrize("rest", ["", "#a", "/a", "?a"])
+def test_a_password_that_urllib_takes_for_a_port_is_hidden(rest: str) -> None:
+    password = "secret".upper()
+    with pytest.raises(InvalidURL) as opening:
+        urlopen(f"http://shop:{password}{rest}@127.0.0.1/")
+    with pytest.raises(ValueError, match="Port") as splitting:
+        _ = urlsplit(f"http://shop:{password}#{rest}@127.0.0.1/").port
+
+    for error in opening.value, splitting.value:
+        assert password not in without_secrets("".join(traceback.format_exception(error)))

@@ -203,3 +203,11 @@ def test_a_relay_warns_once_if_it_sends_rows_without_a_namespace_from_a_shared_t
         running.send_waiting()
         assert caplog.text.count("names no namespace") == 1
     assert take() == ["alone", "named", "unnamed", "unnamed"]
+
+
+def test_the_reason_in_a_refused_row_has_no_secret_of_a_url(db, relay):
+    db.execute(insert_statement("sqlite", "?", "?", "?"), ("by hand", "amqp://shop:SECRET@broker", '{"body": 1}'))
+    relay()
+    [(reason,)] = db.execute("SELECT refusal FROM raftq_outbox_messages")
+    assert "amqp://shop:***@broker" in reason
+    assert "SECRET" not in reason

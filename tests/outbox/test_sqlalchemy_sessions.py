@@ -32,3 +32,9 @@ def test_the_check_does_not_turn_itself_off_if_sqlalchemy_has_neither_name(sessi
     monkeypatch.setattr(session, "get_transaction", object)
     with pytest.raises(AttributeError):
         sqlalchemy_sessions._check_atomic(session, session.bind)
+
+
+def test_the_refusal_shows_no_password_of_a_database(session):
+    session.bind.url = session.bind.url.update_query_dict({"password": "SECRET"})
+    with pytest.raises(ValueError, match=r"has the outbox in sqlite:.*password=\*\*\*, so one commit"):
+        sqlalchemy_sessions.outbox_connection(session)

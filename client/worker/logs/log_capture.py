@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any, Final, Protocol
 
 from raftq.client.consuming.current_delivery import current_delivery
-from raftq.client.log import hide_in_own_line
+from raftq.common.url_secrets import without_secrets
 
 #: An attempt keeps the end of its log, and a record keeps both of its ends.
 ATTEMPT_BYTES_MAX: Final = 16 << 10
@@ -121,7 +121,7 @@ class _Tap:
         with sink.guard:
             token = current_sink.set(None)  # a `__str__` may log
             try:
-                sink.add(hide_in_own_line(record, handler.format(_copy_of(record))))
+                sink.add(without_secrets(handler.format(_copy_of(record))))
             except Exception:  # noqa: S110 - the handler meets the same error, and reports it
                 pass
             finally:
@@ -132,7 +132,7 @@ class _Tap:
         """Stands in for the `format` of a plain handler. Formatting twice would be most of the cost of a kept log."""
         line = logging.Handler.format(handler, record)
         if handler is self.handler and (sink := own_sink()) is not None:
-            sink.add(hide_in_own_line(record, line))
+            sink.add(without_secrets(line))
         return line
 
     def remove(self) -> None:

@@ -18,34 +18,61 @@ _PASSWORD = re.compile(
     r"""
     (://[^\s/:"\\\[]*:)                         # the user, who may have an e-mail address
     (?!\d+[?\#])                                # a port, before a query that has an @
-    [^\s/"\\]+(?=@)
+    [^\s/"\\]+(?=@(?!sha256:))                  # not the tag of a container image
     |
     (://[^\s/:"\\\[@]*:)
     (?!\d*[/?\#,;])                             # a port
-    [^\s:"\\@]+(?=@)                            # a password whose slashes are not escaped
+    [^\s:"\\@]+(?=@(?!sha256:))                 # a password whose slashes are not escaped
     """,
     re.VERBOSE,
 )
 _PARAMETER = re.compile(
     r"""
     (
-        (?:[?&\#]|&amp;)
+        (?:[?&\#\[]|&amp;|%3F|%26|%5B)          # also in `auth[token]`, and in a URL that is a parameter of another
         (?:
-            [\w.-]{0,64}(?:[_.-]key|(?-i:Key)|(?:api|access|secret)key|token|secret|passw(?:or)?d|signature|credential)
-            | key | sig | pwd | pass | auth | appid
-        )=
+            [\w.-]{0,64}
+            (?:[_.-]key|(?-i:Key)|(?:api|app|auth|access|secret)key|token|secret|passw(?:or)?d|signature|credential)
+            | key | sig | pwd | pass | auth | appid | jwt
+        )
+        (?:\]|%5D)?(?:=|%3D)
     )
     [^\s&"\\]*[^\s&"\\'<>)\]},.:;]              # without the punctuation of the text around the URL
     """,
     re.VERBOSE | re.IGNORECASE,
 )
+# A library that cannot parse a URL quotes the piece that it has not understood, which is often the password.
+_PIECE = re.compile(
+    r"""
+    (
+        (?:nonnumeric|Invalid)\ port:\ '                                # urllib, httpx
+        | Port\ could\ not\ be\ cast\ to\ integer\ value\ as\ '         # urllib.parse
+        | Failed\ to\ parse:\ '[^\s:'"\\]*:(?!//)                       # requests
+        | invalid\ percent-encoded\ token:\ \\?"                        # libpq
+    )
+    [^\s'"\\]+
+    |
+    (
+        (?:adapters\ were\ found\ for\ '|NonHttpUrlClientError:\ )      # requests and aiohttp, without a scheme
+        [^\s:'"\\]*:(?!//)
+        | failed\ to\ resolve\ host\ '                                  # psycopg, if the password has an @
+    )
+    [^\s'"\\]+(?=@)
+    """,
+    re.VERBOSE,
+)
+_BAD_PORT = re.compile(r"nonnumeric port|Invalid port|port can't be converted")
+_BAD_NUMBER = re.compile(r"""(for int\(\) with base 10: ')[^\s'"\\]+""")
 _SCHEME = re.compile(r"[^:]*://")
 _NEXT_URL = re.compile(r",(?=\s*\w+://)")
 
 
 def without_secrets(text: str) -> str:
     """Hide the password of each URL in the text, and the values of query parameters such as `api_key` and `token`."""
-    text = _PASSWORD.sub(lambda found: f"{found[1] or found[2]}{MASK}", text)
+    for pattern in (_PASSWORD, _PIECE):
+        text = pattern.sub(lambda found: f"{found[1] or found[2]}{MASK}", text)
+    if _BAD_PORT.search(text):  # the cause of that error repeats the piece
+        text = _BAD_NUMBER.sub(rf"\1{MASK}", text)
     return _PARAMETER.sub(rf"\1{MASK}", text)
 
 

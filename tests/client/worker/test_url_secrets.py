@@ -91,14 +91,14 @@ def test_the_recorder_stores_a_failure_without_secrets():
 
 
 @pytest.mark.parametrize("log_format", ["text", "json"])
-def test_the_log_of_the_command_hides_secrets_only_in_the_records_of_raftq(log_format):
+def test_the_log_of_the_command_hides_secrets_also_in_the_records_of_libraries(log_format):
     stream = io.StringIO()
     handler = logging.StreamHandler(stream)
     set_format(handler, log_format)
-    for name in "raftq.worker", "shop":
+    for name in "raftq.worker", "httpx":
         exc_info = OSError, OSError(URL), None
-        handler.handle(logging.makeLogRecord({"name": name, "msg": "failed", "exc_info": exc_info}))
-    assert (stream.getvalue().count(HIDDEN), stream.getvalue().count(URL)) == (1, 1)
+        handler.handle(logging.makeLogRecord({"name": name, "msg": URL, "exc_info": exc_info}))
+    assert (stream.getvalue().count(HIDDEN), stream.getvalue().count(URL)) == (4, 0)
 
 
 def test_the_handlers_of_the_program_get_the_whole_exception_and_the_usual_templates(caplog):

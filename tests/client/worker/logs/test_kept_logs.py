@@ -464,3 +464,22 @@ def test_a_formatter_that_changes_its_record_writes_the_same_line_with_a_kept_lo
     finally:
         log_capture.install(None)
     assert lines.close().decode() == expected
+
+
+@pytest.mark.parametrize("is_plain", [True, False])
+async def test_a_kept_log_hides_the_secrets_of_urls_and_the_programs_own_log_does_not(client, is_plain, tmp_path):
+    worker, path = Worker(client), tmp_path / "log"
+
+    @worker.task(keep_log=True)
+    async def fetch() -> None:
+        logging.getLogger("httpx").info("GET %s", "https://example.org/?page=2&api_key=SECRET")
+
+    job = await fetch.aenqueue()
+    handler = (logging.FileHandler if is_plain else logging.handlers.WatchedFileHandler)(path)
+    with own_log(handler):
+        await drain(worker)
+    handler.close()
+
+    [kept] = await logs_of(client, job)
+    assert "GET https://example.org/?page=2&api_key=***\n" in kept
+    assert "api_key=SECRET" in path.read_text()
