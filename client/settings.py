@@ -63,11 +63,15 @@ class QueueSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     max_bytes: int | None = None
     #: Maximum number of messages that are leased at once, by all workers together.
     max_leased: int | None = None
-    #: Maximum number of leased messages with the same group key. With 1, they are handled in order.
+    #: Maximum number of leased messages with the same group key. With 1, they run one at a time, but
+    #: continue after a dead letter. For an order, set `strict_order`.
     max_leased_per_group: int | None = None
     #: Serve the groups round robin, so that a group with many messages does not delay the others. Messages without a
     #: group key count as one group.
     fair: bool = False
+    #: Run each group in order, and stop it when one of its messages fails for good, until that message is redriven or
+    #: skipped. It implies `max_leased_per_group=1`. None: an existing queue keeps its value.
+    strict_order: bool | None = None
     #: How long the queue stores the outcomes and results of completed messages. None: it does not store them.
     result_seconds: float | None = None
     #: At most this many messages are leased in any window of `rate_seconds`, by all workers together.
@@ -99,6 +103,7 @@ class QueueChanges(TypedDict, total=False):
     max_leased: int | None
     max_leased_per_group: int | None
     fair: bool | None
+    strict_order: bool | None
     result_seconds: float | None
     rate_limit: int | None
     group_rate_limit: int | None
@@ -123,6 +128,8 @@ class PauseState(TypedDict):
     since_ms: int | None
     #: None: the queue stays paused until it is resumed.
     until_ms: int | None
+    #: Only for a group that has stopped at a failure: the id of the failed message.
+    failed_message: NotRequired[str]
 
 
 class QueueState(TypedDict):
@@ -142,6 +149,8 @@ class QueueState(TypedDict):
     max_leased: int | None
     max_leased_per_group: int | None
     fair: bool
+    #: Missing until all nodes run raftq 0.17.0.
+    strict_order: NotRequired[bool]
     result_seconds: float | None
     rate_limit: int | None
     group_rate_limit: int | None

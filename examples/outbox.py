@@ -44,7 +44,7 @@ async def prepare() -> None:
         for statement in outbox.statements():
             await db.execute(statement)
     async with AsyncClient() as client:
-        await client.queue("payments").define(max_leased_per_group=1)
+        await client.queue("payments").define(strict_order=True)
 
 
 async def pay(account: str, cents: int) -> None:

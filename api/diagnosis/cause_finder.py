@@ -231,11 +231,10 @@ class CauseFinder:
         )  # one queue at a time, because reloading a queue may read 250 records or a large message
 
     def _list_next_page(self) -> None:
-        """List the next page of queues, and mark the non-empty queues as dirty."""
-        page, self._cursor = self._node.replica.stale().counters_page(
-            None, "", RECORDS_PER_STEP, self._cursor, oldest=False
-        )
-        self._dirty.update({counters.key: None for counters in page if any(counters.values[:3])})
+        """List the next page of queues, and mark those with messages or stopped groups as dirty."""
+        view = self._node.replica.stale()
+        page, self._cursor = view.counters_page(None, "", RECORDS_PER_STEP, self._cursor, oldest=False)
+        self._dirty.update({queue.key: None for queue in page if any(queue.values[:3]) or view.has_stops(queue.key)})
 
     def _reload_queues(self, keys: Sequence[str]) -> Sequence[None]:
         view = self._node.replica.stale()
@@ -243,7 +242,7 @@ class CauseFinder:
             self._dirty.pop(key, None)
             self._idle_cache.pop(key, None)
             state = view.diagnostics(key, FAILURES_MIN)
-            if state is None or not (state.ready or state.leased or state.delayed):
+            if state is None or not (state.ready or state.leased or state.delayed or state.stopped_groups):
                 self._queues.pop(key, None)
             else:
                 self._queues[key] = state

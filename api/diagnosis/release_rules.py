@@ -22,7 +22,8 @@ _LEASE_MS_MAX: Final = 5_000
 
 def find(view: View, queue: QueueDiagnostics, now_ms: int) -> Finding | None:
     """Call this for queues that have a backlog."""
-    if queue.oldest_ready_ms is None or now_ms - queue.oldest_ready_ms < MINUTE_MS or queue.paused_groups is not None:
+    has_held_groups = queue.paused_groups is not None or queue.stopped_groups is not None
+    if queue.oldest_ready_ms is None or now_ms - queue.oldest_ready_ms < MINUTE_MS or has_held_groups:
         return None
     released = view.growth(queue.key, MINUTE_MS, now_ms)[0]["released"]
     if released < max(_RELEASES_MIN, 2 * queue.delayed):

@@ -66,7 +66,7 @@ class Group(ResponseStruct):
     leased_at_ms: Milliseconds | None
     #: When the oldest lease expires.
     deadline_ms: Milliseconds | None
-    #: Omitted unless the group is paused. A paused group is listed even without messages.
+    #: Omitted unless the group is paused, or has stopped at a failure. Such a group is listed even without messages.
     pause: response_schemas.Pause | UnsetType = UNSET
 
 

@@ -81,8 +81,9 @@ class InternalRequests:
     async def set_archive_mode(self, queue: str, mode: ArchiveMode, /) -> None:
         await self._call(archive.change_settings, "admin", [queue], {"mode": mode})
 
-    async def pause(self, queue: str, /, *, seconds: float | None = None) -> None:
-        await self._call(queues.pause, "admin", [queue], {} if seconds is None else {"seconds": seconds})
+    async def pause(self, queue: str, /, *, seconds: float | None = None, group: str | None = None) -> None:
+        fields = {name: value for name, value in {"seconds": seconds, "group": group}.items() if value is not None}
+        await self._call(queues.pause, "admin", [queue], fields)
 
     async def initialize_notes(self, queue: str, notes: Mapping[str, str], /) -> Mapping[str, str]:
         return dict((await self._call(queue_metadata.initialize, "admin", [queue], {"notes": dict(notes)}))["notes"])

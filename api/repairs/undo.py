@@ -188,7 +188,7 @@ async def _advance(step: UndoStep, run: UndoRun, queue: PurgedQueue, copies: lis
             if await step.store.save(run):
                 step.ctx.activity = RequestActivity("undo started", {"purge": step.event.purge_id})
         case "prepare":
-            await undo_definition.prepare(step, run, definition)
+            await undo_definition.prepare(step, run, queue, definition)
         case "signals":
             assert target is not None
             await undo_signals.copy_page(step, run, queue, target)

@@ -13,7 +13,7 @@ from raftq.api.request.reads import up_to_date_view
 from raftq.queues.views.view import QueueInfo, View
 
 
-async def prepare(step: UndoStep, run: UndoRun, definition: DefinitionCopier) -> None:
+async def prepare(step: UndoStep, run: UndoRun, queue: PurgedQueue, definition: DefinitionCopier) -> None:
     """Define the queue, or complete the definition of a queue that a running program has created again."""
     info = step.target_info()
     replica = step.ctx.node.replica
@@ -33,8 +33,23 @@ async def prepare(step: UndoStep, run: UndoRun, definition: DefinitionCopier) ->
         step.ctx.changed = True
         await definition.copy_metadata()
 
+    await definition.pause_stopped_groups(_stops_left_behind(step, queue))
     run.is_prepared = True
     await step.store.save(run)
+
+
+def _stops_left_behind(step: UndoStep, queue: PurgedQueue) -> frozenset[str]:
+    """Return the groups whose stops have stayed in the purged queue, unless that queue is the target."""
+    source = queue.source.info
+    target = step.target_info()
+    if target is not None and (target.key, target.created_index) == (source.key, source.created_index):
+        return frozenset()
+
+    view = step.ctx.node.replica.stale()
+    purged = view.queue(source.key)
+    if purged is None or purged.created_index != source.created_index:  # the stops were deleted with that queue
+        return queue.source.possibly_stopped_groups
+    return frozenset(view.stopped_groups(source.key))
 
 
 def _has_implicit_dead_letters(view: View, info: QueueInfo) -> bool:

@@ -13,7 +13,8 @@ from raftq.api.request.context import RequestContext
 from raftq.api.request.proposals import propose
 from raftq.api.request.reads import require_queue, up_to_date_view
 from raftq.queues import replies
-from raftq.queues.commands import PauseGroup
+from raftq.queues.commands import PauseGroup, SkipFailed
+from raftq.queues.views.view import View
 from raftq.requests import WORKER_PAUSE_SECONDS_MAX, ReleaseRequest
 
 
@@ -24,10 +25,26 @@ async def pause(ctx: RequestContext, group: str, seconds: float | None) -> None:
     ctx.activity = RequestActivity("group paused", {"group": group} | ({"seconds": seconds} if seconds else {}))
 
 
-async def resume(ctx: RequestContext, group: str) -> None:
-    """Lift the pause of a group, if it has one. Raises Problem 404, 409 or 422."""
+async def resume(ctx: RequestContext, group: str, *, skips_failed: bool) -> None:
+    """Lift the pause of a group, if it has one, and with `skips_failed` its stops. Raises Problem 404, 409 or 422."""
     await _in_all_partitions(ctx, PauseGroup(ctx.queue, group, "resume"))
-    ctx.activity = RequestActivity("group resumed", {"group": group})
+    if skips_failed:
+        await _skip_failed(ctx, group)
+    ctx.activity = RequestActivity("group resumed", {"group": group} | ({"skip_failed": True} if skips_failed else {}))
+
+
+async def _skip_failed(ctx: RequestContext, group: str) -> None:
+    view = await up_to_date_view(ctx)
+    for key in _partition_keys(view, ctx.queue):
+        has_more = view.version >= SkipFailed.since  # before that version, no group has stopped
+        while has_more:
+            reply, _ = await propose(ctx, SkipFailed(key, group), replies.FailedSkipped, ctx.queue)
+            has_more = reply.has_more
+
+
+def _partition_keys(view: View, key: str) -> list[str]:
+    partitions = require_queue(view, key).partitions
+    return [f"{key}.{index}" for index in range(partitions)] if partitions else [key]
 
 
 async def _in_all_partitions(ctx: RequestContext, command: PauseGroup) -> None:
@@ -36,8 +53,7 @@ async def _in_all_partitions(ctx: RequestContext, command: PauseGroup) -> None:
     The commands are proposed one after the other, so that each log entry changes only one partition.
     """
     identifiers.checked_id("group", command.group)
-    partitions = require_queue(await up_to_date_view(ctx), ctx.queue).partitions
-    for key in [f"{ctx.queue}.{index}" for index in range(partitions)] if partitions else [ctx.queue]:
+    for key in _partition_keys(await up_to_date_view(ctx), ctx.queue):
         await propose(ctx, replace(command, queue=key), replies.GroupPaused, ctx.queue)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import Any
+from typing import Any, Literal
 
 import msgspec
 from msgspec import UNSET, UnsetType
@@ -30,6 +30,7 @@ from raftq.api.routes import group_pauses, stats
 from raftq.api.routes.group_limit_advice import move_advice
 from raftq.queues import commands, replies, versions
 from raftq.queues.commands import Backoff, QueueSettings
+from raftq.queues.features.groups.group_pauses import Stop
 from raftq.queues.features.pauses import Pause
 from raftq.queues.features.queue_options import OPTIONS, QueueOption
 from raftq.queues.views.view import QueueInfo, View
@@ -41,7 +42,8 @@ async def define(ctx: RequestContext) -> Response:
     """PUT /v1/queues/{queue}: Define a queue.
 
     Omitted settings get their defaults. A request without a body creates the queue if necessary, and changes no
-    settings. A pause made with the pause route stays, unless `paused` is given.
+    settings. A pause made with the pause route stays, unless `paused` is given. `strict_order` stays with its
+    limit of one, unless it is given as false.
     """
     queue = ctx.queue
     if_missing = bool_parameter(ctx, "if_missing")
@@ -51,7 +53,7 @@ async def define(ctx: RequestContext) -> Response:
     # Names of the settings to change if the queue already exists. None means all.
     only: list[str] | None = [] if if_missing else None
     command = commands.DefineQueue(queue, settings, only=only, partitions=_partitions(queue, payload))
-    options = dict.fromkeys(OPTIONS) | _options(payload)
+    options = _defined_options(payload)
     resumes = not if_missing and payload.paused in (False, None)
     try:
         return await _define(ctx, _with_options(ctx, command, options), resumes=resumes)
@@ -102,6 +104,7 @@ async def _define(ctx: RequestContext, command: commands.DefineQueue, *, resumes
     dead = command.settings.dead_letter_queue
     dlq_applied = reply.settings is not None and reply.settings.dead_letter_queue == dead
     info = None
+    version = ctx.shared.version
     pause: response_schemas.Pause | UnsetType = UNSET
     target: str | UnsetType = UNSET
     inherited: float | UnsetType = UNSET
@@ -110,6 +113,7 @@ async def _define(ctx: RequestContext, command: commands.DefineQueue, *, resumes
         await ctx.node.replica.read()  # a follower may not have applied the change yet
     with suppress(ReplicaError):
         view = ctx.node.replica.stale()
+        version = view.version
         info = view.queue(queue)
         pause = UNSET if info is None else _pause_response(ctx, view, info)
         target = dead_letters_to(view, queue, reply.settings)
@@ -126,7 +130,7 @@ async def _define(ctx: RequestContext, command: commands.DefineQueue, *, resumes
     response = queue_response(
         queue, reply.settings or command.settings, options, partitions, pause=pause, target=target, inherited=inherited
     )
-    return ctx.respond(response, 201 if reply.created else 200)
+    return ctx.respond(for_version(response, version), 201 if reply.created else 200)
 
 
 async def _add_move_advice(ctx: RequestContext, command: commands.DefineQueue, refusal: problems.Problem) -> None:
@@ -227,14 +231,22 @@ def describe_pause(ctx: RequestContext, key: str, pause: Pause | None) -> respon
         return UNSET
     may_read = ctx.token is None or grants.allows(ctx.node, ctx.token, "read", *identifiers.split_key(key))
     by = pause.by if may_read and pause.by else None
-    return response_schemas.Pause("worker" if pause.is_by_worker else "operator", by, pause.since_ms, pause.until_ms)
+    source: Literal["worker", "operator"] = "worker" if pause.is_by_worker else "operator"
+    failed = identifiers.message_id(*pause.failed) if isinstance(pause, Stop) else UNSET
+    return response_schemas.Pause(source, by, pause.since_ms, pause.until_ms, failed)
 
 
 async def resume(ctx: RequestContext) -> Response:
-    """POST /v1/queues/{queue}/resume: Resume a paused queue. With `group`, lift only the pause of that group."""
-    if (group := (await ctx.decode(request_schemas.RESUME)).group) is not None:
-        await group_pauses.resume(ctx, group)
+    """POST /v1/queues/{queue}/resume: Resume a paused queue. With `group`, lift only the pause of that group.
+
+    A group that has stopped at a failure continues only with `skip_failed`.
+    """
+    payload = await ctx.decode(request_schemas.RESUME)
+    if payload.group is not None:
+        await group_pauses.resume(ctx, payload.group, skips_failed=payload.skip_failed)
         return _settings_response(ctx, ctx.node.replica.stale())
+    if payload.skip_failed:
+        raise problems.invalid("skip_failed", "needs group")
     return await _define(ctx, _resume_command(ctx.queue))
 
 
@@ -253,6 +265,8 @@ def _settings(ctx: RequestContext, payload: QueueRequest) -> tuple[QueueSettings
         if value is not UNSET and name not in _NOT_SETTINGS and name not in _OPTION_SETTINGS:
             field, read = _CONVERSIONS.get(name, (name, _identity))
             values[field] = None if value is None else read(value)
+    if payload.strict_order is True and values.get("max_leased_per_group") is None:
+        values["max_leased_per_group"] = 1
     if payload.paused is True and isinstance(payload.pause, dict) and payload.pause.get("until_ms") is not None:
         del values["paused"]  # the program read the settings during a timed pause, which must not become permanent
     if isinstance(payload.dead_letter_queue, str):
@@ -272,6 +286,15 @@ def _options(payload: QueueRequest) -> dict[str, int | None]:
     """
     values = {name: getattr(payload, option.setting) for name, option in OPTIONS.items()}
     return {name: _stored_value(OPTIONS[name], value) for name, value in values.items() if value is not UNSET}
+
+
+def _defined_options(payload: QueueRequest) -> dict[str, int | None]:
+    """Like `_options`, for a definition, which also clears the options that it omits."""
+    options = dict.fromkeys(OPTIONS) | _options(payload)
+    for name, option in OPTIONS.items():
+        if option.survives_definitions and getattr(payload, option.setting) in (UNSET, None):
+            del options[name]
+    return options
 
 
 def _stored_value(option: QueueOption, value: float | None) -> int | None:
@@ -352,6 +375,11 @@ def queue_response(
     )
 
 
+def for_version(response: response_schemas.QueueListItem, version: int) -> response_schemas.QueueListItem:
+    """Omit `strict_order` until the upgrade, since older nodes refuse it in a definition."""
+    return response if version >= versions.STRICT_ORDER else replace(response, strict_order=UNSET)
+
+
 def dead_letters_to(view: View, key: str, settings: QueueSettings | None) -> str | UnsetType:
     """Return the field `dead_letters_to`. It waits for the upgrade, since older nodes refuse it in a definition."""
     target = view.dead_letters_to(key, settings) if view.version >= versions.IMPLICIT_DEAD_LETTERS else None
@@ -382,7 +410,7 @@ def _settings_response(ctx: RequestContext, view: View) -> Response:
     response = queue_response(
         queue, info.settings, info.options, info.partitions, pause=pause, target=target, inherited=inherited
     )
-    return ctx.respond(response)
+    return ctx.respond(for_version(response, view.version))
 
 
 async def purge(ctx: RequestContext) -> Response:
@@ -427,7 +455,7 @@ async def list_all(ctx: RequestContext) -> Response:
             )
             for info in infos
         ]
-        return page, cursor
+        return [for_version(response, view.version) for response in page], cursor
 
     await requested_view(ctx)
     queues, cursor = await ctx.shared.scanner.page(ctx, limit, cursor, read_page)

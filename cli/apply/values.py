@@ -28,7 +28,7 @@ QUEUE_KEYS = tuple(key for key in QueueRequest.__struct_fields__ if key not in _
 SCHEDULE_KEYS = tuple(key for key in ScheduleRequest.__struct_fields__ if key != "paused")
 MESSAGE_KEYS: tuple[str, ...] = ScheduledMessage.__struct_fields__
 
-_QUEUE_DEFAULTS = msgspec.structs.asdict(QueueSettings())
+_QUEUE_DEFAULTS = msgspec.structs.asdict(QueueSettings(strict_order=False))
 _SCHEDULE_DEFAULTS = {"time_zone": "UTC", "missed": "one", "priority": 0, "attributes": {}}
 _UNITS = {"d": 86_400, "h": 3600, "m": 60, "s": 1}
 
@@ -36,6 +36,12 @@ _UNITS = {"d": 86_400, "h": 3600, "m": 60, "s": 1}
 def queue_default(key: str, settings: Mapping[str, Any]) -> Any:
     """Return what a node reports for the unset setting `key` of a queue with these other settings."""
     return MAX_FAILURES if key == "max_failures" and settings.get("dead_letter_queue") else _QUEUE_DEFAULTS.get(key)
+
+
+def with_implied_settings(settings: Table) -> Table:
+    """Return the declared settings with what a node adds to them."""
+    implies_limit = settings.get("strict_order") and settings.get("max_leased_per_group") is None
+    return settings | {"max_leased_per_group": 1} if implies_limit else settings
 
 
 def non_default_settings(state: Mapping[str, Any]) -> Table:

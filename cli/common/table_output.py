@@ -187,6 +187,9 @@ def format_utc_ms(wall_ms: int) -> str:
 
 def format_pause(pause: Mapping[str, Any]) -> str:
     """Format the `pause` of a queue: `by worker crm-1 until 2026-12-24 18:00:00Z`."""
+    if failed := pause.get("failed_message"):
+        return f"stopped at the failed job {failed}"
+
     who = f"{pause['source']} {escape_unprintable(pause['by'])}" if pause["by"] else f"the {pause['source']}"
     return f"by {who} until {'resumed' if pause['until_ms'] is None else format_utc(pause['until_ms'])}"
 

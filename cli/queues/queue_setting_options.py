@@ -95,7 +95,12 @@ SETTINGS = {
         "NUMBER", units.integer, "Maximum number of leased messages, for all workers together.  [no limit]"
     ),
     "max_leased_per_group": _Setting(
-        "NUMBER", units.integer, "Maximum number of leased messages of one group key; 1 keeps their order.  [no limit]"
+        "NUMBER",
+        units.integer,
+        "Maximum number of leased messages of one group key. For an order, use --strict-order.  [no limit]",
+    ),
+    "strict_order": _Setting(
+        "yes|no", _parse_yes_no, "Run each group in order, and stop it when one of its jobs fails for good.  [no]"
     ),
     "fair": _Setting(
         "yes|no", _parse_yes_no, "Serve the groups round robin, so that a large group does not delay the others.  [no]"

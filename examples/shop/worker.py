@@ -26,7 +26,7 @@ worker = Worker()
 async def define() -> None:
     """Define the payments queue: one payment per customer at a time, in order, and at most 10 per second in total."""
     payments = worker.client.queue("payments")
-    await payments.define(max_leased_per_group=1, rate_limit=10, dead_letter_queue="payments.dead")
+    await payments.define(strict_order=True, rate_limit=10, dead_letter_queue="payments.dead")
 
 
 @worker.task(queue="payments", lease_seconds=10)

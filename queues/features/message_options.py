@@ -43,6 +43,10 @@ class MessageOption(msgspec.Struct, array_like=True, forbid_unknown_fields=True,
         """Return a refusal if new messages cannot have this option, else None."""
         return None
 
+    def validate_order(self, state: State) -> Refused | None:
+        """Return a refusal if a follow-up of this valid option would break a strict order. Not called for copies."""
+        return None
+
     def on_store(self, state: State, meta: Meta, positions: Sequence[MessagePosition]) -> None:
         """Called after new messages with this option were stored at these positions, given in request order."""
         raise NotImplementedError
@@ -114,21 +118,26 @@ def _option_weight(command: Enqueue, applied: AppliedOption) -> int:
     return 1 + per_message * (listed or sum(map(count_packed, command.parts)))
 
 
-def validate_command(state: State, command: Enqueue) -> Refused | None:
+def validate_command(state: State, command: Enqueue, *, are_copies: bool = False) -> Refused | None:
     """Return a refusal if the command's message options are invalid or not supported yet, else None."""
     if not isinstance(command, EnqueueWithOptions):
         return None
     if state.cluster.version < command.since:
         return Refused("conflict", TOO_EARLY)
-    return validate_options(state, command.options, sum(map(count_packed, command.parts)))
+    return validate_options(state, command.options, sum(map(count_packed, command.parts)), are_copies=are_copies)
 
 
-def validate_options(state: State, options: Sequence[AppliedOption], count: int) -> Refused | None:
+def validate_options(
+    state: State, options: Sequence[AppliedOption], count: int, *, are_copies: bool = False
+) -> Refused | None:
     """Return a refusal if these options are invalid for a request with `count` messages, else None."""
     for applied in options:
         if not all(0 <= index < count for index in applied.request_indexes or ()):
             return Refused("invalid", "options: must name messages of the request")
-        found = decode(applied.option).validate(state)
+        option = decode(applied.option)
+        found = option.validate(state)
+        if found is None and not are_copies:
+            found = option.validate_order(state)
         if found is not None:
             return found
     return None

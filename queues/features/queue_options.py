@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from raftq.queues import queue_lifecycle, versions
 from raftq.queues.command_base import TOO_EARLY, Effect, Refused, handles, ready_effects
 from raftq.queues.features import partitions
@@ -55,6 +57,8 @@ class QueueOption(NamedTuple):
     affects_leases: bool = False
     #: The refusal text for a partitioned queue, if such a queue cannot have the option.
     partition_refusal: str | None = None
+    #: Whether a definition that omits the setting keeps it. Older programs cannot name it, and must not switch it off.
+    survives_definitions: bool = False
 
 
 _NO_RATE_LIMIT = "rate_limit: a queue with partitions cannot have one. Use a queue without partitions"
@@ -86,11 +90,24 @@ OPTIONS = {
         feature_name="Queues with max_leased",
         affects_leases=True,
     ),
+    #: Stop a group at a failure, see `groups.strict_order`.
+    "strict_order": QueueOption(
+        "strict_order",
+        1,
+        1,
+        default=False,
+        since=versions.STRICT_ORDER,
+        feature_name="Queues with strict_order",
+        survives_definitions=True,
+    ),
 }
 #: Used in place of an unknown option. Its maximum is below its minimum, so validation refuses every value.
 _UNKNOWN = QueueOption("", 0, -1)
 #: Refusal text for a per-group rate limit on a queue without `max_leased_per_group`.
 GROUP_RATE_NEEDS_GROUPS = "group_rate_limit: needs max_leased_per_group, with which group keys count"
+#: Refusal texts for the settings that would change the order of a strict group.
+STRICT_NEEDS_LIMIT = "max_leased_per_group: must be 1 in a queue with strict_order"
+STRICT_WITHOUT_DELAY = "delay_seconds: must be 0 in a queue with strict_order"
 
 
 class DefineQueueWithOptions(DefineQueue, tag=38):
@@ -172,15 +189,23 @@ class QueueOptions(NamedValueTable[int], Feature):
     def validate_settings(
         self, queue: QueueRecord | None, settings: QueueSettings, command: SettingsCommand
     ) -> tuple[str, str] | None:
-        """Refuse to remove `max_leased_per_group` from a queue with a per-group rate limit.
+        """Refuse settings that conflict with the queue's options. `DefineQueueWithOptions` checks this itself."""
+        if queue is None or isinstance(command, DefineQueueWithOptions):
+            return None
 
-        `DefineQueueWithOptions` checks this itself.
-        """
-        limits = (
-            None if queue is None or isinstance(command, DefineQueueWithOptions) else self.rate_limits.get(queue.key)
-        )
-        needs_groups = limits is not None and limits.per_group is not None
-        return ("invalid", GROUP_RATE_NEEDS_GROUPS) if needs_groups and settings.max_leased_per_group is None else None
+        detail = _conflict(self.get(queue.key), settings)
+        return None if detail is None else ("invalid", detail)
+
+
+def _conflict(options: Mapping[str, int], settings: QueueSettings) -> str | None:
+    """Return why a queue cannot have both these options and these settings, or None."""
+    if "group_rate" in options and settings.max_leased_per_group is None:
+        return GROUP_RATE_NEEDS_GROUPS
+    if "strict_order" in options and settings.max_leased_per_group != 1:
+        return STRICT_NEEDS_LIMIT
+    if "strict_order" in options and settings.delay_ms:
+        return STRICT_WITHOUT_DELAY
+    return None
 
 
 def _weight(state: State, command: DefineQueueWithOptions) -> int:
@@ -195,6 +220,9 @@ def define_with_options(
     table = state.component(QueueOptions)
     keeps = command.create and command.only is not None and exists(state, key)
     options = apply_changes(dict(table.get(key)), {} if keeps else command.options)
+    omits_limit = command.only is None and command.settings.max_leased_per_group is None
+    if omits_limit and "strict_order" in options:
+        command = replace(command, settings=replace(command.settings, max_leased_per_group=1))
     refusal = _validate(state, command, options)
     if refusal is not None:
         return refusal, []
@@ -239,13 +267,12 @@ def _validate(state: State, command: DefineQueueWithOptions, options: dict[str, 
         for name in options:
             if (detail_for_partitions := OPTIONS[name].partition_refusal) is not None:
                 return Refused("invalid", detail_for_partitions)
-    if "group_rate" not in options:
+    if "group_rate" not in options and "strict_order" not in options:
         return None
-    queue = state.queues.get_flushed(command.queue)
+    queue = state.queues.get_flushed(state.first_queue_key(command.queue))
     new_settings = command.settings if queue is None else queue_lifecycle.merged(queue.settings, command)
-    if new_settings.max_leased_per_group is None:
-        return Refused("invalid", GROUP_RATE_NEEDS_GROUPS)
-    return None
+    conflict = _conflict(options, new_settings)
+    return None if conflict is None else Refused("invalid", conflict)
 
 
 def _change_limits(state: State, meta: Meta, key: str, queue_count: int, *, reorders: bool) -> list[Effect]:

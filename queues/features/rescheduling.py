@@ -17,6 +17,8 @@ from raftq.queues.command_base import (
     ready_effects,
     unknown_queue,
 )
+from raftq.queues.features.groups import order_checks
+from raftq.queues.features.groups.group_limits import GroupLimits
 from raftq.queues.features.late_retention import LateRetention
 from raftq.queues.features.message_ttl import MessageTtls
 from raftq.queues.reads import Reads
@@ -62,6 +64,9 @@ def reschedule(
     if isinstance(message, Refused):
         return message, []
 
+    if command.delay_ms > 0 and _can_be_overtaken(state, queue, message):
+        return order_checks.refuse_delay(state, queue.key), []
+
     due_ms = keys.after(meta.wall_ms, command.delay_ms)
     if (refusal := _check_expiry(state, meta, queue, message, due_ms)) is not None:
         return refusal, []
@@ -74,6 +79,13 @@ def reschedule(
         state.waiting.end_delay_of(queue, message.priority, message.first)
     state.queues.mark_changed(queue)
     return MessageRescheduled(due_ms), ready_effects(state, queue, leasable_before)
+
+
+def _can_be_overtaken(state: State, queue: QueueRecord, message: MessageRange) -> bool:
+    """Return whether a strict group continues while this message is delayed. It waits only for a retry."""
+    if message.deliveries or not order_checks.is_strict(state, queue.key):
+        return False
+    return bool(state.component(GroupLimits).group_key_of(queue, message))
 
 
 def _unknown_message() -> Refused:

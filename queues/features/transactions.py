@@ -28,7 +28,7 @@ from raftq.queues.command_base import (
     tagged_subclasses,
     too_many_queues,
 )
-from raftq.queues.enqueue import DEFAULTS, Enqueue, Enqueued, check_limits, count_per_part, malformed, store
+from raftq.queues.enqueue import DEFAULTS, Enqueue, Enqueued, check_new_messages, count_per_part, malformed, store
 from raftq.queues.enqueue_part import EnqueuePart
 from raftq.queues.features import message_options
 from raftq.queues.features.coalesced_jobs import AckSingles
@@ -263,7 +263,7 @@ class _Validator:
         return bytes(results)
 
     def _validate_limits(self, operations: list[Operation]) -> list[OperationFailure | None]:
-        """Check each queue's size limits against all its enqueues together.
+        """Check each queue's order and size limits against all its enqueues together.
 
         A transaction on a full queue is refused even if it also acks messages of that queue.
         """
@@ -278,7 +278,7 @@ class _Validator:
             queue = self._state.queues.get(key)
             refusal = None
             if queue is not None:
-                refusal = check_limits(self._state, self._meta, queue, queue_parts, count_per_part(queue_parts))
+                refusal = check_new_messages(self._state, self._meta, queue, queue_parts, count_per_part(queue_parts))
             if refusal is not None:
                 found += [OperationFailure(index, refusal.reason, refusal.detail) for index in indexes]
         return found

@@ -15,7 +15,7 @@ from raftq.queues import keys, message_format
 from raftq.queues.features.groups import tables
 from raftq.queues.features.groups.fair_rotation import Rotation
 from raftq.queues.features.groups.group_limits import GroupLimits
-from raftq.queues.features.groups.group_pauses import decode_group_pause
+from raftq.queues.features.groups.group_pauses import stop_or_pause
 from raftq.queues.features.groups.group_reads import GroupReads
 from raftq.queues.features.groups.rate_limits import RateLimits
 from raftq.queues.features.lease_limits import LeaseLimits
@@ -80,10 +80,9 @@ def find_holds(
     if queue.settings.paused:
         pause = state.component(Pauses).find(queue.key)
         holds.append(Hold("paused", None if pause is None else pause.until_ms, pause))
-    group_pause = state.txn.get(tables.group_pause_key(queue.ids_number, group.encode())) if is_grouped else None
+    group_pause = stop_or_pause(state, queue, group.encode()) if is_grouped else None
     if group_pause is not None:
-        pause = decode_group_pause(group_pause).pause
-        holds.append(Hold("paused-group", pause.until_ms, pause))
+        holds.append(Hold("paused-group", group_pause.until_ms, group_pause))
     if message is not None and message.state == "delayed":
         waits = message_format.extension_of(message.data).awaited_name is not None
         holds.append(Hold("signal" if waits else "delay", message.due_ms))  # the limits may be free again by then
@@ -120,7 +119,8 @@ def _is_among_first(state: State, queue: QueueRecord, group: str, message: Peeke
     # The table ELIGIBLE cannot answer this: it lags behind while a lowered limit is applied group by group.
     key = tables.group_record_key(queue.number, group.encode())
     member = keys.position_key(tables.MEMBER, queue.number, message.priority, message.number)
-    return key + tables.position_in_group(member) in islice(state.txn.keys(key + b"\0", key + tables.GROUP_END), count)
+    first_keys = islice(state.txn.keys(key + b"\0", key + tables.GROUP_END), count)
+    return any(found.endswith(tables.position_in_group(member)) for found in first_keys)
 
 
 class HoldReads(GroupReads):

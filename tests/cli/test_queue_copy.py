@@ -167,7 +167,8 @@ async def test_the_queue_has_its_settings_notes_and_subscriptions_again(scene: S
     await scene.client.define_topic("sales")
     await scene.client.subscribe("sales", "jobs", {"color": ["red"]})
     before = scene.copy()
-    assert before.info.options.keys() == OPTIONS.keys(), "give the queue of this test the new option"
+    options = OPTIONS.keys() - {"strict_order"}  # it excludes a delay and this limit: see test_strict_order.py
+    assert before.info.options.keys() == options, "give the queue of this test the new option"
     defaults = QueueSettings()
     assert all(getattr(before.info.settings, name) != getattr(defaults, name) for name in defaults.__struct_fields__)
     await scene.lose()

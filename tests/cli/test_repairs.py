@@ -67,6 +67,12 @@ async def cancel(site: Site) -> None:
     await site.client.cancel_message("jobs", message.id)
 
 
+async def stop(site: Site) -> None:
+    await site.client.define_queue("jobs", {"strict_order": True})
+    await site.client.reject("jobs", await site.lease(group="ada"))
+    await site.send(group="ada")
+
+
 def defining(**settings: Any) -> Callable[[Site], Awaitable[object]]:
     return lambda site: site.client.define_queue("jobs", settings)
 
@@ -124,6 +130,12 @@ KINDS = {
         in_existing_queue(lambda client: client.pause("jobs", group="ada")),
         lambda queue, _: queue.paused_groups,
         ("pauses of groups",),
+    ),
+    "stopped groups": Kind(
+        b"\xc4\xc5\xc6",
+        stop,
+        lambda queue, _: queue.stopped_groups,
+        ("places of failed jobs", "waits for a failed job"),
     ),
     "subscriptions": Kind(b"v0", subscribe, lambda queue, _: queue.subscriptions, ("subscribe new instead",)),
     "dedup ids": Kind(b"i", finish, lambda queue, _: queue.finished_dedup_ids, ("dedup ids",)),

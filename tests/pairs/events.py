@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -49,8 +50,23 @@ def fail_and_ask_why(scenario: Scenario, queue: str) -> None:
 
 
 def reject(scenario: Scenario, queue: str) -> None:
-    scenario.work("reject")
+    if scenario.settings.get("strict_order") and "group" in scenario.options(0):
+        _reject_until_stopped(scenario)
+    else:
+        scenario.work("reject")
     scenario.rejected_ids += [origin.id for origin in _origins(scenario)]
+
+
+def _reject_until_stopped(scenario: Scenario) -> None:
+    """The queue stays full, so the worker exits when each group has stopped. Only their first jobs may have failed."""
+
+    async def until_stopped(*_: object) -> None:
+        while not all(group.pause for group in await asyncio.to_thread(scenario.root.groups, scenario.queue)):
+            await asyncio.sleep(0.02)
+
+    with mock.patch("raftq.client.worker.running.run_loop._wait_empty", until_stopped):
+        scenario.work("reject")
+    assert scenario.depth(scenario.dead) == len(scenario.root.groups(scenario.queue))
 
 
 def _origins(scenario: Scenario) -> list[DeadLetter]:

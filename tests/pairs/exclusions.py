@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from tests.pairs.tables import OPTION, QUEUE
+from tests.pairs.tables import FAILURE, OPTION, QUEUE
 
 _FOLLOW_UPS = "send=chain step|chain result|batch follow-up"
 _OUTBOXES = "send=SQLite outbox|PostgreSQL outbox|Django outbox"
@@ -26,6 +26,9 @@ UNSUPPORTED = {
         "send=schedule, option=dedup id|unique job|eta|expiry|signal|follow-up|error callback|batch part"
     ],
     "A publish with `wait_for`, `then` or `batch`": ["send=topic, option=signal|follow-up|error callback|batch part"],
+    "A message with a group and a priority, a delay or a `replace_key`, in a queue with `strict_order`": [
+        "queue=strict, group=two, option=priority|delay|eta|signal|replace key"
+    ],
     "An outbox message with `batch`": [f"{_OUTBOXES}, option=batch part"],
     "A Django task with arguments that are not JSON": [f"{_TASKS}, body=dataclass|untyped|pydantic|bytes"],
 }
@@ -70,6 +73,11 @@ INEXPRESSIBLE = [
     # Only a running worker of raftq cleans up after a job, and Django's tasks have no middleware.
     "state=*, handler=SQS consumer|plain take|Recorder",
     f"state=*, {_TASKS}|Celery task",
+    # A strict group has no delayed messages, and only its dead letters can be edited.
+    "queue=strict, group=two, meanwhile=failed batch|rescheduled job",
+    f"queue=strict, group=two, event=edit in place, failure={'|'.join(name for name in FAILURE if 'dead' not in name)}",
+    # No worker can empty a stopped group.
+    "queue=strict, group=two, failure=event hits dead letters, meanwhile=worker",
     # A bulk handler has no `kind`.
     "handler=bulk, kinds=*",
     # An SQS consumer runs no tasks, and the attribute `kind` would be one too many for AWS.
@@ -128,9 +136,11 @@ DOCUMENTED_LOSSES = [
     "option=unique job|replace key, event=move and back, meanwhile=producer|later producer",
     # These queues need an undo into a new queue, and then a move.
     "option=dedup id|unique job, event=delete + undo, meanwhile=producer, "
-    "queue=ordered|partitioned|ordered partitions|SQS FIFO",
+    "queue=ordered|strict|partitioned|ordered partitions|SQS FIFO",
     # A chain stops if its dead letter is acked.
     "option=follow-up, failure=event hits dead letters, event=ack + replay",
+    # So does a strict group.
+    "queue=strict, group=two, failure=event hits dead letters, event=ack + replay",
     # The subscription is deleted with its queue, and the publish reports that no queue has got the message.
     "send=topic|SNS, event=delete + undo|delete + restore, meanwhile=producer",
     # SQS does not create a queue by sending to it.

@@ -50,6 +50,7 @@ QUEUE: dict[str, dict[str, Any]] = {
     "plain": {},
     "fair": {"fair": True},
     "ordered": {"max_leased_per_group": 1, "group_rate_limit": 500},
+    "strict": {"strict_order": True},
     "partitioned": {"partitions": 3},
     "ordered partitions": {"partitions": 2, "max_leased_per_group": 1},
     "no dedup window": {"dedup_window_seconds": 0},

@@ -217,6 +217,25 @@ tests:
               summary: A job runs far longer than the others of its queue, on 1 of the workers.
               description: "`raftq why` names the message and the worker. If that is normal for a queue: `raftq why QUEUE --mute long-lease`."
 
+  - name: A group has stopped for five minutes
+    interval: 1m
+    input_series:
+      - {series: 'raftq_causes{job="raftq", instance="n1", type="stopped-group", level="stuck"}', values: "2x5 0x5"}
+      - {series: 'raftq_causes{job="raftq", instance="n2", type="stopped-group", level="stuck"}', values: "2x5 0x5"}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: RaftqStuck, exp_alerts: []}
+      - eval_time: 4m
+        alertname: RaftqGroupStopped
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftq}
+            exp_annotations:
+              runbook_url: docs/runbooks.md#raftqgroupstopped
+              summary: A group has stopped at a failed job in 2 of the queues.
+              description: >-
+                `raftq why` names the group and the job. Redrive its dead letter, or continue without it:
+                `raftq queues resume QUEUE --group GROUP --skip-failed`.
+      - {eval_time: 7m, alertname: RaftqGroupStopped, exp_alerts: []}
+
   - name: A queue is quarantined for five minutes
     interval: 1m
     input_series:

@@ -17,7 +17,7 @@ export const field = (label, name, props = {}, help = "") => {
   return h("div", { class: "field" }, h("label", { for: id }, label), input, help && h("small", { class: "quiet" }, help));
 };
 
-export const checkbox = (name, label) => h("label", { class: "checkbox" }, h("input", { type: "checkbox", name }), label);
+export const checkbox = (name, label, checked = false) => h("label", { class: "checkbox" }, h("input", { type: "checkbox", name, checked }), label);
 
 const curlScript = (requests) => {
   const lines = requests.slice(0, COMMANDS_MAX).map((item) => curl(item.method, item.path, item.body));

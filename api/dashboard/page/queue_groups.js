@@ -6,7 +6,7 @@ import { age, count } from "./format.js";
 import { get, path } from "./http.js";
 import { may } from "./permissions.js";
 import { polled, scrollRegion } from "./polling.js";
-import { pauseText, togglePause } from "./queue_actions.js";
+import { pauseText, skipFailed, togglePause } from "./queue_actions.js";
 import { urlOf, withFilter } from "./routing.js";
 import { disableIfGone, stableRows } from "./freeze_rows_on_hover.js";
 
@@ -29,8 +29,8 @@ export const groups = (queue) => {
     await endLease(queue, message);
     tab.load();
   };
-  const resume = (group) => async () => {
-    await togglePause(queue, true, group);
+  const resume = ({ group, pause }) => async () => {
+    await (pause.failed_message ? skipFailed(queue, group, pause.failed_message) : togglePause(queue, true, group));
     tab.load();
   };
   const messages = (filter) => withFilter(urlOf("queues", queue), { state: "any", ...filter });
@@ -39,19 +39,24 @@ export const groups = (queue) => {
     if (message) return [h("a", { href: messages({ message }) }, message), ` leased to ${worker}`];
     return delayed > 0 && "waits for its next attempt";
   };
+  const pauseNote = (pause) => {
+    const message = pause.failed_message;
+    if (!message) return h("div", { class: "level look" }, pauseText(pause));
+    return [h("div", { class: "level stuck" }, "stopped at a failed job"), h("div", {}, "Redrive ", h("a", { href: messages({ message }) }, message), ", or skip it.")];
+  };
   const row = (group) =>
     h(
       "tr",
       { "data-key": group.group },
       h("td", { class: "body group-key", title: group.group }, groupLink(group)),
       (isLimited ? [group.ready, group.blocked, group.leased, group.delayed] : [group.ready, group.leased]).map((value) => h("td", { class: value ? "number" : "number zero" }, count(value))),
-      h("td", { class: "wraps" }, group.pause && h("div", { class: "level look" }, pauseText(group.pause)), firstMessage(group)),
+      h("td", { class: "wraps" }, group.pause && pauseNote(group.pause), firstMessage(group)),
       h("td", { class: "number" }, age(group.leased_at_ms)),
       h(
         "td",
         { class: "row-buttons" },
         group.message && may("admin", queue) && Date.now() - group.leased_at_ms > END_BUTTON_DELAY_MS && h("button", { click: end(group.message) }, "End lease"),
-        group.pause && may("admin", queue) && h("button", { click: resume(group.group) }, "Resume"),
+        group.pause && may("admin", queue) && h("button", { click: resume(group) }, group.pause.failed_message ? "Skip" : "Resume"),
       ),
     );
   const tab = polled(async () => {

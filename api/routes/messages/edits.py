@@ -72,6 +72,9 @@ def _target(view: View, key: str, original: UnpackedMessage, payload: EditMessag
 
 def _check_order(view: View, key: str, original: UnpackedMessage) -> None:
     """Raises Problem 409 if the message has a position in an ordered group. A dead letter has lost it already."""
+    if "strict_order" in view.options(key):  # the state machine refuses that even with `reorder`
+        return
+
     if original.group and not original.extension.dead and require_queue(view, key).settings.max_leased_per_group == 1:
         detail = (
             "The message is in an ordered group, and its copy would run after the later messages of that group. "

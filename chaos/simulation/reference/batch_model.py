@@ -250,7 +250,7 @@ class Batches:
 
     # Batch commands and their validation
 
-    def create(self, meta: Meta, definition: CreateBatch) -> Reply:
+    def create(self, meta: Meta, definition: CreateBatch, *, breaks_order: bool) -> Reply:
         existing = self.find(definition.batch)
         if existing is not None:
             return existing.info() if existing.definition == definition else Refused("batch_exists")
@@ -261,6 +261,8 @@ class Batches:
             return _INVALID
         if refused := self._refusal_of_then(definition.then, 0):
             return refused
+        if breaks_order:
+            return _INVALID
         if (
             len([batch for batch in self.stored if batch.definition.batch and not batch.final_state])
             >= limits.RUNNING_MAX

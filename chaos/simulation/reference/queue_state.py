@@ -19,6 +19,7 @@ from raftq.chaos.simulation.reference.batch_model import BatchPart
 from raftq.chaos.simulation.reference.round_robin import RoundRobin
 from raftq.queues import message_format, versions
 from raftq.queues.commands import EnqueuePart, QueueSettings, Redrive
+from raftq.queues.features.groups.stops import StopRecord
 from raftq.queues.features.message_history import Entry, FinishedHistoryRecord, Move
 from raftq.queues.features.pauses import Pause
 from raftq.queues.features.queue_options import RATE_MS
@@ -226,6 +227,8 @@ class Message:
     restored_from: str | None = None
     #: (clock, time) of the first enqueue, if the message was copied, moved or edited.
     first: tuple[int | str, int] | None = None
+    #: For a failed message that has returned to its stopped group: the sequence number by which the group sorts it.
+    place: int | None = None
 
     def first_enqueue(self, incarnation: int) -> tuple[int | str, int]:
         return self.first or (incarnation, self.enqueued_at_ms)
@@ -371,6 +374,8 @@ class Queue:
     pause: Pause | None = None
     #: Group key -> the pause of that group.
     group_pauses: dict[str, Pause] = field(default_factory=dict)
+    #: Group key -> the stops of that group, by the sequence numbers of their messages. No group is without one.
+    stops: dict[str, dict[int, StopRecord]] = field(default_factory=dict)
     #: Name -> (expiry time, value) of the stored signals. The first partition has those of its whole queue.
     signals: dict[str, tuple[int, bytes]] = field(default_factory=dict)
     #: Original number of the target of an unfinished move -> the names of the signals that the move has passed.
@@ -403,7 +408,8 @@ class Queue:
     def rate_allowance(self, group: str = "") -> int:
         """Return how many more messages the rate limit allows now, for one group or, with "", for the whole queue."""
         option = "group_rate" if group else "rate"
-        limit = 0 if group in self.group_pauses else self.options.get(option, _NO_LIMIT)
+        is_stopped = group in self.stops and self.settings.max_leased_per_group is not None
+        limit = 0 if is_stopped or group in self.group_pauses else self.options.get(option, _NO_LIMIT)
         window = self.windows.get(group)
         is_same = window is not None and window.ms == self.options.get("rate_ms", RATE_MS)
         return max(limit - (sum(window.leased.values()) if window and is_same else 0), 0)
@@ -442,11 +448,17 @@ class Queue:
         if limit == 1:
             busy.update(m.group for m in self.in_state("delayed") if m.deliveries)
         found = []
-        for message in self.in_state("ready"):
+        for message in sorted(self.in_state("ready"), key=lambda m: (-m.priority, m.place or m.number)):
             if not message.group or busy[message.group] < limit:
                 busy[message.group] += 1
                 found.append(message)
-        return self.within_rates(found)
+        return sorted(self.within_rates(found), key=lambda m: m.sort_key)
+
+    def has_places(self, group: str) -> bool:
+        return any(m.place for m in self.messages if m.group == group)
+
+    def awaits_failed_job(self, group: str) -> bool:
+        return self.settings.max_leased_per_group is not None and (group in self.stops or self.has_places(group))
 
     def within_rates(self, messages: list[Message]) -> list[Message]:
         """Return only as many messages of each group as the group's rate limit allows."""
@@ -475,7 +487,8 @@ class Queue:
             leased = [m for m in self.in_state("leased") if m.group == group]
             delayed = any(m.group == group and m.deliveries for m in self.in_state("delayed"))
             before = [m for m in self.in_state("ready") if m.group == group and m.sort_key < leased[0].sort_key]
-            if before and all(m.leased_with_group for m in leased) and not delayed and self.rate_allowance(group):
+            is_held = delayed or self.has_places(group) or not self.rate_allowance(group)
+            if before and all(m.leased_with_group for m in leased) and not is_held:
                 found[group] = before
         return found if self.settings.max_leased_per_group == 1 else {}
 
@@ -497,12 +510,13 @@ class Queue:
         # its leased ones is not in that rotation, so these messages sort last.
         firsts.sort(key=lambda m: (9 - m.priority, m not in leasable) if self.is_fair else m.sort_key)
         for message in firsts:
+            takes_one = "strict_order" in self.options or self.has_places(message.group)
             if message not in leasable:
-                selected += before_leased[message.group]
+                selected += before_leased[message.group][: 1 if takes_one else None]
                 continue
             selected.append(message)
             left[message.group] -= 1
-            if message.group and not left[message.group]:
+            if message.group and not left[message.group] and not takes_one:
                 selected += [m for m in blocked if m.group == message.group]
         return selected if self.settings.max_leased_per_group is None else self.within_rates(selected)
 

@@ -29,7 +29,7 @@ class RoundRobin:
         """Return the messages in the order in which they are leased: the first of each group, then the second of each,
         and so on.
         """
-        leasable = sorted(leasable, key=lambda message: message.position or message.number)
+        leasable = sorted(leasable, key=lambda message: message.position or message.place or message.number)
         counts = Counter[tuple[int, str]]()
         sort_keys = []
         for index, message in enumerate(leasable):

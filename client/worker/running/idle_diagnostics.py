@@ -30,6 +30,7 @@ _BLOCKING_CAUSES: Final = (
     "paused",
     "timed-pause",
     "paused-group",
+    "stopped-group",
     "blocked-group",
     "silent-worker",
     "group-limit",

@@ -19,5 +19,5 @@ def warn_unless_used(client: AsyncClient, queue: str, settings: Mapping[str, Any
     if settings and not any(map(settings.get, _GROUP_SETTINGS)):
         _log.warning_once(
             f"jobs of {queue} have a group, but the queue neither orders nor limits groups, so the jobs of a group run "
-            f"in parallel. To run them in order: {settings_command(client, queue)} --max-leased-per-group 1"
+            f"in parallel. To run them in order: {settings_command(client, queue)} --strict-order yes"
         )

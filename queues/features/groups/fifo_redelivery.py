@@ -17,6 +17,7 @@ from raftq.queues import keys, leases, records, versions
 from raftq.queues.command_base import handles
 from raftq.queues.features.groups import tables
 from raftq.queues.features.groups.rate_limits import RateLimits
+from raftq.queues.features.groups.stops import Places
 from raftq.queues.features.groups.tables import (
     GROUP_LEASE,
     MEMBER,
@@ -64,6 +65,7 @@ class ReturnedHeads:
         self._txn = state.txn
         self._owner = owner
         self._rates = state.component(RateLimits)
+        self._places = state.component(Places)
         self._cluster = state.cluster
         self._first_keys = FirstKeyCaches(state.txn, RETURNED_HEAD)
         #: Keys in RETURNED_HEAD that the current command changed -> whether the key existed before the command.
@@ -124,6 +126,7 @@ class ReturnedHeads:
         returned_head = b""
         known = len(group_lease.positions) == record.leased and not record.held_back
         known = known and self._rates.allowed(queue, 1, tables.group_of(group)) > 0
+        known = known and not self._places.has_any(queue, tables.group_of(group))  # a place is no position
         if known and queue.settings.max_leased_per_group == 1 and not record.eligible:
             for found, _ in self._txn.scan(group + record.frontier, group + group_lease.positions[0]):
                 returned_head = found[len(group) :]

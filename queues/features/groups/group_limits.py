@@ -28,20 +28,23 @@ from raftq.queues.features.groups import tables
 from raftq.queues.features.groups.fair_rotation import Rotation
 from raftq.queues.features.groups.fifo_redelivery import ReturnedHeads
 from raftq.queues.features.groups.rate_limits import RateLimits
+from raftq.queues.features.groups.stops import Places, Stops
 from raftq.queues.features.groups.tables import (
     ELIGIBLE,
     GROUP,
     GROUP_END,
     MEMBER,
+    POSITION_BYTES,
     RATE_WINDOW,
     RETURNED_HEAD,
     GroupRecord,
     decode_group,
 )
+from raftq.queues.features.queue_options import QueueOptions
 from raftq.queues.hooks import Feature, SettingsCommand
 from raftq.queues.lease_selection import LeaseSelection
 from raftq.queues.message_format import group_of, unpack
-from raftq.queues.records import MessageRange, QueueRecord, QueueSettings
+from raftq.queues.records import MessagePosition, MessageRange, QueueRecord, QueueSettings
 from raftq.queues.state import State
 from raftq.queues.timer_index import FirstKeyCaches
 from raftq.queues.typing_compat import override
@@ -69,6 +72,9 @@ class GroupLimits(Feature):
         self._first_keys = FirstKeyCaches(state.txn, ELIGIBLE)
         self.returned_heads = ReturnedHeads(state, self)
         self._rotation = state.component(Rotation)
+        self._places = state.component(Places)
+        self._queues_with_stops = state.component(Stops).queues
+        self._strict_queues = state.component(QueueOptions).by_name["strict_order"]
         #: True while a message is being leased for the group whose round-robin turn it is.
         self._is_serving_turn = False
         #: Groups changed since the last `on_flush`: key in GROUP -> (queue, record, number of eligible messages before
@@ -207,7 +213,8 @@ class GroupLimits(Feature):
         group, end = self._lease(queue, key)
         selection.add(message_range, 1)
         leased_together = [message_range]
-        while selection.whole_groups and not selection.full:
+        takes_whole_group = selection.whole_groups and self._may_lease_together(queue, group)
+        while takes_whole_group and not selection.full:
             blocked = self._next_blocked(queue, group, end)
             if blocked is None or not fitting(queue, blocked, selection):
                 break
@@ -216,6 +223,10 @@ class GroupLimits(Feature):
             leased_together.append(blocked)
         if key[:1] == RETURNED_HEAD or (len(leased_together) > 1 and queue.settings.max_leased_per_group == 1):
             self.returned_heads.on_lease(tables.group_record_key(queue.number, group), leased_together)
+
+    def _may_lease_together(self, queue: QueueRecord, group: bytes) -> bool:
+        """In a strict order, no later message may be on its way when the first fails."""
+        return queue.key not in self._strict_queues and not self._places.has_any(queue, group)
 
     def take_turn(self, queue: QueueRecord, turn: bytes, group: bytes, selection: LeaseSelection) -> None:
         """Lease the first message of the group whose round-robin turn it is.
@@ -231,7 +242,7 @@ class GroupLimits(Feature):
             selection.record_skips(1)
             return
         self._is_serving_turn = True
-        self.take_ready(queue, keys.queue_prefix(ELIGIBLE, queue.number) + found[0][len(key) :], selection)
+        self.take_ready(queue, keys.queue_prefix(ELIGIBLE, queue.number) + found[0][-POSITION_BYTES:], selection)
         self._is_serving_turn = False
 
     @override
@@ -264,8 +275,8 @@ class GroupLimits(Feature):
         key = tables.group_record_key(queue.number, group)
         record = self._read(key)
         if record is not None and record.eligible:
-            for member, _ in self._txn.scan(key + b"\0", key + record.frontier):
-                yield member[len(key) :]
+            positions = (member[-POSITION_BYTES:] for member, _ in self._txn.scan(key + b"\0", key + record.frontier))
+            yield from sorted(positions) if self._places.has_any(queue, group) else positions
 
     def next_of_group(self, queue: QueueRecord, group: bytes, priority: int) -> MessageRange | None:
         """Return the group's first ready message of this priority."""
@@ -273,7 +284,7 @@ class GroupLimits(Feature):
         member = keys.position_key(MEMBER, queue.number, priority, 0)
         low = tables.position_in_group(member)
         for found, _ in self._txn.scan(key + low, key + low[:1] + GROUP_END * 9):
-            return records.decode_range(self._txn.get(member[: keys.QUEUE_PREFIX_BYTES] + found[len(key) :]) or b"")
+            return records.decode_range(self._txn.get(_member_key(queue, found)) or b"")
         return None
 
     def count_leasable(self, queue: QueueRecord, groups: Iterable[str]) -> int:
@@ -324,7 +335,7 @@ class GroupLimits(Feature):
         member = keys.position_key(MEMBER, queue.number, message_range.priority, message_range.first)
         self._txn.put(member, records.encode(message_range))
         key, record = self._key_and_record(queue, group)
-        position = tables.position_in_group(member)
+        position = self._position_in_group(queue, key, member)
         self._txn.put(key + position, records.EMPTY)
         if position < record.frontier:
             self._mark_eligible(queue, record, member, group)
@@ -334,6 +345,27 @@ class GroupLimits(Feature):
         else:
             record.blocked += 1
             queue.blocked += 1
+
+    def put_back(self, queue: QueueRecord, group: bytes, position: MessagePosition, place: int) -> None:
+        """Sort a ready message within its group as if it had the sequence number `place`."""
+        _, priority, number = position
+        message_range = self.remove_ready(queue, priority, number)
+        assert message_range is not None, position
+
+        self._places.add(queue, group, number, place)
+        self._add(queue, message_range, group)
+
+    def _position_in_group(self, queue: QueueRecord, key: bytes, member: bytes) -> bytes:
+        """Return what follows the group's `key` in GROUP, for the message with the key `member` in MEMBER."""
+        position = tables.position_in_group(member)
+        if queue.number not in self._places.queues:
+            return position
+
+        priority, number = keys.position_of(member)
+        place = self._places.find(queue, tables.group_of(key), number)
+        if place is None:
+            return position
+        return tables.position_in_group(keys.position_key(MEMBER, queue.number, priority, place)) + position
 
     def _mark_eligible(self, queue: QueueRecord, record: GroupRecord, member: bytes, group: bytes) -> None:
         if queue.key in self._rotation.fair_queues and not _is_stale(
@@ -402,8 +434,7 @@ class GroupLimits(Feature):
         if record.eligible or not record.blocked or not self._rates.allowed(queue, 1, group):
             return None
         for found, _ in self._txn.scan(key + record.frontier, key + end):
-            member = keys.queue_prefix(MEMBER, queue.number) + found[len(key) :]
-            return records.decode_range(self._txn.get(member) or b"")
+            return records.decode_range(self._txn.get(_member_key(queue, found)) or b"")
         return None
 
     def _lease_blocked(self, queue: QueueRecord, group: bytes, message_range: MessageRange) -> None:
@@ -418,14 +449,14 @@ class GroupLimits(Feature):
 
     def _remove_blocked(self, queue: QueueRecord, key: bytes, record: GroupRecord, member: bytes) -> None:
         self._txn.delete(member)
-        self._txn.delete(key + tables.position_in_group(member))
+        self._txn.delete(key + self._position_in_group(queue, key, member))
         record.blocked -= 1
         queue.blocked -= 1
 
     def _remove(self, queue: QueueRecord, key: bytes, record: GroupRecord, member: bytes) -> None:
         """Remove an eligible message from its group."""
         self._txn.delete(member)
-        self._txn.delete(key + tables.position_in_group(member))
+        self._txn.delete(key + self._position_in_group(queue, key, member))
         self._unmark_eligible(queue, record, member, tables.group_of(key))
 
     @override
@@ -437,7 +468,7 @@ class GroupLimits(Feature):
             return None
         message_range = records.decode_range(value)
         key, record = self._key_and_record(queue, self.group_key_of(queue, message_range))
-        if tables.position_in_group(member) < record.frontier:
+        if self._position_in_group(queue, key, member) < record.frontier:
             if record.blocked and queue.key in self._rotation.fair_queues:
                 # Make the next message eligible before removing this one. Otherwise the group could have no eligible
                 # message for a moment, and lose its place in the round robin.
@@ -511,7 +542,7 @@ class GroupLimits(Feature):
         """Make the group's first message that the per-group limit has blocked available for leasing."""
         found, _ = next(iter(self._txn.scan(key + record.frontier, key + GROUP_END)))
         position = found[len(key) :]
-        self._mark_eligible(queue, record, keys.queue_prefix(MEMBER, queue.number) + position, tables.group_of(key))
+        self._mark_eligible(queue, record, _member_key(queue, found), tables.group_of(key))
         record.frontier = position + b"\0"
         record.blocked -= 1
         queue.blocked -= 1
@@ -520,7 +551,7 @@ class GroupLimits(Feature):
         """Block the group's last leasable message, so that the group stays within its limit."""
         found, _ = next(iter(self._txn.scan(key + b"\0", key + record.frontier, reverse=True)))
         position = found[len(key) :]
-        self._unmark_eligible(queue, record, keys.queue_prefix(MEMBER, queue.number) + position, tables.group_of(key))
+        self._unmark_eligible(queue, record, _member_key(queue, found), tables.group_of(key))
         record.frontier = position
         record.blocked += 1
         queue.blocked += 1
@@ -530,7 +561,10 @@ class GroupLimits(Feature):
         limit = queue.settings.max_leased_per_group
         assert limit is not None, queue
         capacity = max(limit - record.leased - (record.held_back if limit == 1 else 0), 0)
-        is_limited = queue.key in self._rates.limits or queue.ids_number in self._rates.with_pauses
+        number = queue.ids_number
+        is_limited = (
+            queue.key in self._rates.limits or number in self._rates.with_pauses or number in self._queues_with_stops
+        )
         return self._rates.allowed(queue, capacity, tables.group_of(key)) if is_limited else capacity
 
     def _begin_regrouping(self, queue: QueueRecord, now_ms: int, queue_count: int) -> None:
@@ -580,9 +614,14 @@ class GroupLimits(Feature):
         if queue.key not in self._rotation.fair_queues:
             return 0
         for found, _ in self._txn.scan(key + b"\0", key + record.frontier):
-            priority, _ = keys.position_of(keys.queue_prefix(MEMBER, queue.number) + found[len(key) :])
+            priority, _ = keys.position_of(_member_key(queue, found))
             self._rotation.add(queue.number, priority, group, 1)
         return record.eligible
+
+
+def _member_key(queue: QueueRecord, key_in_group: bytes) -> bytes:
+    """Convert the key of a ready message in GROUP to its key in MEMBER."""
+    return keys.queue_prefix(MEMBER, queue.number) + key_in_group[-POSITION_BYTES:]
 
 
 def _is_stale(queue: QueueRecord, key: bytes) -> bool:

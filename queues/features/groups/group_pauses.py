@@ -20,12 +20,14 @@ from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, hand
 from raftq.queues.expiry import GLOBAL_TIMER_HANDLERS, TIMER_LOOKUPS, ExpiryStep
 from raftq.queues.features.groups import tables
 from raftq.queues.features.groups.group_limits import LEASED_PER_GROUP_MAX, GroupLimits
+from raftq.queues.features.groups.group_reads import sort_key
 from raftq.queues.features.groups.rate_limits import RateLimits
+from raftq.queues.features.groups.stops import Stops
 from raftq.queues.features.groups.tables import GROUP_PAUSE
 from raftq.queues.features.pauses import RESUME_COST, WORKER_PAUSE_MS_MAX, Pause, lease_holder
 from raftq.queues.leases import LeaseSlots
 from raftq.queues.reads import Reads
-from raftq.queues.records import QueueKey, QueueRecord
+from raftq.queues.records import MessagePosition, QueueKey, QueueRecord
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
 from raftq.requests import ID_BYTES_MAX
@@ -41,6 +43,13 @@ class GroupPauseRecord(msgspec.Struct, array_like=True, gc=False):
 
 
 decode_group_pause = msgspec.msgpack.Decoder(GroupPauseRecord).decode
+
+
+class Stop(Pause, kw_only=True, frozen=True):
+    """A stopped group (see `strict_order`), as queries describe it. This struct is not stored."""
+
+    #: The first of the messages that have failed.
+    failed: MessagePosition
 
 
 class PauseGroup(QueueCommand, tag=130):
@@ -84,6 +93,10 @@ def pause_group(state: State, meta: Meta, command: PauseGroup) -> tuple[GroupPau
     leasable = queue.leasable
     _replace(state, queue, key, pause)
     return GroupPaused(), ready_effects(state, queue, leasable)
+
+
+def pause_until_resumed(state: State, meta: Meta, queue: QueueRecord, group: bytes) -> None:
+    _replace(state, queue, tables.group_pause_key(queue.ids_number, group), Pause(since_ms=meta.wall_ms))
 
 
 def _extended(state: State, meta: Meta, queue: QueueRecord, key: bytes, command: PauseGroup) -> Pause | None:
@@ -148,12 +161,38 @@ def paused_groups(state: State, queue: QueueRecord, after: str | None = None) ->
             yield tables.group_of(key).decode(), decode_group_pause(value).pause
 
 
+def stopped_groups(state: State, queue: QueueRecord, after: str | None = None) -> Iterator[tuple[str, Stop]]:
+    """Like `paused_groups`, for the groups that have stopped at a failure."""
+    if queue.settings.max_leased_per_group is not None:
+        for group in state.component(Stops).groups(queue, (after or "").encode()):
+            yield group.decode(), _stop_of(state, queue, group)
+
+
+def _stop_of(state: State, queue: QueueRecord, group: bytes) -> Stop:
+    stop = state.component(Stops).first(queue, group)
+    return Stop(is_by_worker=True, since_ms=stop.since_ms, failed=stop.position)
+
+
+def stop_or_pause(state: State, queue: QueueRecord, group: bytes) -> Pause | None:
+    if state.component(Stops).is_stopped(queue, group):
+        return _stop_of(state, queue, group)
+    return _read(state, tables.group_pause_key(queue.ids_number, group))
+
+
 class GroupPauseReads(Reads):
     """Queries about the paused groups of an unpartitioned queue, or of one partition."""
 
     __slots__ = ()
 
     def paused_groups(self, key: str, limit: int, after: str | None = None) -> dict[str, Pause]:
-        """Return the pauses of up to `limit` groups after the group `after`, short keys first."""
+        """Return the pauses of up to `limit` groups after the group `after`, short keys first.
+
+        A stopped group has a `Stop`, even if it is also paused.
+        """
         queue = self._state.queues.peek(key)
-        return {} if queue is None else dict(islice(paused_groups(self._state, queue, after), limit))
+        if queue is None:
+            return {}
+
+        pauses = dict(islice(paused_groups(self._state, queue, after), limit))
+        pauses.update(islice(stopped_groups(self._state, queue, after), limit))
+        return {group: pauses[group] for group in sorted(pauses, key=sort_key)[:limit]}

@@ -17,6 +17,7 @@ from typing import Final
 from raftq.queues import records
 from raftq.queues.expiry import TIMER_LOOKUPS
 from raftq.queues.features.groups import tables
+from raftq.queues.features.groups.stops import Stops
 from raftq.queues.features.groups.tables import RATE_WINDOW, RateWindowRecord, decode_rate_window
 from raftq.queues.features.queue_options import QueueOptions, RateLimit
 from raftq.queues.features.results import queues_in
@@ -40,6 +41,7 @@ class RateLimits(Feature):
         self.limits = state.component(QueueOptions).rate_limits
         #: Original numbers of the queues that may have paused groups, see `group_pauses`.
         self.with_pauses = set(queues_in(state.txn, tables.GROUP_PAUSE))
+        self._stops = state.component(Stops)
 
     @override
     def applies_to(self, queue: QueueRecord) -> bool:
@@ -50,7 +52,12 @@ class RateLimits(Feature):
         return self.allowed(queue, count)
 
     def allowed(self, queue: QueueRecord, count: int, group: bytes = b"") -> int:
-        """Return how many of `count` messages the rate limit allows to be leased now. A paused group gets 0."""
+        """Return how many of `count` messages the rate limit allows to be leased now.
+
+        A paused or stopped group gets 0.
+        """
+        if group and self._stops.is_stopped(queue, group):
+            return 0
         if queue.ids_number in self.with_pauses and self._txn.get(tables.group_pause_key(queue.ids_number, group)):
             return 0
         limits = self.limits.get(queue.key)

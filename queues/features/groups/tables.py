@@ -13,7 +13,8 @@ MEMBER = table(b"m", cleanup_order=14)
 #: leased now.
 ELIGIBLE = table(b"e", cleanup_order=15)
 #: Table with two kinds of records. (queue, key length, group key) -> GroupRecord. The same key followed by (priority,
-#: sequence number) -> empty: the group's ready messages in order.
+#: sequence number) -> empty: the group's ready messages in order. For a message that has a place (see `strict_order`),
+#: (priority, place) precedes that suffix.
 GROUP = table(b"j", cleanup_order=16)
 #: Table: (queue, key length, group key) -> GroupLeaseRecord, the messages of a group that one lease took together.
 GROUP_LEASE = table(b"J", cleanup_order=17)
@@ -27,6 +28,8 @@ RATE_WINDOW = table(b"D", cleanup_order=22, survives_purge=True)
 GROUP_PAUSE = table(b"\xc0", cleanup_order=192, survives_purge=True)
 #: Appended to a group's key in the table GROUP, this byte sorts after all messages of the group.
 GROUP_END = b"\xff"
+#: Size of a (priority, sequence number). The key of a message in GROUP ends with its own.
+POSITION_BYTES = 9
 
 
 def group_record_key(queue: int, group_key: bytes) -> bytes:

@@ -22,6 +22,7 @@ from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, hand
 from raftq.queues.enqueue import Enqueue, Enqueued, count_per_part, enqueue
 from raftq.queues.enqueue_part import EnqueuePart
 from raftq.queues.features import partition_routing
+from raftq.queues.features.groups import order_checks
 from raftq.queues.features.pauses import Pause
 from raftq.queues.features.topics import publishing, topics
 from raftq.queues.features.topics.publishing import Publish, Published
@@ -333,7 +334,7 @@ def _check(state: State, command: DefineSchedule) -> Refused | None:
         return Refused("invalid", f"a schedule needs one message of at most {SCHEDULE_BYTES_MAX} bytes")
     if definition.topic is not None and state.component(Topics).find(definition.topic) is None:
         return topics.unknown_topic(definition.topic)
-    return None
+    return None if definition.queue is None else order_checks.check_parts(state, definition.queue, [definition.part])
 
 
 def is_valid_next_tick(next_ms: int | None, after_ms: int) -> bool:

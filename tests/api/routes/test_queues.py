@@ -25,6 +25,7 @@ DEFAULTS = {
     "max_leased": None,
     "max_leased_per_group": None,
     "fair": False,
+    "strict_order": False,
     "result_seconds": None,
     "rate_limit": None,
     "group_rate_limit": None,

@@ -14,6 +14,7 @@ from raftq.queues.features.batches.batches import BATCH_COUNTERS
 from raftq.queues.features.batches.sent_steps import SENT_SINCE
 from raftq.queues.features.groups.fair_rotation import ROTATION, TURNS
 from raftq.queues.features.groups.fair_schedule import FAIR_SCHEDULE
+from raftq.queues.features.groups.stops import STOP, STOPPED_GROUP
 from raftq.queues.features.groups.tables import GROUP_PAUSE
 from raftq.queues.features.ids_after_restore import ID_SKIP
 from raftq.queues.features.late_retention import RETENTION_RESTART
@@ -23,7 +24,7 @@ from raftq.queues.views.view import QueueInfo
 from tests.queues.swarm.replicas import Replicas
 
 #: Tables that may have records of a queue without messages.
-_OF_EMPTY_QUEUES = {keys.DEDUP_FLOOR, EXCUSED_LEASES, GROUP_PAUSE, REDRIVE, REDRIVE_HISTORY}
+_OF_EMPTY_QUEUES = {keys.DEDUP_FLOOR, EXCUSED_LEASES, GROUP_PAUSE, REDRIVE, REDRIVE_HISTORY, STOP, STOPPED_GROUP}
 #: Keys that stay when everything was deleted.
 _PERMANENT = {keys.CLUSTER, BACKUPS, BATCH_COUNTERS, ID_SKIP, RETENTION_RESTART, SENT_SINCE, TOKENS}
 _YEAR_MS = 365 * 86_400_000
@@ -67,6 +68,9 @@ def _consume_queue(replicas: Replicas, key: str) -> None:
         replicas.do(c.DefineQueueWithOptions(name, c.QueueSettings(), False, only, options=unlimited))
     for group in replicas.leader.view().paused_groups(key, 1_000):
         replicas.do(c.PauseGroup(key, group, "resume"))
+    for group in replicas.leader.view().stopped_groups(key):
+        while replicas.do(c.SkipFailed(key, group)).has_more:
+            pass
     for _ in range(_STEPS_MAX):
         if not replicas.do(c.Lease(key, 1_000, settle=True)).ranges and not replicas.leader.view().ready(key):
             return

@@ -39,6 +39,8 @@ def _options(load: Workload, queue: str) -> dict[str, int | None]:
     options = {"result_ms": load.maybe("results", 1_000, 100_000)}
     if load.view.version >= OPTIONS["max_leased"].since:
         options["max_leased"] = load.maybe("max_leased", 1, 4, 20)
+    if load.view.version >= OPTIONS["strict_order"].since:
+        options["strict_order"] = load.maybe("strict order", 1)
     if "parted" not in queue:
         options["fair"] = None if load.uses("not fair") else 1
         options["rate"], options["group_rate"] = load.maybe("rate", 5, 50), load.maybe("group rate", 1, 2)

@@ -17,6 +17,7 @@ def read_all(load: Workload) -> None:
         view.lookahead(key).size(0, 30, 1 << 20)
         view.ready(key, [load.group()], whole_groups=True)
         view.raisable_limits(key)
+        assert view.has_stops(key) == bool(view.stopped_groups(key))
         view.index_unfit_jobs(key)
         view.may_have_unfit_jobs(key, "new")
         view.unfit_offers(Lease(key, 3), "new", view.wall_ms)

@@ -68,10 +68,14 @@ _REPAIRS = Theme(
     {"replace keys": 0.7, "dedup ids": 0.5, "held ids": 0.2},
 )
 _IMPLICIT_QUEUES = Theme({c.Reject: 5, c.DefineQueueWithOptions: 5}, {"no dead letters": 0.95, "retention": 0.6})
+_LEDGERS = Theme(
+    {c.DefineQueueWithOptions: 3, c.Reject: 6, c.Redrive: 4, c.ManageMessages: 3, c.EditMessage: 3, c.LeaseBy: 2},
+    {"strict order": 0.8, "no group limit": 0.6, "no group": 0.1, "queue delay": 0, "no dead letters": 0.2},
+)
 _STARTED_JOBS = Theme({c.ExtendWithReason: 15, c.EnqueueStartedRepair: 3, c.Release: 2, c.MoveMessages: 2}, {})
 THEMES = (
     *(_NONE, _NONE, _BUSY_FAIR_QUEUES, _FAILING_BATCHES, _FAILING_CHAINS),
-    *(_CANCELLED_BATCHES, _CANCELLED_STEPS, _REPAIRS, _STARTED_JOBS, _IMPLICIT_QUEUES),
+    *(_CANCELLED_BATCHES, _CANCELLED_STEPS, _REPAIRS, _STARTED_JOBS, _IMPLICIT_QUEUES, _LEDGERS),
 )
 _WAITS = Theme(
     dict.fromkeys([c.SendSignal, c.CopySignals, c.MoveMessages, c.EditMessage, c.Transact, c.Ack], 2)

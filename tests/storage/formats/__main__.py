@@ -112,6 +112,7 @@ from raftq.queues.commands import (
     Schedule,
     SendSignal,
     SetArchiveMode,
+    SkipFailed,
     SkipIds,
     Slots,
     Subscribe,
@@ -220,6 +221,7 @@ class Story:
         await self._kept_lone_attempt()
         await self._expiry_reason()
         await self._paused_groups()
+        await self._stopped_groups()
         await self._revoked_attempts()
         await self._backups()
         await self._rescheduled()
@@ -838,6 +840,19 @@ class Story:
         await self._do(PauseGroup(name, "acme", "extend", 60 * MINUTE_MS, "", leased.queue_number, held))
         await self._do(PauseGroup(name, "initech", "pause", by="ops"))
         await self._do(PauseGroup(name, "globex", "pause", 1_000, "ops"))
+        await self._pass(2)
+
+    async def _stopped_groups(self) -> None:
+        """A group that has stopped, one whose failed job has returned to its place, and one that has skipped it."""
+        name = "default/ledger"
+        settings = QueueSettings(dead_letter_queue="default/ledger.failed")
+        await self._do(DefineQueueWithOptions(name, settings, options={"strict_order": 1}))
+        for group in (b"returned", b"stopped", b"skipped"):
+            await self._do(Enqueue(name, [_part("order", "pay", group=group)]))
+        number, lease = await self._lease(name, 3, MINUTE_MS)
+        await self._do(Reject(name, number, [Slots(lease, [0, 1, 2])]))
+        await self._do(Redrive("default/ledger.failed", limit=1))
+        await self._do(SkipFailed(name, "skipped"))
         await self._pass(2)
 
     async def _checked_receipts(self) -> None:

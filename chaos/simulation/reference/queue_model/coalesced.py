@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Any
 
 from raftq.chaos.simulation.reference import queue_state
-from raftq.chaos.simulation.reference.queue_model.enqueue import check_limits
+from raftq.chaos.simulation.reference.queue_model.enqueue import check_new_messages
 from raftq.chaos.simulation.reference.queue_model.leases import lease_messages, settle_messages
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.refusals import TOO_EARLY
@@ -46,7 +46,7 @@ def _cache(
 
 def enqueue_one_by_one(model: ModelState, meta: Meta, command: EnqueueSingles, queue: Queue) -> Reply:
     """Apply the `Enqueue` of each request, unless one of them is a retry or would be refused."""
-    if refused := _refusal(model, meta, command, queue, Enqueue) or check_limits(model, [command.part], queue):
+    if refused := _refusal(model, meta, command, queue, Enqueue) or check_new_messages(model, [command.part], queue):
         return refused
     singles = queue_state.split_into_singles([command.part])
     found: list[Any] = []

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from raftq.chaos.simulation.reference import queue_state
-from raftq.chaos.simulation.reference.queue_model import external_ids
+from raftq.chaos.simulation.reference.queue_model import external_ids, strict_order
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import create_queue
 from raftq.chaos.simulation.reference.queue_model.refusals import TOO_EARLY
@@ -23,6 +23,10 @@ from raftq.queues.features.message_history import Move
 from raftq.queues.features.unique_jobs import HELD_PREFIX
 from raftq.queues.replies import Enqueued, Refused
 from raftq.replication.state_machine import Meta
+
+
+def check_new_messages(model: ModelState, parts: list[EnqueuePart], queue: Queue) -> Refused | None:
+    return strict_order.check_order(model, queue.key, parts) or check_limits(model, parts, queue)
 
 
 def check_limits(model: ModelState, parts: list[EnqueuePart], queue: Queue) -> Refused | None:
@@ -154,6 +158,7 @@ def add_successor(
     message.part = older.part and older.part.on_move(model.version, is_redrive=is_redrive)
     message.progress = older.progress if model.version >= 10 else b""
     message.history = [*older.history, Move(move)] if model.version >= 10 else []
+    strict_order.on_arrival(queue, message, older)
     queue.add(message)
     external_ids.on_move(model, queue, message, older)
 
@@ -163,11 +168,16 @@ def check_options(model: ModelState, command: Enqueue | commands.Publish) -> Ref
         return None
     if model.version < command.since:
         return TOO_EARLY
-    refusals = (
-        model.batches.refusal(option) if isinstance(option, InBatch) else model.message_options.refusal(option)
-        for option, _ in options_of(command)
-    )
+    refusals = (_check_option(model, command, option) for option, _ in options_of(command))
     return next((refused for refused in refusals if refused is not None), None)
+
+
+def _check_option(model: ModelState, command: Enqueue | commands.Publish, option: Any) -> Refused | None:
+    if not isinstance(option, InBatch):
+        return model.message_options.refusal(option)
+
+    new_steps = [] if isinstance(command, commands.EnqueueCopies) else option.then
+    return model.batches.refusal(option) or strict_order.check_order_of_steps(model, new_steps)
 
 
 def store_with_options(model: ModelState, meta: Meta, command: Enqueue, queue: Queue) -> Enqueued:

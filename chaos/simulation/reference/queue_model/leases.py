@@ -12,6 +12,7 @@ from typing import Any, Final
 import msgspec
 
 from raftq.chaos.simulation.reference import message_history_audit, queue_state
+from raftq.chaos.simulation.reference.queue_model import strict_order
 from raftq.chaos.simulation.reference.queue_model.enqueue import add_moved
 from raftq.chaos.simulation.reference.queue_model.implicit_dead_letters import update_inheritances
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
@@ -321,6 +322,7 @@ def dead_letter(
     """
     key = queue.settings.dead_letter_queue if reason == "retention" else model.dead_letters_to(queue)
     for m in dead:
+        strict_order.on_failure(queue, m)
         queue.end(m, "dead", reason, is_dead_letter=key is not None)
         if key is None:
             queue.counts["discarded"] += 1

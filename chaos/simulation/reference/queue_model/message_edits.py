@@ -5,6 +5,7 @@ The state machine implements this in `queues/features/message_edits.py`.
 
 from __future__ import annotations
 
+from raftq.chaos.simulation.reference.queue_model import strict_order
 from raftq.chaos.simulation.reference.queue_model.enqueue import add_successor
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.refusals import TOO_EARLY
@@ -39,13 +40,19 @@ def edit_message(model: ModelState, meta: Meta, command: EditMessage, queue: Que
     if (target := model.queues.get(key)) is None:
         return Refused("unknown_queue", queue=command.target)
     message = Message(command.new_priority, target.next_number, data, meta.wall_ms)
-    if _is_too_full(target, [*(other for other in target.messages if other is not older), message]):
-        return Refused("full", queue=target.key)
-
     expires_ms = None if is_dead else model.message_options.expires_ms(older, meta.wall_ms)
     due_ms = max(older.due_ms or 0, meta.wall_ms) if older.state == "delayed" and not is_dead else meta.wall_ms
     due_ms = max(due_ms, meta.wall_ms + 1) if expires_ms == meta.wall_ms else due_ms
     due_ms = max(due_ms, meta.wall_ms + 1) if message.awaited_name is not None else due_ms
+
+    if not is_dead and strict_order.is_strict_member(queue, older):
+        return Refused("conflict")
+    part = EnqueuePart(message.priority, due_ms - meta.wall_ms, message_format.pack([data]), replace_keys=[replace_key])
+    if refusal := strict_order.check_order(model, target.key, [part]):
+        return refusal
+    if _is_too_full(target, [*(other for other in target.messages if other is not older), message]):
+        return Refused("full", queue=target.key)
+
     if due_ms > meta.wall_ms:
         message.state = "delayed"
         message.due_ms = due_ms

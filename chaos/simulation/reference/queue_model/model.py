@@ -12,7 +12,7 @@ import msgspec
 
 from raftq.chaos.simulation.reference import queue_state
 from raftq.chaos.simulation.reference.batch_model import Batches
-from raftq.chaos.simulation.reference.queue_model import coalesced
+from raftq.chaos.simulation.reference.queue_model import coalesced, strict_order
 from raftq.chaos.simulation.reference.queue_model.archive_options import change_archive, keep_logs
 from raftq.chaos.simulation.reference.queue_model.attempts import check_attempts
 from raftq.chaos.simulation.reference.queue_model.backups import update_backups
@@ -20,7 +20,7 @@ from raftq.chaos.simulation.reference.queue_model.bulk_actions import manage_mes
 from raftq.chaos.simulation.reference.queue_model.control_commands import incarnate, skip_ids
 from raftq.chaos.simulation.reference.queue_model.copies import enqueue_copies
 from raftq.chaos.simulation.reference.queue_model.enqueue import (
-    check_limits,
+    check_new_messages,
     check_options,
     send_follow_up,
     store_with_options,
@@ -245,7 +245,12 @@ class Model(ModelState):
             case commands.RecordBackup() | commands.ExpectNightlyBackups():
                 return update_backups(self, meta, command)
             case commands.CreateBatch():
-                return TOO_EARLY if self.version < command.since else self.batches.create(meta, command)
+                breaks_order = strict_order.check_order_of_steps(self, command.then) is not None
+                return (
+                    TOO_EARLY
+                    if self.version < command.since
+                    else self.batches.create(meta, command, breaks_order=breaks_order)
+                )
             case commands.MoveMessages():
                 return move_messages(self, meta, command)
             case commands.CloseBatch():
@@ -309,7 +314,7 @@ class Model(ModelState):
     def apply_to_queue(self, meta: Meta, command: Any, queue: Queue) -> Reply:
         match command:
             case Enqueue():
-                return check_limits(self, command.parts, queue) or store_with_options(self, meta, command, queue)
+                return check_new_messages(self, command.parts, queue) or store_with_options(self, meta, command, queue)
             case commands.EnqueueSingles():
                 return coalesced.enqueue_one_by_one(self, meta, command, queue)
             case commands.LeaseSingles():
@@ -324,6 +329,8 @@ class Model(ModelState):
                 return extend_leases(self, meta, command, queue)
             case commands.PauseGroup():
                 return pause_group(self, meta, command, queue)
+            case commands.SkipFailed():
+                return strict_order.skip_failed(self, command, queue)
             case commands.DeleteQueue():
                 return delete_queue(self, queue)
             case commands.PurgeQueue():

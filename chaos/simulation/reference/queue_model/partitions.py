@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from raftq.chaos.simulation.reference.queue_model import strict_order
 from raftq.chaos.simulation.reference.queue_model.implicit_dead_letters import update_inheritances
 from raftq.chaos.simulation.reference.queue_model.leases import lease_messages
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
@@ -37,7 +38,13 @@ def is_partition(model: ModelState, key: str) -> bool:
 def apply_to_partitioned(model: ModelState, meta: Meta, command: Any, partitioned: Partitioned) -> Reply:
     partitions = [model.queues[key] for key in partitioned.keys]
     match command:
-        case Redrive() | commands.CancelRedrive() | commands.ManageMessages() | commands.RescheduleMessage():
+        case (
+            Redrive()
+            | commands.CancelRedrive()
+            | commands.ManageMessages()
+            | commands.RescheduleMessage()
+            | commands.SkipFailed()
+        ):
             return Refused("partitioned")
         case DefineQueue():
             return _define_partitions(model, command, partitioned, partitions)
@@ -95,6 +102,8 @@ def _define_partitions(
         return Refused("partitions_fixed")
     settings = new_settings(command, partitions[0])
     if settings.dead_letter_queue in [command.queue, *partitioned.keys] or has_invalid_group_limit(settings):
+        return INVALID
+    if strict_order.conflicts(partitioned.options, settings) and not toggles_group_limit(partitions[0], settings):
         return INVALID
     if any(toggles_group_limit(queue, settings) for queue in partitions):
         return Refused("not_empty")

@@ -22,6 +22,7 @@ from raftq.chaos.simulation.reference.queue_state import Message, Queue
 from raftq.queues import commands, message_format, versions
 from raftq.queues.commands import EnqueuePart, MoveMessages
 from raftq.queues.features import queue_moves, redrives
+from raftq.queues.features.pauses import Pause
 from raftq.queues.replies import MessagesMoved, MovedWithSignals, Refused, Reply, SignalsCopied
 from raftq.replication.state_machine import Meta
 
@@ -95,7 +96,12 @@ def _refusal(model: ModelState, command: MoveMessages, queues: list[Queue]) -> R
         earlier = next((message.moved_to for message in reversed(queue.messages) if message.moved_to), command.target)
         if earlier != command.target and _queues(model, earlier) and model.receiver(earlier) == earlier:
             return Refused("move_unfinished")
-    return None
+
+    groups = [(queue, group) for queue in queues for group in {*queue.stops, *(m.group for m in queue.messages)}]
+    if not any(queue.awaits_failed_job(group) for queue, group in groups):
+        return None
+    can_pause = all(target.settings.max_leased_per_group for target in _queues(model, command.target))
+    return None if can_pause and model.receiver(command.queue) != command.queue else Refused("conflict")
 
 
 def _step(model: ModelState, meta: Meta, queue: Queue, named_target: str, target: str) -> int:
@@ -123,6 +129,8 @@ def _copy(model: ModelState, meta: Meta, queue: Queue, older: Message, target_ke
     replace_key = None if older.superseded else older.replace_key
     part = EnqueuePart(older.priority, 0, message_format.pack([older.data]), replace_keys=[replace_key])
     target = model.queues[route(model, target_key, part)]
+    if queue.awaits_failed_job(older.group):
+        target.group_pauses[older.group] = Pause(since_ms=meta.wall_ms)
     counts = (older.failures, older.deliveries) if older.state == "delayed" else (0, 0)
     origin = message_format.DeadLetter(
         queue.key, *queue.id_of(older), redrives.REDRIVEN, *counts, older.enqueued_at_ms, meta.wall_ms

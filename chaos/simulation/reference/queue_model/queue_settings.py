@@ -10,6 +10,7 @@ from typing import Any
 
 import msgspec
 
+from raftq.chaos.simulation.reference.queue_model import strict_order
 from raftq.chaos.simulation.reference.queue_model.implicit_dead_letters import update_inheritances
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.partitions import create_partitions
@@ -44,6 +45,8 @@ def define_queue(model: ModelState, meta: Meta, command: DefineQueue, queue: Que
     if toggles_group_limit(queue, settings):
         return Refused("not_empty")
     if settings.max_leased_per_group is None and "group_rate" in queue.options:
+        return INVALID
+    if strict_order.conflicts(queue.options, settings):
         return INVALID
     apply_settings(queue, settings, command)
     update_inheritances(model, queue)
@@ -89,6 +92,13 @@ def define_with_options(model: ModelState, meta: Meta, command: commands.DefineQ
             return TOO_EARLY
         if not OPTIONS[name].minimum <= value <= OPTIONS[name].maximum:
             return INVALID
+    if "strict_order" in options and command.only is None and command.settings.max_leased_per_group is None:
+        command = msgspec.structs.replace(
+            command, settings=msgspec.structs.replace(command.settings, max_leased_per_group=1)
+        )
+    first_queue = model.queues.get(model.partitioned[key].keys[0] if key in model.partitioned else key)
+    if strict_order.conflicts(options, new_settings(command, first_queue)):
+        return INVALID
     if "fair" in options and (command.partitions is not None or key in model.partitioned):
         return INVALID
     if "rate" in options or "group_rate" in options:

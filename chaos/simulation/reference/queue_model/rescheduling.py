@@ -5,8 +5,9 @@ The state machine implements this in `queues/features/rescheduling.py`.
 
 from __future__ import annotations
 
+from raftq.chaos.simulation.reference.queue_model import strict_order
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
-from raftq.chaos.simulation.reference.queue_model.refusals import TOO_EARLY
+from raftq.chaos.simulation.reference.queue_model.refusals import INVALID, TOO_EARLY
 from raftq.chaos.simulation.reference.queue_state import Message, Queue
 from raftq.queues.commands import RescheduleMessage
 from raftq.queues.replies import MessageRescheduled, Refused, Reply
@@ -26,6 +27,8 @@ def reschedule_message(model: ModelState, meta: Meta, command: RescheduleMessage
         return Refused(message.state)
     if message.awaited_name is not None:
         return Refused("waits_for_signal")
+    if command.delay_ms and not message.deliveries and strict_order.is_strict_member(queue, message):
+        return INVALID
 
     due_ms = meta.wall_ms + command.delay_ms
     expires_ms = model.message_options.expires_ms(message, meta.wall_ms)

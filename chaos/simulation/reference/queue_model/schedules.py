@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from raftq.chaos.simulation.reference.queue_model import strict_order
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.refusals import TOO_EARLY
 from raftq.queues import commands, message_format, replies, versions
@@ -26,6 +27,8 @@ def apply_to_schedule(model: ModelState, meta: Meta, command: Any) -> Reply:
         definition = command.definition
         if definition.topic is not None and definition.topic not in model.topics:
             return Refused("unknown_topic")
+        if refusal := strict_order.check_order(model, definition.queue, [definition.part]):
+            return refusal
         stays_paused = command.schedule in model.paused_schedules and not definition.paused
         definition = msgspec.structs.replace(definition, paused=definition.paused or stays_paused)
         before, state = existing or (definition, replies.ScheduleState())

@@ -13,7 +13,7 @@ import msgspec
 from raftq.chaos.simulation.reference import queue_state
 from raftq.chaos.simulation.reference.queue_model.enqueue import (
     attach_options,
-    check_limits,
+    check_new_messages,
     options_of,
     store_messages,
 )
@@ -221,8 +221,8 @@ def publish(model: ModelState, meta: Meta, command: commands.Publish, topic: Top
         return Refused("too_large")
     for queue, _, _ in plan:
         whole = [part for target, _, parts in plan if target is queue for part in parts]
-        if check_limits(model, whole, queue):
-            return Refused("full", queue=queue.key)
+        if refusal := check_new_messages(model, whole, queue):
+            return Refused(refusal.reason, queue=queue.key)
     stored = [0] * len(singles)
     duplicates = [0] * len(singles)
     for index, (queue, positions, parts) in enumerate(plan):

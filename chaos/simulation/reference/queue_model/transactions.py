@@ -9,7 +9,7 @@ import msgspec
 
 from raftq.chaos.simulation.reference.queue_model.enqueue import (
     attach_options_of_reply,
-    check_limits,
+    check_new_messages,
     check_options,
     store_with_options,
 )
@@ -154,6 +154,6 @@ def _full_queue_failures(model: ModelState, command: commands.Transact) -> list[
     for at, enqueue in enqueues:
         together = [part for _, operation in enqueues if operation.queue == enqueue.queue for part in operation.parts]
         queue = model.queues.get(enqueue.queue)
-        if queue is not None and check_limits(model, together, queue):
-            failures.append(OperationFailure(at, "full"))
+        if queue is not None and (refusal := check_new_messages(model, together, queue)):
+            failures.append(OperationFailure(at, refusal.reason))
     return failures

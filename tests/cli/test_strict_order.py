@@ -1,0 +1,114 @@
+"""A stopped group in the command: its display, its skip, `raftq apply`, and repairs, which run no job behind a stop."""
+
+# ruff: noqa: F811 - imported fixtures
+
+from __future__ import annotations
+
+import pytest
+
+from raftq import NewMessage, QueueSettings
+from tests.api.archive.conftest import cluster  # noqa: F401 - a fixture
+from tests.api.conftest import serve  # noqa: F401 - a fixture
+from tests.cli.repairs_helpers import TOOLS, Site, site  # noqa: F401 - fixtures
+
+
+async def stop(site: Site) -> str:
+    """Stop the group `ada` at job 1, before job 2. Return the id of the failed job."""
+    await site.client.define_queue("jobs", QueueSettings(strict_order=True))
+    await site.client.enqueue("jobs", [NewMessage(body=number, group="ada") for number in (1, 2)])
+    [message] = await site.client.lease("jobs")
+    await site.client.reject("jobs", [message.receipt])
+    await site.client.enqueue("jobs", [NewMessage(body="other", group="bob")])
+    return message.id
+
+
+async def redrive(site: Site) -> None:
+    await site.client.redrive_messages("jobs.dead", [letter.id async for letter in site.client.find("jobs.dead")])
+
+
+async def drain(site: Site, queue: str = "jobs") -> list[object]:
+    bodies = []
+    while messages := await site.client.lease(queue, max=9):
+        bodies += [message.body for message in messages]
+        await site.client.ack(queue, [message.receipt for message in messages])
+    return bodies
+
+
+async def test_the_commands_show_a_stop_and_only_a_skip_ends_it(site: Site) -> None:
+    failed = await stop(site)
+    assert f"stopped at the failed job {failed}" in (await site.raftq("queues", "groups", "jobs")).out
+    assert "--group ada --skip-failed" in (await site.raftq("messages", "find", "--group", "ada")).error
+
+    assert "add --skip-failed" in (await site.raftq("queues", "resume", "jobs", "--group", "ada")).out
+    assert (await site.raftq("queues", "resume", "jobs", "--skip-failed")).code == 2
+    assert await drain(site) == ["other"]
+
+    await site.raftq("queues", "resume", "jobs", "--group", "ada", "--skip-failed")
+    assert await drain(site) == [2]
+
+
+async def test_settings_that_omit_strict_order_keep_it(site: Site, tmp_path) -> None:
+    async def apply(lines: str) -> str:
+        (file := tmp_path / "queues.toml").write_text(f'name = "shop"\n[queues.jobs]\n{lines}\n')
+        ended = await site.raftq("apply", str(file), "--yes")
+        return ended.out + ended.error
+
+    await stop(site)
+    await site.client.define_queue("jobs", QueueSettings(lease_seconds=45))
+    await apply("lease_seconds = 50")
+    assert "must be 1 in a queue with strict_order" in await apply("max_leased_per_group = 2")
+    assert "must be 0 in a queue with strict_order" in await apply("delay_seconds = 2")
+    settings = await site.client.queue_settings("jobs")
+    assert (settings["lease_seconds"], settings["strict_order"], settings["max_leased_per_group"]) == (50, True, 1)
+
+    await apply("strict_order = false")
+    assert not (await site.client.queue_settings("jobs"))["strict_order"]
+
+
+async def test_apply_refuses_to_make_a_busy_queue_without_a_limit_strict(site: Site, tmp_path) -> None:
+    await site.send()
+    (file := tmp_path / "queues.toml").write_text('name = "shop"\n[queues.jobs]\nstrict_order = true\n')
+    assert "only while the queue is empty" in (await site.raftq("apply", str(file), "--dry-run")).error
+
+
+@pytest.mark.parametrize("has_returned", [False, True])
+@pytest.mark.parametrize("tool", [tool for tool in TOOLS if tool != "move"])
+async def test_a_repair_keeps_a_stop_or_pauses_its_group_and_says_so(site: Site, tool: str, has_returned: bool) -> None:
+    await stop(site)
+    if has_returned:
+        await redrive(site)
+    await site.cause_need_for(tool)
+    ended = await site.repair(tool)
+    assert (ended.code, await drain(site)) == (0, ["other"]), ended
+
+    assert (await site.client.queue_settings("jobs"))["strict_order"]
+
+    keeps_stop = tool == "undo of a purge" and not has_returned
+    assert ("these groups are paused" in ended.out + ended.error) == (not keeps_stop), ended
+    if keeps_stop:
+        await redrive(site)
+        assert await drain(site) == [1, 2]
+    else:
+        await site.client.resume("jobs", group="ada")
+        assert 2 in await drain(site)
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+async def test_the_undo_of_a_purge_into_another_queue_pauses_the_stopped_groups(site: Site, is_deleted: bool) -> None:
+    await stop(site)
+    await site.cause_need_for("undo of a purge")
+    [purge] = (await site.client.archived_purges("jobs")).purges
+    if is_deleted:
+        await site.cause_need_for("undo of a deletion")
+
+    ended = await site.repair("undo of a purge", "--to", "new", "--purge", str(purge.id))
+    assert (ended.code, await drain(site, "new")) == (0, [] if is_deleted else ["other"]), ended
+
+
+async def test_a_restore_into_a_queue_that_cannot_pause_a_group_copies_nothing(site: Site) -> None:
+    await stop(site)
+    await site.cause_need_for("restore")
+    await site.client.define_queue("jobs", {})
+
+    ended = await site.repair("restore")
+    assert ("max_leased_per_group" in ended.error, bool(ended.code), await drain(site)) == (True, True, []), ended
