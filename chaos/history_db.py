@@ -69,7 +69,7 @@ AND outcome = 'ok' ORDER BY id DESC"""
 _SET_FIRST_ATTEMPT: Final = """UPDATE op SET first = (SELECT min(began) FROM op same
   WHERE same.request = op.request AND same.kind = op.kind AND same.queue = op.queue) WHERE request IS NOT NULL"""
 #: Query for the queues that lease only one message of a group at a time.
-STRICT_ORDER_QUEUES: Final = "SELECT queue FROM limited WHERE per_group = 1"
+ONE_PER_GROUP_QUEUES: Final = "SELECT queue FROM limited WHERE per_group = 1"
 #: Query for the batches that may have been cancelled.
 CANCELLED_BATCHES: Final = """SELECT json_extract(given, '$.batch') FROM op WHERE kind = 'cancel_batch'
 AND (outcome = 'unknown' OR json_extract(got, '$.cancelled_by') IS NOT NULL)"""

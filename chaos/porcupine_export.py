@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 
 from raftq.chaos.checkers.workload import VICTIM
-from raftq.chaos.history_db import LEASE_CLOCK_MARGIN, STRICT_ORDER_QUEUES, HistoryDb
+from raftq.chaos.history_db import LEASE_CLOCK_MARGIN, ONE_PER_GROUP_QUEUES, HistoryDb
 
 _NEVER_SECONDS: Final = 1e9
 _NEXT: Final = """(SELECT min(op.ended) FROM leased next JOIN op ON op.id = next.op
@@ -43,7 +43,7 @@ found AS (
     CASE outcome WHEN 'ok' THEN ended ELSE max(first, coalesce({_NEXT.format("granted")}, {_NEVER_SECONDS})) END
   FROM settled JOIN granted USING (receipt) JOIN op ON op.id = settled.op
   WHERE outcome = 'ok' OR verb <> 'extend' AND (verb <> 'ack' OR {_NEXT.format("granted")} IS NULL))
-SELECT home || CASE WHEN grp IS NOT NULL AND home IN ({STRICT_ORDER_QUEUES}) THEN ', group ' || grp
+SELECT home || CASE WHEN grp IS NOT NULL AND home IN ({ONE_PER_GROUP_QUEUES}) THEN ', group ' || grp
   ELSE ', message ' || key END AS messages, verb, key, receipt, status, number, ends, called, returned
 FROM found WHERE NOT EXISTS (SELECT 1 FROM scheduled WHERE scheduled.key = found.key)
 AND home NOT IN (SELECT queue FROM op WHERE client = '{VICTIM}') ORDER BY messages, called"""

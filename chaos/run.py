@@ -380,8 +380,11 @@ class Runner:
                 # all queues must be empty twice in a row, since a message may move to another queue between two checks
                 seen_empty = 0
                 while seen_empty < 2:
-                    found = [queue for queue in await self._drained_queues(client) if await drain_queue(client, queue)]
-                    seen_empty = 0 if found else seen_empty + 1
+                    found = [
+                        await drain_queue(client, queue, by_redrive=queue in self._workload.redriven_queues)
+                        for queue in await self._drained_queues(client)
+                    ]
+                    seen_empty = 0 if any(found) else seen_empty + 1
 
     async def _finish(self, client: Client) -> None:
         digests = await self._probes.digests()

@@ -24,6 +24,7 @@ from raftq.chaos.checkers import (
     groups,
     lease_limits,
     leases,
+    ledgers,
     order,
     programs,
     reads,
@@ -40,6 +41,7 @@ from raftq.chaos.history_db import HistoryDb
 WORKLOADS: Final[dict[str, Workload]] = {
     "queue": total_queue.UNIQUE,
     "groups": groups.WORKLOAD,
+    "ledgers": ledgers.WORKLOAD,
     "max-leased": lease_limits.WORKLOAD,
     "large": total_queue.LARGE,
     "dedup": dedup.WORKLOAD,
@@ -64,6 +66,7 @@ CHECKERS: Final[dict[str, Callable[[HistoryDb], Verdict]]] = {
     "fences": leases.check_fences,
     "order": order.check,
     "groups": groups.check,
+    "ledgers": ledgers.check,
     "max-leased": lease_limits.check,
     "dedup": dedup.check,
     "linearizable": order.check_log,

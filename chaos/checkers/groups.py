@@ -5,20 +5,21 @@ whatever workers do.
 from __future__ import annotations
 
 import random
+from itertools import chain
 from typing import Any, Final
 
 from raftq.chaos.checkers.leases import overlap_query
 from raftq.chaos.checkers.total_queue import LEASE_SECONDS, settle
 from raftq.chaos.checkers.verdict import Findings, Verdict
 from raftq.chaos.checkers.workload import Op, Sleep, Steps, Workload, unique_keys
-from raftq.chaos.history_db import STRICT_ORDER_QUEUES, HistoryDb
+from raftq.chaos.history_db import ONE_PER_GROUP_QUEUES, HistoryDb
 
 _QUEUE: Final = "ordered"
 #: Number of message groups per producer. Only one producer enqueues into a group, so the group's messages are enqueued
 #: in the order in which that producer numbered them.
 _GROUPS: Final = 3
 
-_CHECKED_LEASES: Final = f"grp IS NOT NULL AND NOT dead AND home IN ({STRICT_ORDER_QUEUES})"
+_CHECKED_LEASES: Final = f"grp IS NOT NULL AND NOT dead AND home IN ({ONE_PER_GROUP_QUEUES})"
 #: Query for messages acked out of order. Delayed messages and dead letters legitimately change the order, so they are
 #: excluded.
 _OUT_OF_ORDER: Final = f"""
@@ -58,9 +59,10 @@ WORKLOAD: Final = Workload(
 
 def check(db: HistoryDb) -> Verdict:
     findings = Findings(db)
-    for query in (_OUT_OF_ORDER, overlap_query("queue_number, grp", _CHECKED_LEASES)):
-        for home, key, text in db.query(query):
-            findings.add_messages(f"{key} of {home}: {text}", home, key)
+    # With `strict_order`, a redriven message has a new number but its old place. `ledgers.py` checks that order.
+    out_of_order = (row for row in db.query(_OUT_OF_ORDER) if not db.setting(row[0], "strict_order"))
+    for home, key, text in chain(out_of_order, db.query(overlap_query("queue_number, grp", _CHECKED_LEASES))):
+        findings.add_messages(f"{key} of {home}: {text}", home, key)
     groups = db.scalar(f"SELECT count(DISTINCT queue_number || '/' || grp) FROM leased WHERE {_CHECKED_LEASES}")
-    summary = f"{groups:,} groups in order" if groups else "no queue with groups in strict order"
+    summary = f"{groups:,} groups in order" if groups else "no queue with a limit of 1 per group"
     return findings.verdict("messages out of the order of their group", summary)

@@ -57,6 +57,8 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True):
     queues: Mapping[str, Mapping[str, Any]]
     #: The implicit dead-letter queues, which the cluster creates with their first message. They are drained too.
     implicit_queues: tuple[str, ...] = ()
+    #: The dead-letter queues that are drained by redrives. An ack there would leave a stopped group stopped.
+    redriven_queues: tuple[str, ...] = ()
     #: Prefix of the clients' names -> (number of such clients, the generator function that each of them runs).
     clients: Mapping[str, tuple[int, Script]]
     #: `first`: operations that run before the clients start. `last`: operations that run after they have stopped.
