@@ -166,7 +166,7 @@ def _check_fields(fields: Mapping[str, Any]) -> None:
         return
 
     with suppress(ImportError):  # without the extra `server`, the node checks the values of the fields
-        cron_syntax.normalize(checked.cron)
+        cron_syntax.check_values(checked.cron)
     if checked.time_zone is not None and _has_time_zones():
         cron_syntax.check_zone(checked.time_zone)
 

@@ -39,10 +39,22 @@ _ALIASES = {
 
 
 def normalize(cron: str) -> str:
-    """Validate `cron`, which may be an alias such as @daily, and return it as five fields. Raises ValueError.
+    """Validate new times, which may be an alias such as @daily, and return them as five fields. Raises ValueError.
 
     The log stores only the five fields, so the state machine needs no aliases.
     """
+    expression = check_values(cron)
+    for days in expression.split()[-1].split(","):
+        if re.fullmatch(r"\w+/\d+", days):  # cronsim reads FRI/2 as FRI-SUN/2
+            raise ValueError(
+                f"{cron!r} has a step after a single weekday. {days} would count days until Sunday, not weeks: list "
+                "the days, as in FRI,SUN. For every second week, give an interval instead of cron"
+            )
+    return expression
+
+
+def check_values(cron: str) -> str:
+    """Like `normalize`, but accept a step after a single weekday, which a stored schedule may have."""
     expression = standard_form(cron)
     parse(expression, datetime.now(UTC))
     for field, step_max in zip(expression.split(), _STEPS_MAX, strict=True):

@@ -147,6 +147,19 @@ def test_a_step_beyond_its_field_is_refused(expression: str, why: str) -> None:
     assert f"{expression!r} has {why}" in str(caught.value)
 
 
+@pytest.mark.parametrize("days", ["FRI/2", "5/2", "mon,fri/2", "0/1"])
+def test_a_step_after_a_single_weekday_is_refused(days: str) -> None:
+    """FRI/2 looks like every second Friday, but cronsim ticks on each Friday and Sunday."""
+    with pytest.raises(ValueError, match="a step after a single weekday"):
+        cron_syntax.normalize(f"0 9 * * {days}")
+    assert cron_syntax.check_values(f"0 9 * * {days}")
+
+
+@pytest.mark.parametrize("expression", ["0 9 * * MON-FRI/2", "0 9 * * */2", "5/15 * * * FRI", "0 9 * * FRI#2"])
+def test_other_steps_are_accepted(expression: str) -> None:
+    assert cron_syntax.normalize(expression) == expression
+
+
 def test_the_zone_of_one_machine_is_refused() -> None:
     with pytest.raises(ValueError, match="may differ from node to node"):
         cron_syntax.check_zone("localtime")
