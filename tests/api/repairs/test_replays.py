@@ -74,7 +74,7 @@ async def test_a_replay_takes_an_external_id_from_a_finished_job_but_not_from_a_
     await library.replay_archived("jobs", outcomes=["cancelled"])
     [copy] = [each for each in await library.lease("jobs", max=5) if each.body == "older"]
     expected = copy if newer_job == "acked" else newer.messages[0]
-    assert await library._job_by_external_id("jobs", "7", "export") == expected.id
+    assert (await library._job_by_external_id("jobs", "7", "export")).id == expected.id
 
 
 @pytest.mark.parametrize("since", [None, timedelta(hours=1)])

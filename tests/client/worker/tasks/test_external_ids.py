@@ -29,6 +29,21 @@ async def test_an_id_leads_to_the_newest_job_of_its_task_and_drops_none(client):
     assert [await each.ajob_by_external_id(str(own)) for each in (export, scan)] == jobs[1:]
 
 
+@with_memory_node
+async def test_the_lookup_asks_each_queue_of_the_task(client):
+    @Worker(client).task(queue=["urgent", "bulk", "unused"])
+    async def export(n: int) -> None: ...
+
+    older = await export.using(queue="urgent", external_id=7).aenqueue(1)
+    await asyncio.sleep(1)
+    newer = await export.using(queue="bulk", external_id=7).aenqueue(2)
+
+    assert await export.ajob_by_external_id(7) == newer
+    assert await export.using(queue="urgent").ajob_by_external_id(7) == older
+    with pytest.raises(NotFound, match="does not mean that it is done"):
+        await export.ajob_by_external_id(8)
+
+
 @pytest.mark.parametrize("has_queue", [False, True])
 @with_memory_node
 async def test_an_unknown_id_raises_and_names_the_outbox(client, has_queue):
