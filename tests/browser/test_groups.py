@@ -56,6 +56,28 @@ def test_a_paused_group_is_named_and_resumed(page: Any, url: str, client: Client
     assert len(client.lease("customers")) == 1
 
 
+def test_a_stopped_group_names_its_failed_job_and_skips_it(page: Any, url: str, client: Client) -> None:
+    client.define_queue("accounts", {})
+    page.goto(f"{url}/#/queues/accounts/settings")
+    press(page, "Change")
+    page.get_by_label("Strict order").check()
+    with page.expect_response(lambda response: response.request.method in ("PUT", "PATCH")):
+        press(page, "Save")
+    client.enqueue("accounts", [NewMessage(body=at, group="acme") for at in range(2)])
+    [failed] = client.lease("accounts")
+    client.reject("accounts", [failed.receipt])
+    assert client.lease("accounts") == []
+
+    page.get_by_role("link", name="Groups").click()
+    row = page.get_by_role("row").filter(has_text="stopped at a failed job")
+    row.get_by_role("link", name=failed.id).wait_for()
+    row.get_by_role("button", name="Skip").click()
+    press(page, "Skip")
+    row.wait_for(state="detached")
+
+    assert [message.body for message in client.lease("accounts")] == [1]
+
+
 def test_the_tab_of_the_groups_counts_those_that_are_blocked(page: Any, url: str, client: Client) -> None:
     """A worker is silent only after 5 minutes, so the cause is given."""
     client.define_queue("crates", {"max_leased_per_group": 1})
