@@ -17,6 +17,7 @@ from raftq.api.repairs.queue_copy import settings_of
 from raftq.queues import commands, keys
 from raftq.queues.features.queue_export import MessageCopy, QueueCopy
 from raftq.queues.message_format import extension_of
+from raftq.requests import STARTED_ONCE
 from tests.api.archive.conftest import Cluster, cluster  # noqa: F401 - a fixture
 from tests.api.conftest import serve  # noqa: F401 - a fixture
 from tests.cli.repairs_helpers import BACKUP, TOOLS, Site, site  # noqa: F401 - fixtures
@@ -38,6 +39,10 @@ async def fail(site: Site) -> None:
     receipts = await site.lease()
     await site.client.extend("jobs", receipts, progress={"page": 7})
     await site.client.nack("jobs", receipts, delay_seconds=0, reason="timeout")
+
+
+async def start_once(site: Site) -> None:
+    await site.client._settle("jobs", "extend", await site.lease(), {"expiry_reason": STARTED_ONCE})
 
 
 async def finish(site: Site) -> None:
@@ -145,6 +150,9 @@ KINDS = {
     "ages": Kind(b"\x90\x91", sending(), lambda _, first: first.message.enqueued_at_ms, ("enqueue times",)),
     "leases": Kind(
         b"lLJ\xbf\xd3", Site.lease, lambda queue, _: queue.info.leased, ("leases (their", "has leased messages")
+    ),
+    "started jobs": Kind(
+        b"\xd4", start_once, lambda _, first: first.has_started, ("are dead letters", "has leased messages")
     ),
     "attempts": Kind(b"RSX6", fail, lambda _, first: first.message.failures, ("failure counts", "failures, nack")),
     "results": Kind(b"F9\xf4", finish, lambda queue, _: queue.results, ("results of finished messages",)),

@@ -136,7 +136,7 @@ from raftq.replication.clock_and_io_providers import Dependencies
 from raftq.replication.commands import Incarnate, SetVersion, TakeDigest, Void
 from raftq.replication.raft_replica import RaftReplica
 from raftq.replication.replica_config import ReplicaConfig
-from raftq.requests import DIED_ALONE
+from raftq.requests import DIED_ALONE, STARTED_ONCE
 from raftq.storage import digest, snapshot
 from raftq.storage.environment import Environment
 from raftq.storage.write_overlay import Overlay
@@ -220,6 +220,7 @@ class Story:
         await self._tracebacks()
         await self._kept_lone_attempt()
         await self._expiry_reason()
+        await self._single_starts()
         await self._paused_groups()
         await self._stopped_groups()
         await self._revoked_attempts()
@@ -947,6 +948,21 @@ class Story:
         leased = await self._do(Lease(name, 1))
         held = name, leased.queue_number, [Slots(leased.lease_id, [0])]
         await self._do(ExtendWithReason(*held, 20 * MINUTE_MS, RequestKey("x-1", MINUTE_MS), b"5", "ran alone"))
+
+    async def _single_starts(self) -> None:
+        """Two jobs that must not start again, of which one is released, and the copy of such a job."""
+        name = "default/payments"
+        await self._do(Enqueue(name, [_part("released", "running")]))
+        leased = await self._do(Lease(name, 2))
+        queue = name, leased.queue_number
+        await self._do(ExtendWithReason(*queue, [Slots(leased.lease_id, [0, 1])], 20 * MINUTE_MS, reason=STARTED_ONCE))
+        await self._do(commands.Release(*queue, [Slots(leased.lease_id, [0])]))
+
+        origins = [commands.Origin(bytes([9]) * 24, FirstEnqueue("old", 5))]
+        originals = [commands.Original(10**13, (1, 0, 1), 5)]
+        options = [AppliedOption(_raw(commands.CopiedProgress(b"1")))]
+        copy = name, [_part("copy")], RequestKey("started", MINUTE_MS), False, options, origins, name, True, originals
+        await self._do(commands.EnqueueStartedRepair(*copy, [0]))
 
     async def _tracebacks(self) -> None:
         """Two dead letters that say where their jobs failed."""
