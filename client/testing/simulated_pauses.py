@@ -1,4 +1,4 @@
-"""The pauses of queues and groups in the simulated cluster of a `Recorder`."""
+"""The pauses of queues and groups, and the stops of groups, in the simulated cluster of a `Recorder`."""
 
 from __future__ import annotations
 
@@ -20,10 +20,12 @@ class SimulatedPauses:
         self._settings = settings
         #: (queue, group) -> end of the pause.
         self._until_seconds: dict[tuple[Key, str | None], float] = {}
+        #: (queue, group) of each group that has stopped at a failure.
+        self._stopped: set[tuple[Key, str | None]] = set()
 
     def until_seconds(self, queue: Key, group: str | None) -> float:
-        """Return the time until which a pause keeps the group's messages waiting."""
-        if self._settings.get(queue, {}).get("paused"):
+        """Return the time until which a pause or a stop keeps the group's messages waiting."""
+        if self._settings.get(queue, {}).get("paused") or (queue, group) in self._stopped:
             return math.inf
         return max(self._until_seconds.get((queue, paused), 0.0) for paused in (None, group))
 
@@ -42,6 +44,14 @@ class SimulatedPauses:
         self._until_seconds[queue, group] = until_seconds
         if group is None:
             self._settings.get(queue, {}).pop("paused", None)
+
+    def on_failure(self, queue: Key, group: str | None) -> None:
+        """Called when a message has failed for good."""
+        if group is not None and self._settings.get(queue, {}).get("strict_order"):
+            self._stopped.add((queue, group))
+
+    def skip_failed(self, queue: Key, group: str | None) -> None:
+        self._stopped.discard((queue, group))
 
     def _can_pause_groups(self, queue: Key) -> bool:
         """A queue that the program has not defined is assumed to have the limit."""

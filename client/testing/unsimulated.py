@@ -19,6 +19,7 @@ SIMULATED_SETTINGS = (
     "max_leased_per_group",
     "paused",
     "result_seconds",
+    "strict_order",
 )
 _UNSIMULATED_OPTIONS = ("dedup_id", "expires_seconds", "priority", "replace_key")
 

@@ -6,6 +6,7 @@ import asyncio
 import re
 from collections import defaultdict
 from random import Random
+from unittest.mock import patch
 
 import pytest
 
@@ -44,7 +45,10 @@ SETTINGS = {
     "max_leased_per_group": [None, 1, 1, 2],
     "paused": [False] * 7 + [True],
     "result_seconds": [None, 60],
+    "strict_order": [None],
 }
+#: Every third program has strict queues, which refuse other values.
+STRICT_SETTINGS = SETTINGS | {"delay_seconds": [0], "max_leased_per_group": [None, 1], "strict_order": [True]}
 FILTERS = [
     None,
     {"color": ["red"]},
@@ -62,6 +66,7 @@ class Program:
         #: What the handlers saw: for each message, and in the order of each ordered group.
         self.seen = defaultdict(list)
         self.settings, self.has_no_backoff = {}, True
+        self.is_strict = seed % 3 == 2
 
     async def start(self) -> None:
         rng, client = self.rng, self.client
@@ -79,7 +84,8 @@ class Program:
                 if action == "subscribe":
                     await client.subscribe("news", queue, rng.choice(FILTERS))
                 else:
-                    settings = QueueSettings(**{name: rng.choice(SETTINGS[name]) for name in SIMULATED_SETTINGS})
+                    choices = STRICT_SETTINGS if self.is_strict else SETTINGS
+                    settings = QueueSettings(**{name: rng.choice(choices[name]) for name in SIMULATED_SETTINGS})
                     self.settings[queue] = await client.define_queue(queue, settings, if_missing=action != "define")
             if rng.random() < 0.3:
                 await client.resume(queue)
@@ -90,7 +96,8 @@ class Program:
                 "steps": ["raise"] * 28 if is_hopeless else rng.choices(STEPS, k=rng.randrange(4)),
             }
             options = {"group": rng.choice([None, "x", "x", "y"]), "attributes": {"color": rng.choice(["red", "blue"])}}
-            options["delay_seconds"] = rng.choice([None] * 5 + [0, LATE_SECONDS])
+            if not (self.is_strict and options["group"]):
+                options["delay_seconds"] = rng.choice([None] * 5 + [0, LATE_SECONDS])
             if rng.random() < 0.3:
                 await client.publish("news", [NewMessage(body=body, **options)])
             else:
@@ -145,7 +152,7 @@ class Clock:
 
 
 async def compare(seed: int) -> None:
-    with deterministic(Clock(seed)):
+    with deterministic(Clock(seed)), patch("raftq.client.worker.failed_frames.collector"):
         async with AsyncClient(URL, transport=MemoryNode()) as client:
             real = Program(seed, client)
             await real.start()
