@@ -36,7 +36,7 @@ def waiting_cause(batch: BatchState) -> Finding:
         "waiting-batch",
         batch.key,
         None,
-        level="stuck" if batch.state != "open" and batch.dead == batch.left else "look",
+        level="stuck" if batch.state == "closed" and batch.dead == batch.left else "look",
         batch=identifiers.queue_name(batch.key),
         waiting=batch.dead,
         letters=format_count(batch.dead, "dead letter", "dead letters"),

@@ -97,6 +97,8 @@ def check(txn: Tables, live: Mapping[int, Iterable[tuple[int, int]]], *, from_ve
             raise_invariant_broken(f"{batch}, with {left[number]} parts and {dead[number]} dead letters")
         if batch.key and batch.failed and not (batch.closed and _has_failure_message(batch.then)):
             raise_invariant_broken(f"{batch} has failed, and may wait for its parts only to send an error callback")
+        if batch.key and batch.failed and batch.dead == batch.left:
+            raise_invariant_broken(f"{batch} has failed, and waits only for dead letters")
         if not batch.key and batch.dead_letter_ends_part != _has_failure_message(batch.then):
             raise_invariant_broken(f"{batch} must stop at a dead letter if, and only if, it has a failure message")
     for number, batch in batches.items():

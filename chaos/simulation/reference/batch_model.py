@@ -297,7 +297,7 @@ class Batches:
             batch = self.find(option.batch)
             if batch is None:
                 return Refused("unknown_batch", queue=option.batch)
-            if batch.final_state is not None or batch.has_failed or batch.cancelled_by is not None:
+            if batch.final_state is not None or batch.cancelled_by is not None:
                 return Refused("batch_ended")
             if len(batch.parts) >= limits.PARTS_MAX:
                 return _INVALID
@@ -360,14 +360,18 @@ class Batches:
         """Called after each command, to complete the batches whose last part has finished."""
         self._complete_finished(meta)
 
+    def _finished(self) -> list[Batch]:
+        """Return the closed batches without open parts, or else the failed ones that have only dead letters left."""
+        closed = [batch for batch in self.stored if batch.closed and not batch.final_state]
+        done = [batch for batch in closed if not batch.open_parts()]
+        return done or [batch for batch in closed if batch.has_failed and batch.info().dead == batch.info().left]
+
     def _complete_finished(self, meta: Meta) -> None:
-        """Complete the closed batches that have no open parts, oldest first. This may complete further batches."""
+        """Complete the finished batches, oldest first. This may complete further batches."""
         if meta.index != self._index:
             self._sent = 0
             self._index = meta.index
-        while done := [
-            batch for batch in self.stored if batch.closed and not batch.final_state and not batch.open_parts()
-        ]:
+        while done := self._finished():
             for batch in done:
                 self._complete(meta, batch, "done")
                 named = batch if batch.parent_part is None else batch.parent_part.batch
@@ -522,6 +526,7 @@ def _follow_up_message(batch: Batch, follow_up: FollowUp) -> EnqueuePart:
     content = message_format.unpack_message(message_format.unpack(follow_up.part.blob)[0])
     name = {"batch": batch.definition.batch.partition("/")[2]} if batch.definition.batch else {}
     counts = dict(zip(("batch_acked", "batch_cancelled", "batch_lost"), batch.counts(), strict=True))
+    counts["batch_lost"] += len(batch.open_parts())
     attributes = msgspec.json.encode(
         msgspec.json.decode(content.attributes or b"{}") | name | counts | batch.failure_attribute
     )

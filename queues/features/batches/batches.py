@@ -109,6 +109,7 @@ class BatchRecord(msgspec.Struct, array_like=True, gc=False):
     cancelled: int = 0
     lost: int = 0
     #: Wall time at which the batch ended. A batch that has failed ends after its parts if it has an error callback.
+    #: It does not wait for dead letters, which stay in `left`.
     ended_ms: int | None = None
     #: The batch was not closed in time. In the copy that sends the follow-ups, and in the unnamed batch of a
     #: step: a cancellation rules out a success.
@@ -122,6 +123,10 @@ class BatchRecord(msgspec.Struct, array_like=True, gc=False):
     def is_done(self) -> bool:
         """Return whether the batch must complete now: it is closed, and has no unfinished parts."""
         return self.closed and not self.left and self.ended_ms is None
+
+    def has_failed_and_is_stuck(self) -> bool:
+        """Return whether only dead letters keep a batch that was not closed in time from sending its callbacks."""
+        return bool(self.key) and self.failed and self.left == self.dead and self.ended_ms is None
 
 
 class BatchCounters(msgspec.Struct, array_like=True, gc=False):
@@ -289,7 +294,7 @@ class Batches(Feature):
         changed batches.
         """
         dirty = self._dirty
-        while done := sorted([number for number, record in dirty.items() if record.is_done()]):
+        while done := self._batches_to_complete():
             for number in done:
                 record = dirty[number]
                 record.ended_ms = meta.wall_ms
@@ -306,6 +311,11 @@ class Batches(Feature):
                 self._txn.delete(_key(number))
         dirty.clear()
         self._steps.clear()
+
+    def _batches_to_complete(self) -> list[int]:
+        """A failed batch comes last, since a step that completes may still change its counts."""
+        done = [number for number, record in self._dirty.items() if record.is_done()]
+        return sorted(done or [number for number, record in self._dirty.items() if record.has_failed_and_is_stuck()])
 
     def _as_sender(self, number: int, record: BatchRecord) -> _Sender:
         """Return what decides the follow-ups of a completed batch, which may be sent by a later command."""
@@ -424,9 +434,10 @@ class Batches(Feature):
         # Batch names contain no characters that need escaping in JSON.
         name = b'"batch":"%b",' % record.key.partition("/")[2].encode() if record.key else b""
         counts = b'"batch_acked":%d,"batch_cancelled":%d,"batch_lost":%d'
+        lost = record.lost + record.left  # only dead letters of a failed batch can be left
         result, failure = failed_jobs.split(record.result)
         blob = message_format.with_more_attributes(
-            follow_up.part.blob, name + counts % (record.acked, record.cancelled, record.lost) + failure
+            follow_up.part.blob, name + counts % (record.acked, record.cancelled, lost) + failure
         )
         if follow_up.takes_result:
             blob = message_format.with_json_body(blob, result or b"null")

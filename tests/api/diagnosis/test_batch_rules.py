@@ -62,7 +62,8 @@ async def test_a_failed_batch_says_what_its_error_callback_waits_for(client: Cli
 
     [message] = (await client("POST", f"{JOBS}/lease", {})).json["messages"]
     await client("POST", f"{JOBS}/reject", {"receipts": [message["receipt"]]})
-    assert {(one["type"], one["level"]) for one in await causes(client)} >= {("waiting-batch", "stuck")}
+    [found] = await causes(client)
+    assert found["text"].endswith(" It sends no follow-up messages other than error callbacks.")
 
 
 async def test_a_batch_that_is_closed_in_time_is_no_cause(client: Client) -> None:

@@ -260,7 +260,7 @@ class BatchRules(RuleBasedStateMachine):
         else:
             self.time_passes(800, 800, 1_000)
 
-        for what, which in [*steps[:4], ("ack", 2), ("ack", 2)]:
+        for what, which in [*steps[:4], ("reject", 0), ("ack", 2), ("ack", 2)]:
             self.work(name, what, which, data)
             self.end_entry()  # compares the views
 

@@ -64,12 +64,43 @@ def test_the_error_callbacks_of_a_failed_batch_wait_for_its_parts_however_long_t
     wait(driver, HOUR_MS)
     wait(driver, 2 * BATCH_RETENTION_MS)
     assert (state(driver).state, state(driver).ended_ms, bodies(driver)) == ("failed", None, [])
-    assert (close(driver).reason, enqueue(driver, b"2").reason) == ("batch_ended", "batch_ended")
+    assert close(driver).reason == "batch_ended"
 
     ack(driver)
     assert (state(driver).state, state(driver).acked, bodies(driver)) == ("failed", 1, CALLBACKS)
     wait(driver, BATCH_RETENTION_MS)
     assert (state(driver), bodies(driver)) == (None, CALLBACKS)
+
+
+def test_a_failed_batch_takes_parts_until_it_has_ended(driver: Driver) -> None:
+    """Otherwise a part that adds parts could never succeed."""
+    create(driver, *THEN)
+    enqueue(driver, b"1")
+    wait(driver, HOUR_MS)
+    enqueue(driver, b"2")
+    ack(driver)
+    assert (state(driver).acked, bodies(driver)) == (2, CALLBACKS)
+    assert enqueue(driver, b"3").reason == "batch_ended"
+
+
+@pytest.mark.parametrize("is_dead_before_failure", [False, True])
+@pytest.mark.parametrize("form", ["part", "part with a next step", "step before a part"])
+def test_a_failed_batch_does_not_wait_for_dead_letters(driver: Driver, form: str, is_dead_before_failure: bool) -> None:
+    create(driver, *THEN)
+    option = {
+        "part": InBatch(NAME),
+        "part with a next step": InBatch(NAME, [later(b"next")]),
+        "step before a part": InBatch(None, [later(b"next", InBatch(NAME))]),
+    }[form]
+    enqueue(driver, b"1", option=option)
+    if not is_dead_before_failure:
+        wait(driver, HOUR_MS)
+    assert bodies(driver) == []
+
+    driver.settle(driver.lease(), 0, kind=Reject)
+    wait(driver, HOUR_MS if is_dead_before_failure else 0)
+    assert (state(driver).ended_ms, state(driver).dead) == (driver.wall_ms, 1)
+    assert [(body, attributes["batch_lost"]) for body, attributes in sent(driver)] == [(b"failed", 1), (b"always", 1)]
 
 
 def test_a_failed_batch_sends_the_error_callback_of_a_dropped_follow_up(driver: Driver) -> None:
