@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from raftq import Client, NextMessage, Refused, Worker, current_delivery
+from raftq import Client, NextMessage, Refused, Rejected, Worker, current_delivery
 from raftq.testing import Recorder
 
 NOWHERE = "http://127.0.0.1:1"
@@ -66,3 +66,16 @@ def test_an_open_batch_outlasts_work_that_takes_no_time(program: Program) -> Non
     assert program.work() == []
     program.batch.close()
     assert program.work() == ["None", "succeeded", "always"]
+
+
+def test_a_failed_batch_takes_the_parts_of_its_parts_and_does_not_wait_for_dead_letters(program: Program) -> None:
+    @program.worker.handler("pages")
+    def crawl(depth: int) -> None:
+        if not depth:
+            raise Rejected("not found")
+        program.client.queue("pages").enqueue(depth - 1, batch=program.batch)
+
+    program.client.queue("pages").enqueue(1, batch=program.batch, delay_seconds=100)
+    assert program.work(seconds=200, follow_failures=True) == ["failed", "always"]
+    state = program.batch.wait(0)
+    assert (state.has_ended, state.acked, state.dead_letters) == (True, 1, 1)
