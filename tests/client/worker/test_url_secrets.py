@@ -12,6 +12,7 @@ import pytest
 from raftq import AsyncClient, Patience, RaftqError, Reject, Worker
 from raftq.cli.workers.log_formats import set_format
 from raftq.client.log import Log
+from raftq.client.models import BackedUp
 from raftq.requests import REASON_BYTES_MAX
 from raftq.testing import Recorder
 from tests.client.worker.memory_worker import drain, with_memory_node
@@ -132,3 +133,9 @@ async def test_a_worker_does_not_log_the_password_of_a_url_without_a_scheme(capl
     await asyncio.wait([running])
     assert "at shop:***@127.0.0.1:1" in caplog.text
     assert "SECRET" not in caplog.text
+
+
+def test_a_saved_backup_keeps_its_url_and_does_not_show_the_password():
+    saved = BackedUp(index=7, bytes=100, url="http://shop:SECRET@a:7701")
+    assert repr(saved) == str(saved) == "BackedUp(index=7, bytes=100, url='http://shop:***@a:7701')"
+    assert saved.url == "http://shop:SECRET@a:7701"
