@@ -115,6 +115,8 @@ class RecordedLease:
         self.settlement: tuple[str, Mapping[str, Any]] | None = None
         #: The last progress that the handler reported.
         self.progress: Any = None
+        #: The delivery that a simulated worker has given to a handler.
+        self.delivery: HandlerDelivery | None = None
 
     async def results(self, _batch: str) -> list[Any]:
         return list(self._batch_results or ())

@@ -50,6 +50,6 @@ def _job(delivery: Delivery) -> Iterator[None]:
         with delivery_context(delivery):
             yield
     except (Interrupted, BaseExceptionGroup) as error:  # a TaskGroup wraps the interruption
-        if not delivery.lost:
+        if not delivery._is_lost:
             raise
         raise LeaseLost(_REASON) from error

@@ -2,9 +2,10 @@
 
 import os
 import threading
+import time
 from decimal import InvalidOperation
 
-from raftq import Client
+from raftq import Client, current_delivery
 from raftq.django import task_options
 from raftq.django.tasks_api import task
 
@@ -50,7 +51,8 @@ def is_cancelled(context, blocks):
         client.cancel_message(*context.task_result.id.split(":"))
     if not blocks:
         raise LookupError
-    hangs.call()
+    while not current_delivery().lost:
+        time.sleep(0.01)
 
 
 @task(takes_context=True)

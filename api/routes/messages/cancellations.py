@@ -1,4 +1,4 @@
-"""Route handlers that cancel a message or its chain, and that tell workers of cancellations."""
+"""Route handlers that cancel a message, and that tell workers of cancellations."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from raftq.api.request import auth, moved_jobs
 from raftq.api.request.audit import activity_for_ids
 from raftq.api.request.context import WAITS_LIMIT, RequestContext
 from raftq.api.request.proposals import propose
-from raftq.api.request.reads import bool_parameter, int_parameter, linearizable_view, require_queue, seconds_parameter
-from raftq.api.routes.messages import chain_cancellation, job_status
+from raftq.api.request.reads import int_parameter, linearizable_view, require_queue, seconds_parameter
+from raftq.api.routes.messages import job_status
 from raftq.queues import commands, replies
 
 _WAIT_SECONDS_MAX = 3600
@@ -21,19 +21,10 @@ _LOG_INDEX_MAX = 2**53
 
 
 async def cancel(ctx: RequestContext) -> Response:
-    """POST /v1/queues/{queue}/messages/{id}/cancel?chain=: Remove a waiting message, even if it is a dead letter, or
-    tell the worker of a leased message to stop. The message is never delivered again. The token also needs the scope on
-    the queue that holds the message now.
-
-    With `chain`, cancel all steps of the message's chain that wait or run, except error callbacks and dead letters.
-    """
+    """Cancel the message in the path. `chain_cancellation.cancel` documents the route."""
     await ctx.decode(request_schemas.EMPTY)
-    is_for_chain = bool_parameter(ctx, "chain")
     view = await linearizable_view(ctx)
     key, position = job_status.locate(ctx, view)
-    if is_for_chain:
-        return ctx.respond(await chain_cancellation.cancel(ctx, position))
-
     end = view.outcome(position)
     if end is not None and end.state == "acked":
         raise Problem("conflict", "The work on this message is done already.")

@@ -37,7 +37,7 @@ class HeldMessage:
 
     def is_open(self) -> bool:
         """Return whether the message still needs a call."""
-        return not (self._is_decided.done() or self.delivery.settling or self.delivery.lost)
+        return not (self._is_decided.done() or self.delivery.settling or self.delivery._is_lost)
 
     def restore_body(self) -> None:
         """Undo what an earlier call or a validator has changed in the body, which could make a good message fail."""
@@ -57,7 +57,7 @@ class HeldMessage:
                 async with delivery:
                     await self._is_decided
                     assert self._settlement is not None
-                    if not delivery.lost:
+                    if not delivery._is_lost:
                         count.outcome = await self._settlement()
             except RaftqError as error:
                 count.outcome = log_failed_settlement(delivery, error)

@@ -221,7 +221,7 @@ class CircuitBreaker:
         if requested_pause_seconds(error) or retry_request(error) is not None:
             return False
         is_rejected = retries.rejects(error, delivery)
-        if delivery.settling or delivery.lost or (is_rejected and not isinstance(error, LastAttemptFailed)):
+        if delivery.settling or delivery._is_lost or (is_rejected and not isinstance(error, LastAttemptFailed)):
             return False
         self._has_last_job_failed = True
         self.note_failure(delivery)

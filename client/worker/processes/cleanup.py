@@ -87,4 +87,4 @@ def _has_crashed(call: asyncio.Future[Any]) -> bool:
 
 def _has_lost_lease(deliveries: Sequence[HandlerDelivery]) -> bool:
     """A revoked delivery calls itself lost, so this asks the delivery that it wraps."""
-    return any(delivery._wrapped.lost for delivery in deliveries)
+    return any(delivery._wrapped._is_lost for delivery in deliveries)

@@ -26,7 +26,7 @@ class StartedTasks:
         self.running: dict[str, Delivery] = {}
 
     def add(self, receipt: str, delivery: Delivery) -> None:
-        if not delivery.lost:  # nothing extends a lost lease, so the task would become a dead letter while it runs
+        if not delivery._is_lost:  # nothing extends a lost lease, so the running task would become a dead letter
             self.running[receipt] = delivery
             self._client.leases.unstoppable.add(delivery)
 

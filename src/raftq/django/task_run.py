@@ -74,10 +74,11 @@ def run_task_once(backend: RaftqBackend, queue: str, delivery: Delivery, job: Jo
         if decide(error, delivery, retries, is_outage=delivery.circuit_breaker_open).action != "dead letter":
             raise
         rejected = (Rejected if retries.rejects(error, delivery) else LastAttemptFailed)(failure_reason(error))
-        if _is_first(Outcome(error=rejected)):
+        if not delivery.cancelled and _is_first(Outcome(error=rejected)):
             _finish(backend, result, status=TaskResultStatus.FAILED, errors=[task_error(error)])
         raise rejected from error
-    if _is_first(Outcome(stored)):
+    # A task that has learned of its cancellation is not acked, and the worker sends its signal.
+    if not delivery._is_lost and _is_first(Outcome(stored)):
         _finish(backend, result, status=SUCCESSFUL, _return_value=value)
     return stored
 

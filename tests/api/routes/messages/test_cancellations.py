@@ -7,7 +7,7 @@ import random
 
 import pytest
 
-from raftq.api.routes.messages import chain_cancellation
+from raftq.api.inspection.chains import chain_cancellation
 from raftq.api.state import cancellation_notices
 from raftq.queues import commands, versions
 from raftq.queues.features.batches import follow_up_backlog

@@ -94,6 +94,7 @@ SHAPES = {
     "chain": "every third message has a follow-up message",
     "checkpoints": "ordinary jobs save a checkpoint and report progress",
     "threads": "a job that is interrupted goes on, like a thread, and asks whether it still has its messages",
+    "uninterruptible": "a cancellation does not interrupt a job, as in a thread, and every second job checks for it",
     "swallows": "a job that is interrupted returns",
     "erratic": "a poison message raises an ordinary error at every second attempt",
     "quick-first": "the first queue has many instant jobs, and then slow ones",
@@ -178,6 +179,8 @@ class Message:
     id: str | None = None
     may_be_removed: bool = False
     cancelled_at: float | None = None
+    #: True if the node has cancelled it during a lease, even if that response was lost.
+    is_marked: bool = False
     has_paused: bool = False
     has_checkpoint: bool = False
     #: If not 0, the duration of its job.

@@ -183,6 +183,8 @@ class Handler:
             del options["retries"]
         decorator(queue=queue.name, **options)(function)
         worker._bindings[-1].handlers[0].process = bool(queue.processes)  # the decorator refuses it for a coroutine
+        if "uninterruptible" in self._world.features:
+            worker._bindings[-1].handlers[0].is_interruptible = False
 
     async def _call(self, bodies, deliveries):
         world, safety = self._world, self._world.safety
@@ -212,6 +214,11 @@ class Handler:
             if "swallows" not in world.features:
                 raise
             return [None] * len(jobs)
+        # A job that has learned of its cancellation skips its work. It gets no verdict, so it must not be acked.
+        looks = "uninterruptible" in world.features and not current_child.get() and jobs[0][0].number % 2
+        if looks and len(jobs) == 1 and deliveries[0].cancelled:
+            return [None]
+
         errors = [await self._refusal_of(*job) or self._error_of(*job) for job in jobs]
         if self._queue.size and {"returns", "named", "stops"} <= world.features:
             end = next((at + 1 for at, error in enumerate(errors) if isinstance(error, PauseQueue)), None)
@@ -271,7 +278,9 @@ class Handler:
         seconds = {"hangs": 1e6, "probe": PROBE_SECONDS, "slow": slow_seconds}
         longest = max(message.long_seconds for message, _ in jobs)
         await asyncio.sleep(max(longest, *(seconds.get(kind, queue.call_seconds) for kind in kinds | {"good"})))
-        world.check(queue.size or not jobs[0][1].lost, "runs-without-lease", jobs[0][0])
+        world.check(queue.size or not jobs[0][1]._is_lost, "runs-without-lease", jobs[0][0])
+        if not current_child.get():
+            world.safety.check_notices(jobs)
         if "poison" in kinds:
             if child := current_child.get():
                 child.die()

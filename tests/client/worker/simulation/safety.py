@@ -78,7 +78,8 @@ class Safety:
         process.running[queue.name] += 1
         process.peak |= process.running
         held = [each.number for each in messages]
-        if not (queue.size and self._features & {"cancel", "cancel-batch"}):  # a cancellation does not interrupt a list
+        # A cancelled job is abandoned after a bound, and a list then goes on for its other messages.
+        if not (queue.size and "long" in self._features and self._features & {"cancel", "cancel-batch"}):
             held += [each.group for each in messages if each.group]
         self._running.update(held)
         check(len(jobs) <= max(queue.size, 1), "limit", "size")
@@ -125,7 +126,9 @@ class Safety:
             self._check_start_order(queue, message)
         message.started_at = world.now
         del self._releases[message.number]
-        check(not delivery.lost and delivery.receipt == next(reversed(message.leases)), "runs-without-lease", message)
+        check(
+            not delivery._is_lost and delivery.receipt == next(reversed(message.leases)), "runs-without-lease", message
+        )
         check(delivery.receipt not in self._proven or message.may_be_removed, "runs-proven-poison", message)
         if not self._features & {*plan.DELAYS_RESPONSES, "delete"}:
             check(world.now < (message.cancelled_at or math.inf) + CANCELLED_SECONDS, "runs-cancelled", message)
@@ -160,11 +163,17 @@ class Safety:
             released = sum(each.count("release") for each in queue.messages)
             self._check(released <= 2 * workers + queue.calls / 3, "releases-use-the-rate", (released, queue.calls))
 
+    def check_notices(self, jobs):
+        """Called at the end of a call's work. The worker knows of each cancellation that is over a second old."""
+        for message, delivery in jobs if not self._features & {*plan.DELAYS_RESPONSES, "delete"} else ():
+            is_old = self._world.now > (message.cancelled_at or math.inf) + CANCELLED_SECONDS
+            self._check(delivery._is_cancelled or not is_old, "cancellation-unnoticed", message)
+
     def on_verdict(self, message, delivery, has_failed):
         self.verdicts[delivery.receipt] = "failed" if has_failed else "succeeded"
         message.successes += not has_failed
         receipt_is_current = delivery.receipt == next(reversed(message.leases))
-        if message.group is not None and not delivery.lost and not message.may_be_removed and receipt_is_current:
+        if message.group is not None and not message.may_be_removed and not delivery.lost and receipt_is_current:
             self._check(message.number >= self._latest.get(message.group, 0), "order", message)
             self._latest[message.group] = message.number
 
@@ -181,6 +190,10 @@ class Safety:
             self._on_lease_end(process, receipt)
         if verb == "cancel" and "/batches/" in exchange.url and response.status < 300:
             self._last_leases.setdefault(name, world.cluster_of(queue).node.replica.machine._state.cluster.last_lease)
+        if verb == "cancel" and "/messages/" in exchange.url and response.status < 300:
+            cancelled_in = exchange.url.split("/")[-4]
+            for message in next(each for each in world.plan.queues if each.name == cancelled_in).messages:
+                message.is_marked |= message.id == name and decode(response.body)["state"] == "leased"
         if receipts := carried_acks(exchange):
             self._on_carried_acks(process, queue, exchange, response, receipts)
         if response.status != 200 or verb not in ("lease", "ack", "nack", "reject", "release", "extend"):
@@ -264,6 +277,10 @@ class Safety:
             self._check_releases(queue, message)
         self._check(receipt not in self.interrupted or self.interrupted[receipt].lost, "not-told", message)
         self._check(verb != "ack" or verdict in ("succeeded", "unknown"), "acked-without-success", message)
+        is_only_cancelled = self._features.intersection(plan.FAULTS) <= {"cancel", "cancel-batch"}
+        may_be_unfinished = self._features & {"long", "hangs", "poison", "bad-results"} or queue.processes
+        is_undone = verb == "release" and verdict == "succeeded" and message.cancelled_at is not None
+        self._check(not (is_undone and is_only_cancelled) or may_be_unfinished, "finished-work-undone", message)
         has_failed = verdict in ("failed", "unknown") or (verdict, message.kind) == ("started", "hangs")
         is_suspect = verb == "reject" and message.count(None)
         self._check(verb in ("ack", "release") or has_failed or is_suspect, "blamed-without-failure", message)
@@ -288,7 +305,8 @@ class Safety:
                 acks = message.count("ack")
                 ends = acks + dead[message.number]
                 check(ends == 1 or (message.may_be_removed and not ends), "ends-once", message)
-                check(sent[f"after {message.number}"] == acks * message.has_follow_up, "follow-up", message)
+                continues = message.has_follow_up and not message.is_marked
+                check(sent[f"after {message.number}"] == acks * continues, "follow-up", message)
                 check(sent[f"with {message.number}"] == acks * (message.kind == "transacts"), "transaction", message)
                 may_repeat = may_expire or stops or features & {"outage", "delete", "child-dies", "failed-start"}
                 check(message.successes < 2 or may_repeat, "succeeded-twice", message)

@@ -12,14 +12,17 @@ from dataclasses import replace
 from http import HTTPStatus
 from typing import Final
 
+from raftq.api.http import request_schemas
 from raftq.api.http.problems import Problem
 from raftq.api.http.response_schemas import CancelResponse
+from raftq.api.http.responses import Response
 from raftq.api.inspection.chains.steps import Step, Verdict, walk
 from raftq.api.request import moved_jobs
 from raftq.api.request.audit import activity_for_ids
 from raftq.api.request.context import WAITS_LIMIT, RequestContext
 from raftq.api.request.proposals import check_version, propose
-from raftq.api.request.reads import linearizable_view
+from raftq.api.request.reads import bool_parameter, linearizable_view
+from raftq.api.routes.messages import cancellations, job_status
 from raftq.queues import commands, message_format, replies, versions
 from raftq.queues.records import MessagePosition
 
@@ -30,7 +33,22 @@ PAUSE_SECONDS: Final = 0.05
 _TOO_OLD: Final = "a step was sent before all nodes were upgraded, and may be a callback. Cancel it by its own id"
 
 
-async def cancel(ctx: RequestContext, first: MessagePosition) -> CancelResponse:
+async def cancel(ctx: RequestContext) -> Response:
+    """POST /v1/queues/{queue}/messages/{id}/cancel?chain=: Remove a waiting message, even if it is a dead letter, or
+    tell the worker of a leased message to stop. The message is never delivered again. The token also needs the scope on
+    the queue that holds the message now.
+
+    With `chain`, cancel all steps of the message's chain that wait or run, except error callbacks and dead letters.
+    """
+    if not bool_parameter(ctx, "chain"):
+        return await cancellations.cancel(ctx)
+
+    await ctx.decode(request_schemas.EMPTY)
+    _, first = job_status.locate(ctx, await linearizable_view(ctx))
+    return ctx.respond(await _cancel_chain(ctx, first))
+
+
+async def _cancel_chain(ctx: RequestContext, first: MessagePosition) -> CancelResponse:
     """Cancel the chain from the step with this id on. Raises Problem, with 404 if a step is unknown."""
     check_version(ctx, versions.CANCELLED_CHAINS, "Cancellations of chains")
     #: The first position of each step that this request has cancelled -> whether the step was leased.
