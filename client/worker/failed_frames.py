@@ -3,6 +3,8 @@
 An exception and the frames of its job form reference cycles, which keep the job's variables alive. Python collects by
 the number of objects and not by their size, so a few tensors can stay for hours. A collection changes no exception: it
 frees only what nobody refers to, and `unawaited_coroutines` blames no job for what it finds.
+
+With a large heap, a collection stops all jobs for a second or more. So timeouts follow `job_time`, which omits it.
 """
 
 from __future__ import annotations
@@ -33,8 +35,14 @@ class Collector:
         self._clock = clock
         self._collect = collect
         self._allowed_at = -math.inf
+        #: The duration of all past collections, and the start of the current one. Other threads read both at once.
+        self._pauses: tuple[float, float | None] = (0.0, None)
         #: The event loops that have a timer for a collection -> the loop's time of the latest failure.
         self._failed_at: WeakKeyDictionary[asyncio.AbstractEventLoop, float] = WeakKeyDictionary()
+
+    def paused_seconds(self) -> float:
+        seconds, started_at = self._pauses
+        return seconds if started_at is None else seconds + self._clock() - started_at
 
     def seconds_until_allowed(self) -> float:
         return max(self._allowed_at - self._clock(), 0.0)
@@ -45,8 +53,15 @@ class Collector:
             return False
 
         started_at = self._clock()
-        self._collect()
-        self._allowed_at = started_at + (self._clock() - started_at) / TIME_SHARE
+        paused_before = self.paused_seconds()
+        self._pauses = (paused_before, started_at)
+        try:
+            self._collect()
+        finally:
+            seconds = self._clock() - started_at
+            self._pauses = (paused_before + seconds, None)
+
+        self._allowed_at = started_at + seconds / TIME_SHARE
         return True
 
     def collect_now_or_soon(self) -> None:
@@ -75,3 +90,8 @@ class Collector:
 
 #: All workers of a process share its budget.
 collector = Collector()
+
+
+def job_time() -> float:
+    """Return the time of the running event loop, without these collections."""
+    return asyncio.get_running_loop().time() - collector.paused_seconds()

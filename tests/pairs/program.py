@@ -277,6 +277,8 @@ class Program:
             metadata["kept_key"] = tried.read_text() == repr(key)
         elif mode != "succeed":
             tried.write_text(repr(key))
+            if mode.startswith("pause"):  # no failure, so no garbage collection follows
+                del _held
             raise {
                 "pause": PauseQueue(0.02),
                 "pause group": PauseQueue(0.02, group=True),

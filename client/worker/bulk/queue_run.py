@@ -35,6 +35,7 @@ from raftq.client.worker.failures import circuit_breaker
 from raftq.client.worker.failures.circuit_breaker import START_INTERVAL_SECONDS, CircuitBreaker
 from raftq.client.worker.failures.decision import DeliveryOutcome, Unfinished
 from raftq.client.worker.failures.poison import may_have_crashed
+from raftq.client.worker.failures.retry_later import is_real_failure
 from raftq.client.worker.jobs.handler import Handler
 from raftq.client.worker.jobs.handler_context import HandlerContext
 from raftq.client.worker.jobs.isolation import Isolation
@@ -360,7 +361,7 @@ class BulkQueueRun:
         ]
         dumps: Dumps = {}
         for message, own, is_outage in zip(call, outcomes, are_outages, strict=True):
-            if own.error is not None and not handler.runs_in_process(self._context):
+            if is_real_failure(own.error) and not handler.runs_in_process(self._context):
                 message.task.add_done_callback(_collect_soon)
 
             outcome = own

@@ -41,8 +41,24 @@ def app_context() -> AbstractContextManager[Any]:
     flask = imported("flask")
     if flask is None or not flask.has_app_context():
         return NO_CONTEXT
-    context: AbstractContextManager[Any] = flask.current_app.app_context()
-    return context
+    return _LoggedTeardown(flask.current_app.app_context())
+
+
+class _LoggedTeardown:
+    """Logs the error of a teardown where it arises. After a timeout, nobody waits for the thread's outcome."""
+
+    def __init__(self, application: AbstractContextManager[Any]) -> None:
+        self._application = application
+
+    def __enter__(self) -> None:
+        self._application.__enter__()
+
+    def __exit__(self, *error: Any) -> None:
+        try:
+            self._application.__exit__(*error)
+        except Exception:
+            _log.exception("a teardown function of Flask has failed")
+            raise
 
 
 class SharedAppContext:

@@ -58,6 +58,13 @@ def retry_request(error: BaseException) -> RetryLater | None:
     return error if isinstance(error, RetryLater) else None
 
 
+def is_real_failure(error: BaseException | None) -> bool:
+    """A `RetryLater` or `PauseQueue` that follows no other exception only asks to wait, as a job that polls does."""
+    if isinstance(error, RetryLater | PauseQueue):
+        return error.__cause__ is not None or error.__context__ is not None
+    return error is not None
+
+
 def raise_if_returned(result: Any) -> None:
     """Raise a returned `Rejected`, `PauseQueue` or `RetryLater`, or such a class. Other libraries teach `return`."""
     result_type = result if issubclass(type(result), type) else type(result)  # a lazy proxy's `__class__` may raise

@@ -48,7 +48,9 @@ class HeldThread:
             return
 
         self._calls.put((None, last_step))
-        if not self._is_busy and (error := (await self._serving).error) is not None:
+        if self._is_busy:
+            self._serving.cancel()  # tells the pool that the call is abandoned
+        elif (error := (await self._serving).error) is not None:
             raise error
 
     def _has_returned_coroutine(self) -> bool:

@@ -10,13 +10,15 @@ import sys
 import threading
 import traceback
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from itertools import pairwise
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftq import NewMessage, Worker
+from raftq import NewMessage, PauseQueue, RetryLater, Worker
 from raftq.client.worker import failed_frames
 from raftq.testing import Recorder
 from tests.client.worker import memory_program, virtual_time
@@ -122,6 +124,54 @@ async def test_a_thread_that_fails_after_its_timeout_frees_its_memory(client, st
         may_fail.set()
         await until(lambda: not gc.get_threshold()[0])
         await until(lambda: not worker._bindings[0].handlers[0].running_calls and not memory_program.in_use)
+
+
+@pytest.mark.parametrize("is_bulk", [False, True])
+@pytest.mark.parametrize(("work_seconds", "state"), [(0.4, "acked"), (0.6, "dead")])
+def test_a_collection_does_not_count_against_the_timeout_of_another_job(is_bulk, work_seconds, state):
+    def collect():
+        asyncio.get_running_loop()._jumping.now += 2
+
+    async def work(_bodies: list[int]):
+        await asyncio.sleep(0.1)
+        assert failed_frames.collector.collect_if_allowed()
+        await asyncio.sleep(work_seconds - 0.1)
+
+    async def run_job():
+        failed_frames.collector = failed_frames.Collector(virtual_time.now, collect)
+        client = virtual_time.MemoryClient()
+        worker = Worker(client, retries=0)
+        register = partial(worker.bulk_handler, size=1) if is_bulk else worker.handler
+        register("jobs", timeout_seconds=0.5)(work)
+        client.add(1 if is_bulk else [1])
+        await worker.run(signals=False, until_empty=True)
+        assert client.having(state)
+
+    virtual_time.run(run_job())
+
+
+@pytest.mark.parametrize("is_bulk", [False, True])
+@pytest.mark.parametrize("follows_error", [False, True])
+@pytest.mark.parametrize("request_type", [RetryLater, PauseQueue])
+async def test_a_job_that_only_asks_to_wait_causes_no_collection(
+    client, monkeypatch, request_type, follows_error, is_bulk
+):
+    monkeypatch.setattr(failed_frames, "collector", collector := Mock(paused_seconds=lambda: 0.0))
+    worker = Worker(client, retries=5)
+
+    async def poll(_bodies: list[int]):
+        if follows_error:
+            try:
+                raise MemoryError
+            except MemoryError:
+                raise request_type from None
+        raise request_type
+
+    (worker.bulk_handler("jobs", size=1) if is_bulk else worker.handler("jobs"))(poll)
+    await client.queue("jobs").enqueue(1 if is_bulk else [1])
+    async with at_work(worker):
+        await until(lambda: worker.counts.ended)
+    assert collector.collect_soon.called == follows_error
 
 
 def test_a_disabled_collector_stays_off(monkeypatch):

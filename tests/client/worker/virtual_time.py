@@ -52,7 +52,7 @@ class _VirtualLoop(asyncio.SelectorEventLoop):
 def run(test: Coroutine[Any, Any, None]) -> None:
     # The budget of garbage collections follows the real clock, so their timers would differ from run to run.
     with (
-        patch.object(failed_frames, "collector", Mock()),
+        patch.object(failed_frames, "collector", Mock(paused_seconds=lambda: 0.0)),
         asyncio.Runner(loop_factory=_VirtualLoop, debug=False) as runner,
     ):
         runner.run(test)

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import threading
 from contextlib import closing, suppress
 from contextvars import ContextVar
+from types import SimpleNamespace
 
 import flask
 import pytest
@@ -15,6 +17,8 @@ from sqlalchemy import create_engine, text
 from sqlalchemy.orm import scoped_session, sessionmaker
 
 from raftq import Rejected, Worker
+from raftq.client.worker import failed_frames
+from raftq.client.worker.jobs import job_attempt
 from raftq.client.worker.threads.held_thread import HeldThread
 from raftq.client.worker.threads.thread_pool import ThreadPool
 from tests.client.worker.helpers import QUEUE, at_work, enqueued
@@ -172,3 +176,65 @@ def test_the_last_step_runs_once_after_the_calls_of_its_thread_and_frees_that_th
     [(end, held)] = [(index, thread) for index, (how, thread) in enumerate(events) if how == "last step"]
     held_calls = calls[: calls.index("is abandoned") + 1] if "is abandoned" in calls else calls
     assert [how for how, thread in events[:end] if thread == held] == held_calls
+
+
+@pytest.fixture
+def slow_teardown(app):
+    """A teardown of a job that lasts until the test sets `may_end`, and then raises the job's `g.error`."""
+    state = SimpleNamespace(has_begun=False, may_end=threading.Event())
+
+    @app.teardown_appcontext
+    def tear_down(_error):
+        if "error" in flask.g:
+            state.has_begun = True
+            state.may_end.wait(60)
+            if flask.g.error:
+                raise flask.g.error
+
+    yield state
+    state.may_end.set()
+
+
+@pytest.mark.parametrize(("error", "outcome"), [(None, "acked"), (OSError("no commit"), "rejected")])
+@pytest.mark.parametrize("end", ["timeout", "grace period"])
+async def test_a_teardown_that_has_begun_decides_about_its_job(
+    client, app, slow_teardown, monkeypatch, end, error, outcome
+):
+    worker = Worker(client, retries=0, grace_seconds=0.01)
+    worker.middleware(do_nothing)
+    worker.handler(QUEUE, timeout_seconds=600)(lambda _: setattr(flask.g, "error", error))
+
+    async def wait(task, seconds, real_wait=job_attempt.wait):
+        """The teardown ends only after the worker has noticed the timeout or the end of the grace period."""
+        if seconds == job_attempt.CLEAN_UP_SECONDS:
+            slow_teardown.may_end.set()
+        await real_wait(task, seconds if slow_teardown.may_end.is_set() else 0.01)
+
+    monkeypatch.setattr(job_attempt, "wait", wait)
+    monkeypatch.setattr(job_attempt, "CLEAN_UP_SECONDS", 61)
+    await enqueued(client, None)
+    with app.app_context():
+        async with at_work(worker):
+            await until(lambda: slow_teardown.has_begun)
+            if end == "timeout":
+                monkeypatch.setattr(failed_frames, "job_time", lambda: math.inf)
+                await until(lambda: worker.counts.ended)
+    assert [name for _, name in worker.counts.ended] == [outcome]
+
+
+@pytest.mark.parametrize("has_middleware", [False, True])
+async def test_a_teardown_that_hangs_times_out_and_its_late_error_is_logged(
+    client, app, worker, slow_teardown, monkeypatch, caplog, has_middleware
+):
+    monkeypatch.setattr(job_attempt, "CLEAN_UP_SECONDS", 0.01)
+    if has_middleware:
+        worker.middleware(do_nothing)
+    worker.handler(QUEUE, timeout_seconds=0.2)(lambda _: setattr(flask.g, "error", OSError("no commit")))
+
+    await enqueued(client, None)
+    with app.app_context():
+        async with at_work(worker):
+            await until(lambda: worker.counts.ended)
+            slow_teardown.may_end.set()
+            await until(lambda: "OSError: no commit" in caplog.text)
+    assert [name for _, name in worker.counts.ended] == ["rejected"]

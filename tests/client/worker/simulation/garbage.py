@@ -35,5 +35,8 @@ class Garbage:
 
 
 class CollectorOfCurrentProcess:
+    def paused_seconds(self):
+        return 0.0  # the clock of the event loop does not show the collections
+
     def __getattr__(self, name):
         return getattr(asyncio.get_running_loop().garbage.collector, name)

@@ -223,7 +223,8 @@ class Handler:
         if self._queue.size and {"returns", "named", "stops"} <= world.features:
             end = next((at + 1 for at, error in enumerate(errors) if isinstance(error, PauseQueue)), None)
             jobs, errors = jobs[:end], errors[:end]
-        if any(errors) and not current_child.get():
+        has_failed = any(error and not isinstance(error, RetryLater | PauseQueue) for error in errors)
+        if has_failed and not current_child.get():
             self._process.garbage.failed_job = jobs[0][0]
         if any(errors) and not (self._queue.size and "returns" in world.features):
             if len(jobs) == 1:
