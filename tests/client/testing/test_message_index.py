@@ -9,7 +9,7 @@ from contextlib import suppress
 from unittest.mock import patch
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from raftq import Client, NotFound, Refused, Worker
@@ -157,6 +157,8 @@ def history(steps):
 
 @settings(max_examples=30)
 @given(st.lists(STEPS, min_size=5, max_size=14))
+@example([("wait", 0, 900), ("job", ("signal", 0, 0), 5), ("enqueue", 0, 10)])
+@example([("enqueue", 0, 900), ("enqueue", 0, 5), ("work", None, 0), ("reschedule", 0, 0), ("reschedule", 1, 20)])
 def test_jobs_run_as_if_each_pass_visited_every_message(steps):
     with patch("raftq.client.testing.simulated_cluster.MessageIndex", FullScan):
         expected = history(steps)
