@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, timezone
+from functools import partial
 from typing import Any, Literal
 
 import msgspec
@@ -165,3 +166,21 @@ def test_a_body_without_an_encoding_is_refused_before_the_program_can_change_it(
 
     with pytest.raises(TypeError, match="a body cannot contain object"):
         take.message({"a": object()})
+
+
+@pytest.mark.parametrize("build", [NewMessage, partial(NextMessage, queue="next")], ids=["new", "next"])
+@pytest.mark.parametrize("extra", [None, Cash()], ids=["plain", "with a model"])
+def test_a_message_by_name_keeps_the_value_of_a_reused_dict(build, extra):
+    body, messages = {"numbers": [], "extra": extra}, []
+    for number in range(3):
+        body["numbers"][:] = [number]
+        messages.append(build(body=body))
+
+    assert [sent["body"]["numbers"] for sent in msgspec.msgpack.decode(encode(messages))] == [[0], [1], [2]]
+
+
+def test_the_body_of_a_message_by_name_can_be_completed_through_the_message():
+    of_dict, of_record = NewMessage(body={}), NewMessage(body=Version("a"))
+    of_dict.body["extra"] = of_record.body.extra = 7
+
+    assert [sent["body"]["extra"] for sent in msgspec.msgpack.decode(encode([of_dict, of_record]))] == [7, 7]
