@@ -10,14 +10,13 @@
 from __future__ import annotations
 
 import functools
-import marshal
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any
 
 from raftq.client.values import rows, type_facts
 from raftq.client.values.guards import ValueWouldChange
-from raftq.client.values.records import field_names, objects_in, records_in
+from raftq.client.values.records import field_names, may_hold, objects_in, records_in
 
 
 def declares_rows(kind: Any) -> bool:
@@ -48,11 +47,9 @@ def has_pending_row(value: Any) -> bool:
 
 
 def _objects_in(value: Any) -> Iterator[Any]:
-    """Like `objects_in`, but yield nothing if the value has only built-in types, and never raise."""
-    try:
-        marshal.dumps(value)  # much faster than a traversal in Python
-    except ValueError:
-        with suppress(Exception):  # reading a field may run the program's own code
+    """Like `objects_in`, but yield nothing if the value has no row, and never raise."""
+    with suppress(Exception):  # reading a field may run the program's own code
+        if may_hold(value, rows.is_row_class):
             yield from objects_in(value)
 
 
@@ -66,13 +63,22 @@ def refuse_unloaded(found: list[Any]) -> None:
     """Raises ValueWouldChange for a row with an unloaded column."""
     refuse_expired(found)
     for row in found:
-        for name in rows.unloaded_columns(row):
+        for name in _unwritten_columns(row):
             raise ValueWouldChange(_would_be_default(row, name))
+
+
+def _unwritten_columns(row: Any) -> list[str]:
+    with rows.with_primary_keys([row]):
+        return rows.unloaded_columns(row)
+
+
+def has_unloaded(value: Any) -> bool:
+    return any(map(rows.unloaded_columns, rows_in(value)))
 
 
 def defaulted_column(sent: Any, received: Any) -> str | None:
     """Describe an unloaded column of `sent` for which a record of `received` has taken its default."""
-    unloaded = {name: row for row in rows_in(sent) for name in rows.unloaded_columns(row)}
+    unloaded = {name: row for row in rows_in(sent) for name in _unwritten_columns(row)}
     if not unloaded:
         return None
 
@@ -89,9 +95,12 @@ def defaulted_column(sent: Any, received: Any) -> str | None:
 
 
 def _would_be_default(row: Any, name: str) -> str:
+    cure = (
+        f"load it with `session.refresh(row, [{name!r}])`" if rows.is_stored(row) else "load the row by its primary key"
+    )
     return (
-        f"{type(row).__name__}.{name} is not loaded, so its reader could take a default for it: load it with "
-        f"`session.refresh(row, [{name!r}])`, or pass the row's id"
+        f"{type(row).__name__}.{name} is not loaded, so its reader could take a default for it: {cure}, "
+        "or pass the row's id, or a dict of the columns that the reader needs"
     )
 
 

@@ -13,9 +13,11 @@ import typing
 from collections import deque
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from datetime import UTC, datetime
+from datetime import UTC, date, datetime, time, timedelta
+from decimal import Decimal
 from enum import Enum
 from typing import Any
+from uuid import UUID
 
 import msgspec
 
@@ -25,9 +27,11 @@ from raftq.client.values.type_facts import JSON_TYPES, union_members
 from raftq.client.values.writing import to_json_value
 
 _SEQUENCES = (list, tuple, deque)
-#: In msgpack, binary data begins with one of these.
+#: In msgpack, binary data begins with one of these. They also occur in numbers and in UTF-8.
 _BINARY_STARTS = (0xC4, 0xC5, 0xC6)
 _encode_known_types = msgspec.msgpack.Encoder(enc_hook=lambda _: None).encode
+#: `holds_bytes` saves the work of converting these.
+_KEPT = (datetime, date, time, timedelta, UUID, Decimal)
 
 LOSSES = (
     "JSON loses excluded fields, masked secrets, NaN, infinity, the input of one-way serializers, and which of two "
@@ -43,11 +47,17 @@ class _Base64Path(str):
 
 
 def holds_bytes(value: Any) -> bool:
-    """Search the msgpack form first, which is much faster than a traversal in Python."""
+    """Search the msgpack form, then compare a copy that keeps bytes with one that has base64.
+
+    Both are much faster than a traversal in Python.
+    """
     with suppress(OverflowError, TypeError, ValueError, RecursionError):
-        data = _encode_known_types(value)
-        if not any(start in data for start in _BINARY_STARTS):
+        if not any(map(_encode_known_types(value).__contains__, _BINARY_STARTS)):
             return False
+
+    copy = functools.partial(msgspec.to_builtins, value, enc_hook=lambda _: None)
+    with suppress(TypeError, ValueError, RecursionError):
+        return bool(copy(builtin_types=_KEPT) != copy(builtin_types=(*_KEPT, bytes, bytearray)))
     return any(isinstance(each, bytes | bytearray) for each in objects_in(value))
 
 

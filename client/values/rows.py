@@ -15,7 +15,6 @@ from contextlib import contextmanager, suppress
 from typing import Any, NamedTuple
 
 from raftq.client.integrations import imported
-from raftq.client.values import type_facts
 
 
 def may_exist() -> bool:
@@ -152,14 +151,32 @@ def _key_names(mapper: Any) -> list[str]:
 
 @functools.lru_cache(maxsize=4096)
 def _column_reader(kind: Any, name: str) -> Callable[[Any], Any]:
-    """A JSON column keeps its dicts and lists: SQLAlchemy could not save a model or a date in them."""
-    annotation = kind.model_fields[name].annotation
-    is_json = any(part in (dict, list) or hasattr(part, "model_fields") for part in type_facts.parts(annotation))
-    if not is_json:
-        with suppress(Exception):  # pydantic does not know the type
-            read: Callable[[Any], Any] = imported("pydantic").TypeAdapter(annotation).validate_python
-            return read
+    """A value is converted only if its annotation and its SQL type agree, or SQLAlchemy could not save it."""
+    with suppress(Exception):  # the field is no column, or pydantic does not know its type
+        loaded = _loaded_class(imported("sqlalchemy").inspect(kind).columns[name].type)
+        validate = imported("pydantic").TypeAdapter(kind.model_fields[name].annotation).validate_python
+
+        def read(value: Any) -> Any:
+            if loaded is str or isinstance(value, dict | list):
+                return value
+            converted = validate(value)
+            return converted if loaded in (Any, type(converted)) else value
+
+        return read
     return lambda value: value
+
+
+def _loaded_class(sql_type: Any) -> Any:
+    """Return the class of the values that a column loads: `Any` if its own code converts them, `object` if unknown."""
+    decorator = imported("sqlalchemy").TypeDecorator
+    is_decorated = isinstance(sql_type, decorator)
+    if is_decorated and type(sql_type).process_result_value is not decorator.process_result_value:
+        return Any
+
+    with suppress(NotImplementedError):
+        if sql_type.python_type is not object:
+            return sql_type.python_type
+    return _loaded_class(sql_type.impl) if is_decorated else object
 
 
 def _state_of(value: Any) -> Any:

@@ -10,6 +10,8 @@ import inspect
 from collections.abc import Mapping
 from typing import Any, Literal, get_origin
 
+_CONTAINERS = (dict, list, tuple)
+
 
 def without_unset(value: Any, plain: Any, *, only_null: bool = False) -> Any:
     """Return `plain`, the JSON form of `value`, without the fields that the worker's defaults restore.
@@ -19,33 +21,45 @@ def without_unset(value: Any, plain: Any, *, only_null: bool = False) -> Any:
 
     only_null: keep the other defaults, for readers of the plain JSON, such as middlewares.
     """
-    inner = functools.partial(without_unset, only_null=True) if only_null else without_unset
-    if getattr(type(value), "__pydantic_root_model__", False):
-        return inner(value.root, plain)
-    if isinstance(value, list | tuple) and isinstance(plain, list | tuple):
-        return list(map(inner, value, plain))
-    if not isinstance(plain, dict):
+    if not isinstance(plain, _CONTAINERS):
         return plain
-    if isinstance(value, Mapping):
+
+    inner = _without_unset_null if only_null else without_unset
+    kind: Any = type(value)
+    is_root_model, fields, names = _facts_of(kind)
+    if is_root_model:
+        return inner(value.root, plain)
+    if not isinstance(plain, dict):
+        return list(map(inner, value, plain)) if isinstance(value, list | tuple) else plain
+    if issubclass(kind, Mapping):
         return dict(zip(plain, map(inner, value.values(), plain.values()), strict=True))
 
-    fields = getattr(type(value), "model_fields", {})
-    names: dict[str, str] = {field.serialization_alias: name for name, field in fields.items()}
     kept = {}
     for key, item in plain.items():
-        name: str = names.get(key) or key
-        member = getattr(value, name, None)
-        is_unset = name in fields and name not in value.model_fields_set
-        may_leave_out = is_unset and (item is None or not only_null)
-        if not (may_leave_out and _is_restored(member, item, fields[name])):
-            kept[key] = inner(member, item)
+        name: str = names.get(key, key)
+        may_leave_out = (item is None or not only_null) and name in fields and name not in value.model_fields_set
+        if not (may_leave_out and _is_restored(getattr(value, name, None), item, fields[name])):
+            kept[key] = inner(getattr(value, name, None), item) if isinstance(item, _CONTAINERS) else item
     return kept
+
+
+_without_unset_null = functools.partial(without_unset, only_null=True)
+
+
+@functools.lru_cache(maxsize=1024)
+def _facts_of(kind: type) -> tuple[bool, dict[str, Any], dict[str, str]]:
+    """Return whether the class is a root model, its fields, and their names by their aliases."""
+    fields = getattr(kind, "model_fields", {})
+    names = {field.serialization_alias: name for name, field in fields.items()}
+    return getattr(kind, "__pydantic_root_model__", False), fields, names
 
 
 def _is_restored(value: Any, plain: Any, field: Any) -> bool:
     """A tag chooses the member of a union, and a factory such as `date.today` would give the worker another value."""
     if get_origin(field.annotation) is Literal and len(field.annotation.__args__) == 1:
         return False
+    if value is None and field.default is None and plain is None:
+        return True
 
     sparse = without_unset(value, plain)
     if (factory := field.default_factory) is not None:

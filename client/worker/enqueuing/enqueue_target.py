@@ -172,15 +172,18 @@ class EnqueueTarget(NamedTuple):
             return _copy_or_refuse(body, encode_for_any_reader)
 
         with DumpingOnce() as dumps:
-            self._check_fit(body)
             copied = _copy_or_refuse(body, encode_hook)
-        if not dumps:
-            return copied
+            arrives_equal = False
+            if dumps and self.body is not None:
+                copied, arrives_equal = self.body.without_unset(body, copied)
+            if not arrives_equal:
+                self._check_fit(body)
 
-        from raftq.client.values import columns  # only programs with models need it
+        if dumps:
+            from raftq.client.values import columns  # only programs with models need it
 
-        columns.refuse_expired(columns.rows_in(body))
-        return copied if self.body is None else self.body.without_unset(body, copied)
+            columns.refuse_expired(columns.rows_in(body))
+        return copied
 
     def _check_fit(self, body: Any) -> None:
         if self.body is not None and (reason := self.body.mismatch(body, may_be_rewritten=bool(self.middlewares))):

@@ -14,7 +14,7 @@ from inspect import Parameter
 from typing import Any, NamedTuple
 
 from raftq.client.consuming.delivery import Delivery
-from raftq.client.values.check import Receiver, check_result, refuse_base64
+from raftq.client.values.check import Receiver, check_result, refuse_base64, refuse_defaults
 from raftq.client.values.columns import has_pending_row
 from raftq.client.values.hand_over import IMMUTABLE, hand_over
 from raftq.client.values.value_type import ValueType
@@ -83,6 +83,7 @@ class ResultWriter:
             check_result(self._name, handed, declared, receiver, bytes_max)
             if declared is None:
                 refuse_base64(result, handed.text, self._annotated, receiver)
+                refuse_defaults(handed, self._annotated, receiver)
         return result if issubclass(type(result), str) else handed  # the codec looks for its prefix in a text
 
 

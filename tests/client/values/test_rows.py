@@ -1,12 +1,15 @@
 """Rows of SQLModel: a column that was not loaded never arrives as its default, and the checks run no query."""
 
 import contextvars
+import enum
 import pickle
 import sys
 import uuid
+from collections import deque
 from dataclasses import dataclass
-from datetime import date
+from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
+from types import MappingProxyType
 from typing import Any
 
 import msgspec
@@ -16,10 +19,12 @@ import sqlalchemy
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from sqlalchemy.orm import defer
-from sqlmodel import Field, Session, SQLModel, create_engine, select
+from sqlmodel import AutoString, Field, Session, SQLModel, create_engine, select
 
-from raftq import Client, JobFailed, Rejected, Worker, checkpoint, current_delivery
+from raftq import Client, JobFailed, NewMessage, Rejected, Worker, checkpoint, current_delivery
+from raftq.client.encoding.body_encoding import encode
 from raftq.client.values import advice, guards
+from raftq.client.values.columns import rows_in
 from raftq.testing import Recorder
 from tests.client.worker.memory_worker import drain, with_memory_node
 
@@ -439,3 +444,134 @@ def test_importing_sqlmodel_adds_no_work_for_each_item_of_a_plain_result(monkeyp
     with_sqlmodel = calls_of_a_job()
     monkeypatch.delitem(sys.modules, "sqlmodel")
     assert with_sqlmodel - calls_of_a_job() < 500
+
+
+class Color(enum.Enum):
+    RED = "red"
+
+
+class UuidAsText(sqlalchemy.TypeDecorator):
+    impl = sqlalchemy.String
+    cache_ok = True
+
+    def process_bind_param(self, value, _dialect):
+        return value.hex
+
+    def process_result_value(self, value, _dialect):
+        return uuid.UUID(value)
+
+
+class Site(SQLModel, table=True):
+    """SQLModel validates no loaded row, so a column holds what its SQL type loads, whatever its annotation says."""
+
+    id: int = Field(primary_key=True)
+    url: pydantic.HttpUrl = Field("https://a.example", sa_type=AutoString)
+    token: uuid.UUID = Field(str(uuid.UUID(int=5)), sa_type=sqlalchemy.String)
+    color_text: Color = Field("red", sa_type=sqlalchemy.String)
+    amount: Amount = Field({"cents": 1}, sa_type=sqlalchemy.JSON)
+    tags: set[str] = Field(["a"], sa_type=sqlalchemy.JSON)
+    ratio: Decimal = Field(0.5, sa_type=sqlalchemy.Float)
+
+    color: Color = Color.RED
+    owner: uuid.UUID = Field(uuid.UUID(int=6), sa_type=UuidAsText)
+    period: timedelta = timedelta(days=1)
+    seen_at: datetime = datetime(2027, 1, 4, tzinfo=UTC)
+
+
+@pytest.mark.filterwarnings("ignore:Pydantic serializer warnings")
+def test_a_column_arrives_as_the_database_has_loaded_it_and_can_be_saved(engine):
+    Site.__table__.create(engine)
+    with Session(engine) as session:
+        session.add(Site(id=1))
+        session.commit()
+        row = session.get(Site, 1)
+
+    worker = Worker()
+    _, take, got = steps(worker, None, takes=Site)
+    with Recorder(run=worker):
+        take.enqueue(row)
+
+    for received in *got, *passed_on(row, Site, Site):
+        for name in Site.model_fields:
+            before, after = getattr(row, name), getattr(received, name)
+            assert (type(after), after) == (type(before), before)
+        with Session(engine) as session:
+            session.merge(received)
+            session.commit()
+
+
+def result_of_handler(value, returns):
+    worker = Worker()
+
+    @worker.handler("bills", result_seconds=60)
+    def give() -> returns:
+        return value
+
+    with Recorder(run=worker):
+        return give.result(give.enqueue().id)
+
+
+def test_the_annotation_of_a_handler_that_needs_no_unloaded_column_takes_the_row(engine):
+    row = loaded_without(engine, "cents")
+
+    assert result_of_handler(row, Plain) == Plain(**WITHOUT_CENTS)
+    assert result_of_handler(row, dict) == WITHOUT_CENTS
+    assert_lacks_cents(result_of_handler(row, Bill))
+
+
+def test_the_annotation_of_a_handler_gives_an_unloaded_column_no_default(engine):
+    with pytest.raises(JobFailed, match="would be misread"):
+        result_of_handler(loaded_without(engine, "cents"), Amount)
+
+
+def test_a_refusal_names_a_cure_that_fits_the_row(engine):
+    with Session(engine) as session:
+        row = session.get(Bill, 1)
+        session.commit()
+        session.refresh(row, ["status"])
+        with pytest.raises(ValueError, match=r"session.refresh\(row, \['cents'\]\)"):
+            encode(NewMessage(body=row))
+
+    with pytest.raises(ValueError, match="load the row by its primary key"):
+        encode(NewMessage(body=as_result(loaded_without(engine, "cents"))))
+
+
+@dataclass(slots=True)
+class Slotted:
+    item: Any
+
+
+class Wrapped(msgspec.Struct):
+    item: Any
+
+
+class Open(pydantic.BaseModel, extra="allow"):
+    pass
+
+
+HOLDERS = [
+    lambda item: [date(2027, 1, 4), item],
+    lambda item: (item,),
+    lambda item: {"item": item},
+    lambda item: MappingProxyType({"item": item}),
+    lambda item: deque([item]),
+    lambda item: Open(item=item),
+    Amount,
+    Slotted,
+    Wrapped,
+]
+
+
+@settings(max_examples=50)
+@given(st.lists(st.sampled_from(HOLDERS), max_size=4))
+def test_a_row_is_found_at_any_depth_even_in_a_value_that_contains_itself(holders):
+    value = row = Bill()
+    for hold in holders:
+        value = hold(value)
+    cycle = [value]
+    cycle += [cycle, cycle]
+
+    assert [id(found) for found in rows_in(cycle)] == [id(row)]
+
+    del cycle[0]
+    assert rows_in(cycle) == []
