@@ -54,11 +54,11 @@ async def _find_in_any_queue(client: AsyncClient, external_id: str) -> list[dict
 async def _find_in_queue(client: AsyncClient, queue: str, external_id: str) -> list[dict[str, Any]]:
     """Raises NotFound also if the nodes refuse the lookup, because the text may be a mistyped id of a message."""
     try:
-        newest_id = await client._job_by_external_id(queue, external_id)
+        newest = await client._job_by_external_id(queue, external_id)
     except Refused as error:
         if error.status not in (409, 422):
             raise
         raise NotFound(404, {"detail": f"This is no id of a message, such as 1-0-7. {error.detail}"}) from None
 
     jobs = [job for job in await client._jobs_by_external_id(external_id) if job["queue"] == queue]
-    return jobs if len(jobs) > 1 else [{"queue": queue, "id": newest_id}]
+    return jobs if len(jobs) > 1 else [{"queue": queue, "id": newest.id}]

@@ -32,7 +32,7 @@ async def test_the_defaults_of_a_queue_are_those_of_a_node(client: AsyncClient) 
         await client.queue("jobs").define(QueueSettings(), max_failures=3)
     defined = await client.queue("jobs").define()
     shown = {name: getattr(QueueSettings(), name) for name in fields(QueueSettings)}
-    assert defined == {"name": "jobs", **shown}
+    assert defined == {"name": "jobs", **shown, "strict_order": False}  # None keeps the queue's value
 
 
 async def test_a_queue_by_its_handle(client: AsyncClient) -> None:

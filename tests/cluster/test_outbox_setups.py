@@ -508,7 +508,7 @@ def test_a_relay_that_has_lost_its_connection_renews_its_heartbeat_at_once(url, 
     deployed.send_waiting()
 
     others = "datname = current_database() AND pid <> pg_backend_pid()"
-    execute(url, f"SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE {others}")  # noqa: S608
+    execute(url, f"SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE {others}")  # noqa: S608 - a constant
     for _ in range(2):
         deployed.send_waiting()
     assert new_relay(url)._outbox.deployment.exists()

@@ -109,7 +109,7 @@ async def test_problems_with_msgpack_are_explained_too(client: Client) -> None:
         ("GET", "/v1/queues/x/", 404, "did you mean /v1/queues/x?"),
         ("POST", "//q/x", 404, "did you mean /q/x?"),
         ("POST", "/V1/queues/X/Messages", 404, "did you mean /v1/queues/X/messages?"),
-        ("POST", "/v1/queues/x/receive", 404, "/v1/queues/x continues with: ack, archive, causes, consumers"),
+        ("POST", "/v1/queues/x/receive", 404, "/v1/queues/x continues with: ack, archive, cancellations, causes"),
         ("GET", "/v1/queues/a/b", 404, "A name has no slash."),
         ("POST", "/v1/queues/x", 405, "POST goes to a path below it: /messages"),
         ("POST", f"{MESSAGES}/", 405, "Leave out the slash at the end."),

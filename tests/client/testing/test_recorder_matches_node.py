@@ -24,6 +24,7 @@ from raftq import (
 )
 from raftq.client.lease_guard import guard
 from raftq.client.testing.unsimulated import SIMULATED_SETTINGS
+from raftq.client.worker.failed_frames import Collector
 from raftq.testing import Recorder
 from tests.client.memory_node import URL, MemoryNode
 from tests.client.worker import virtual_time
@@ -152,7 +153,8 @@ class Clock:
 
 
 async def compare(seed: int) -> None:
-    with deterministic(Clock(seed)), patch("raftq.client.worker.failed_frames.collector"):
+    idle_collector = Collector(clock=lambda: 0.0, collect=lambda: None)
+    with deterministic(Clock(seed)), patch("raftq.client.worker.failed_frames.collector", idle_collector):
         async with AsyncClient(URL, transport=MemoryNode()) as client:
             real = Program(seed, client)
             await real.start()

@@ -164,7 +164,7 @@ def test_one_quarantine_contains_the_defect(node: Node, name: str) -> None:
 def test_a_defect_in_the_check_of_a_name_is_blamed_on_its_queue(node: Node) -> None:
     node.apply(c.Enqueue(BAD, [NAMED]))
     node.txn.is_defective = in_names_of_bad_queue
-    node.now_ms += 60_000
+    node.now_ms += 120_000  # the name's turn is within the next whole minute
     assert node.apply(c.Expire()) == f"queue {BAD}"
     assert node.apply(Void(node.index, f"queue {BAD}", "KeyError", "")) is None
     assert node.apply(c.Expire()) is None
