@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-from typing import TYPE_CHECKING
 
 from raftq.client.connection import retry_state
 from raftq.client.connection.api_request import ApiRequest
@@ -19,9 +18,6 @@ try:
     import resource
 except ImportError:  # Windows has no such limit
     resource = None  # type: ignore[assignment]
-
-if TYPE_CHECKING:
-    from raftq.client.connection.request_retries import Patience
 
 #: The shares of the limit of open files, together three quarters. Reads that do not wait have their own slots, so that
 #: they never queue behind long polls.
@@ -36,8 +32,9 @@ _log = Log("raftq.client")
 class ReadSlots:
     """Belongs to one event loop."""
 
-    def __init__(self, patience: Patience) -> None:
-        self._patience = patience
+    def __init__(self, timeout_seconds: float, attempt_seconds: float) -> None:
+        self._timeout_seconds = timeout_seconds
+        self._attempt_seconds = attempt_seconds
         self._has_warned = False
         self._resize(_open_files_limit())
 
@@ -70,12 +67,11 @@ class ReadSlots:
     async def _take_quick_slot(self, request: ApiRequest) -> tuple[asyncio.Semaphore, ApiRequest]:
         """The time in the queue counts towards the timeout. Otherwise an outage would fail the reads one by one."""
         slots = self._quick_reads
-        patience = self._patience
-        seconds_left = await _acquire(slots, patience.timeout_seconds or patience.attempt_seconds)
+        seconds_left = await _acquire(slots, self._timeout_seconds or self._attempt_seconds)
         if seconds_left is None:
             raise Unavailable("the job was not read in time, since too many other reads of this client are in progress")
 
-        timeout_seconds = min(max(seconds_left, patience.attempt_seconds), patience.timeout_seconds)
+        timeout_seconds = min(max(seconds_left, self._attempt_seconds), self._timeout_seconds)
         return slots, request._replace(timeout_seconds=timeout_seconds)
 
     def _warn_once(self) -> None:
