@@ -13,7 +13,6 @@ import sys
 from typing import TYPE_CHECKING, NoReturn
 
 from raftq.common.terminals import escape_lines
-from raftq.common.url_secrets import without_secrets
 from raftq.node.exit_codes import Exit, Fatal
 
 if TYPE_CHECKING:
@@ -177,6 +176,7 @@ def collapse_whitespace(text: str) -> str:
 
 def exit_with_error(code: Exit, line: str) -> NoReturn:
     from raftq.common import systemd_journal
+    from raftq.common.url_secrets import without_secrets
 
     sys.stderr.write(systemd_journal.as_error(f"raftq: {escape_lines(without_secrets(line))}") + "\n")
     sys.exit(int(code))

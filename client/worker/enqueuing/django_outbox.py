@@ -9,12 +9,12 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, NoReturn, Protocol
 
 from raftq.client.integrations import imported
 from raftq.client.log import Log
 from raftq.client.models import NextMessage
-from raftq.client.worker.enqueuing import django_threads
+from raftq.client.worker.delivery import CompletedAwaitable
 
 _SET_UP_OUTBOX = (
     'With PostgreSQL or SQLite, add "raftq.django" to INSTALLED_APPS, migrate, and name the worker in the setting '
@@ -58,6 +58,29 @@ class Call(NamedTuple):
     is_task: bool
 
 
+class UnsentMessage:
+    """Replaces the `EnqueuedMessage` of a message that waits in the outbox. Only the cluster knows its id."""
+
+    def _refuse(self, _field: str = "") -> NoReturn:
+        raise RuntimeError(
+            "the message has no id, since it was enqueued in a transaction. Enqueue it in transaction.on_commit(). To "
+            "send it at once, even if a rollback follows, write @worker.handler(..., outbox=False)"
+        )
+
+    id = duplicate = property(_refuse)
+    __getitem__ = _refuse
+
+    def __repr__(self) -> str:
+        return "<message in the outbox>"
+
+
+class UnsentNow(UnsentMessage, CompletedAwaitable):
+    """The result of an async handler's `enqueue` in plain code. Like `EnqueuedNow`, it can still be awaited."""
+
+    def _await_result(self) -> UnsentMessage:
+        return UnsentMessage()
+
+
 def check_option(outbox: object) -> None:
     if outbox is not None and outbox is not False:
         raise ValueError(
@@ -80,6 +103,8 @@ def store(project: Project | None, call: Call) -> bool:
     if django_settings() is None:
         return False
 
+    from raftq.client.worker.enqueuing import django_threads  # only a program with Django needs it
+
     follow = partial(_follow_or_log, project, call)
     is_stored = django_threads.call_in_transaction(follow, has_outbox=_has_outbox(project))
     if not is_stored:
@@ -91,6 +116,8 @@ async def astore(project: Project | None, call: Call) -> bool:
     """Like `store`, for async code."""
     if django_settings() is None:
         return False
+
+    from raftq.client.worker.enqueuing import django_threads
 
     follow = partial(_follow_or_log, project, call)
     has_app = project is not None
@@ -114,6 +141,8 @@ def _follow_or_log(project: Project | None, call: Call, transactions: Sequence[A
 
 
 def _follow(project: Project | None, call: Call, transactions: Sequence[Any]) -> bool:
+    from raftq.client.worker.enqueuing import django_threads
+
     if project is not None and call.is_task and project.owns(call.client):
         return project.store(call.messages(), transactions)
 
@@ -148,6 +177,8 @@ def _without_blocks_around_callback(project: Project | None, blocks: list[Any]) 
     """
     if project is not None:
         return [each for each in blocks if not project.surrounds_callback(each)]
+
+    from raftq.client.worker.enqueuing import django_threads
 
     committed = django_threads.committed_connections()
     return [each for each in blocks if not committed or each in committed]
