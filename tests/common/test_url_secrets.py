@@ -21,6 +21,8 @@ from raftq.common.urls import node_urls
     ("template", "secret"),
     [
         ("401 for url: https://shop:{}@example.org/orders", "hunter2"),
+        ("repository 'https://{}@example.org/shop.git/' not found", "ghp_" + "a1" * 18),
+        ("404 for url: https://api.example.org/bot123456:{}/sendMessage", "AA-b_" * 7),
         ("cannot reach redis://:{}@cache:6379/0", "12345"),
         ("postgresql://shop:{}@db/shop is down", "p@ss#w?rd"),
         ("amqp://shop:{}@broker//", "ab/cd+ef=="),
@@ -55,6 +57,7 @@ def test_only_the_secret_is_hidden(template: str, secret: str) -> None:
         "404 for url: https://example.org/items/7?page=2&keyword=red&author=ada&monkey=1&tokens=5&key=",
         "no row with key=7, token=abc for ada@example.org at 12:30",
         "cannot fetch ssh://git@example.org:22/shop.git or https://example.org:8443/@ada",
+        "https://ada@example.org/bot7:status",
         "git+ssh://git@example.org:shop/site.git@v1",
         "http://example.org:8080?email=ada@example.org",
         "docker://nginx:1.25@sha256:ab12",

@@ -26,6 +26,14 @@ _PASSWORD = re.compile(
     """,
     re.VERBOSE,
 )
+_TOKEN = re.compile(
+    r"""
+    (https?://)[\w-]{20,}(?=@|:x-oauth-basic@)  # in place of a user, as for Git
+    |
+    (/bot\d{1,20}:)[\w-]{20,}                   # Telegram
+    """,
+    re.VERBOSE,
+)
 _PARAMETER = re.compile(
     r"""
     (
@@ -69,7 +77,7 @@ _NEXT_URL = re.compile(r",(?=\s*\w+://)")
 
 def without_secrets(text: str) -> str:
     """Hide the password of each URL in the text, and the values of query parameters such as `api_key` and `token`."""
-    for pattern in (_PASSWORD, _PIECE):
+    for pattern in (_TOKEN, _PASSWORD, _PIECE):
         text = pattern.sub(lambda found: f"{found[1] or found[2]}{MASK}", text)
     if _BAD_PORT.search(text):  # the cause of that error repeats the piece
         text = _BAD_NUMBER.sub(rf"\1{MASK}", text)
