@@ -16,7 +16,7 @@ from typing import Any
 
 from raftq.client.values import rows, type_facts
 from raftq.client.values.guards import ValueWouldChange
-from raftq.client.values.records import field_names, may_hold, objects_in, records_in
+from raftq.client.values.records import field_names, holds_row, objects_in, records_in
 
 
 def declares_rows(kind: Any) -> bool:
@@ -49,7 +49,7 @@ def has_pending_row(value: Any) -> bool:
 def _objects_in(value: Any) -> Iterator[Any]:
     """Like `objects_in`, but yield nothing if the value has no row, and never raise."""
     with suppress(Exception):  # reading a field may run the program's own code
-        if may_hold(value, rows.is_row_class):
+        if holds_row(value):
             yield from objects_in(value)
 
 

@@ -36,7 +36,7 @@ def without_unset(value: Any, plain: Any, *, only_null: bool = False) -> Any:
 
     kept = {}
     for key, item in plain.items():
-        name: str = names.get(key, key)
+        name = names.get(key) or key
         may_leave_out = (item is None or not only_null) and name in fields and name not in value.model_fields_set
         if not (may_leave_out and _is_restored(getattr(value, name, None), item, fields[name])):
             kept[key] = inner(getattr(value, name, None), item) if isinstance(item, _CONTAINERS) else item

@@ -575,3 +575,11 @@ def test_a_row_is_found_at_any_depth_even_in_a_value_that_contains_itself(holder
 
     del cycle[0]
     assert rows_in(cycle) == []
+
+
+def test_a_row_is_found_in_a_struct_that_the_garbage_collector_does_not_track():
+    class Untracked(msgspec.Struct, gc=False):
+        bill: Any
+
+    row = Bill()
+    assert [id(found) for found in rows_in([Untracked(row)])] == [id(row)]
