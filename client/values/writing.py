@@ -17,8 +17,8 @@ import msgspec
 
 from raftq.client.errors import one_line
 from raftq.client.log import Log
-from raftq.client.models import EncodedSignal
 from raftq.client.values.guards import advice
+from raftq.requests import CODEC_MARK
 
 #: The placeholder that pydantic writes for the value of a `SecretStr`.
 _MASK = "**********"
@@ -39,6 +39,19 @@ class DecodedBytes(bytes):
     """Like `DecodedText`, for a binary body."""
 
     __slots__ = ()
+
+
+class EncodedSignal(str):
+    """The value of a signal that the client's codec has not decoded. As plain text, it would pass for an approval."""
+
+    __slots__ = ()
+
+    def __bool__(self) -> bool:
+        raise ValueError("the value of the signal is encoded: give this client the codec and the key of its sender")
+
+    @classmethod
+    def mark(cls, value: Any) -> Any:
+        return cls(value) if type(value) is str and value.startswith(CODEC_MARK) else value
 
 
 class _Dump(NamedTuple):
