@@ -1,4 +1,4 @@
-"""Cancels the query in which a job's timeout strikes.
+"""Cancels the query in which a job's timeout or cancellation strikes.
 
 psycopg does so only for KeyboardInterrupt. The query would otherwise keep its locks, and could commit beside the retry.
 

@@ -1,4 +1,4 @@
-"""A timeout of a job in a process strikes in a query of the real psycopg, on a real PostgreSQL."""
+"""A timeout or a cancellation of a job in a process strikes in a query of the real psycopg, on a real PostgreSQL."""
 
 import inspect
 import os
@@ -18,6 +18,7 @@ from raftq import Client
 from raftq.bench import temporary_postgres
 from raftq.client.worker.processes import child
 from raftq.node.local.polling import wait_until
+from tests.client.worker.processes import cancelled_program
 from tests.client.worker.processes.query_helpers import job
 from tests.client.worker.processes.query_program import QUEUE, SLOW, strike_in_query
 
@@ -285,3 +286,37 @@ def test_a_timeout_ends_its_query_and_fails_no_later_job(url, observer, raftq_se
 
     assert [processes.index(each) for each in processes] == [0, 0, 2, 3]
     assert not observer.execute("SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep'").rowcount
+
+
+@pytest.mark.parametrize("autocommit", [False, pytest.param(True, marks=pytest.mark.extended)])
+def test_a_cancelled_process_leaves_no_query_and_no_row_and_harms_no_other_job(url, observer, raftq_server, autocommit):
+    variables = {"RAFTQ_URL": raftq_server.url, "DATABASE_URL": url}
+    program, queue = cancelled_program.__name__, cancelled_program.QUEUE
+    command = [sys.executable, "-m", "raftq", "worker", f"{program}:worker"]
+
+    def start(text):
+        arguments = {"mark": text, "autocommit": autocommit}
+        return client.queue(queue).enqueue(arguments, attributes={"kind": f"{program}.write"}).id
+
+    def waiting():
+        query = "SELECT application_name FROM pg_stat_activity WHERE wait_event = 'advisory'"
+        return {name for (name,) in observer.execute(query)}
+
+    def end_of(message_id):
+        return client.job(queue, message_id, wait_seconds=100).state
+
+    observer.execute("SELECT pg_advisory_lock(1)")
+    with Client(raftq_server.url) as client, subprocess.Popen(command, env=os.environ | variables) as worker:
+        try:
+            cancelled, beside = start("cancelled"), start("beside")
+            wait_until(lambda: waiting() == {"cancelled", "beside"}, 100, "both queries wait")
+            client.cancel_message(queue, cancelled)
+            assert (end_of(cancelled), waiting()) == ("dead", {"beside"})
+
+            observer.execute("SELECT pg_advisory_unlock_all()")
+            assert [end_of(beside), end_of(start("later"))] == ["acked", "acked"]
+        finally:
+            observer.execute("SELECT pg_advisory_unlock_all()")
+            worker.terminate()
+
+    assert set(marks(observer)) == {"beside", "later"}
