@@ -4,10 +4,11 @@ import asyncio
 import threading
 from contextlib import nullcontext, suppress
 
+import flask
 import pytest
 
 from raftq import Client, Delivery, Enqueue, LeaseLost, NewMessage, NextMessage, Worker, checkpoint, current_delivery
-from raftq.client.consuming import cancellation_watch
+from raftq.client.consuming import cancellation_watch, leases
 from raftq.client.consuming.leases import CANCELLED_SECONDS_MAX
 from raftq.testing import Recorder
 from tests.client.worker.helpers import at_work
@@ -41,10 +42,10 @@ async def send(client, *groups):
     return (await client.enqueue("jobs", messages)).messages[0].id
 
 
-async def cancel(client, message_id, leases=None):
+async def cancel(client, message_id, holder=None):
     """Return when the client that holds the lease knows of the cancellation."""
     await client.cancel_message("jobs", message_id)
-    await until(lambda: any(held._is_cancelled for held in (leases or client.leases)._held))
+    await until(lambda: any(held._is_cancelled for held in (holder or client.leases)._held))
 
 
 async def end_of(client, message_id):
@@ -117,12 +118,12 @@ def test_a_recorder_acks_a_cancelled_job_unless_it_has_learned_of_that(look):
 @pytest.mark.parametrize("end", ["ack", "block"])
 @pytest.mark.usefixtures("_quick_notices")
 async def test_the_thread_of_a_consumer_can_ack_unless_it_has_learned_of_its_cancellation(node, client, look, end):
-    leases, may_end = [], threading.Event()
+    holders, may_end = [], threading.Event()
 
     def consume():
         outcome = pytest.raises(LeaseLost) if look else nullcontext()
         with Client(node.url) as own, own.queue("jobs").consume() as messages, outcome, next(messages) as delivery:
-            leases.append(delivery._wrapped._leases)
+            holders.append(delivery._wrapped._leases)
             may_end.wait(60)
             look_at(delivery, look)
             if end == "ack":
@@ -130,8 +131,8 @@ async def test_the_thread_of_a_consumer_can_ack_unless_it_has_learned_of_its_can
 
     first = await send(client, "ada")
     consuming = asyncio.ensure_future(asyncio.to_thread(consume))
-    await until(lambda: leases or (consuming.done() and consuming.result()))
-    await cancel(client, first, leases[0])
+    await until(lambda: holders or (consuming.done() and consuming.result()))
+    await cancel(client, first, holders[0])
     may_end.set()
     await consuming
     assert await end_of(client, first) == (("dead", ["refund"]) if look else ("acked", []))
@@ -245,3 +246,161 @@ async def test_a_lost_lease_is_no_cancellation(client):
         await client.cancel_message("jobs", first)
         await asyncio.sleep(1)
     assert seen == [(True, False), (True, True)]
+
+
+@pytest.mark.parametrize("has_second_checkpoint", [False, True])
+@pytest.mark.usefixtures("_quick_notices")
+async def test_a_thread_learns_of_its_cancellation_only_before_a_checkpoint(client, has_second_checkpoint):
+    worker, events, may_end = Worker(client), [], threading.Event()
+
+    def ship() -> None:
+        events.append("ship")
+        may_end.wait(60)
+
+    @worker.handler("jobs")
+    def order(_number: int) -> None:
+        checkpoint("ship", ship)
+        if has_second_checkpoint:
+            checkpoint("mail", events.append, "mail")
+
+    first = await send(client, "ada")
+    async with at_work(worker):
+        await until(lambda: events)
+        await cancel(client, first)
+        may_end.set()
+        assert await end_of(client, first) == (("dead", ["refund"]) if has_second_checkpoint else ("acked", []))
+    assert events == ["ship"]
+
+
+def test_a_recorder_acks_a_job_that_is_cancelled_within_its_last_checkpoint():
+    worker = Worker()
+
+    def pack() -> None:
+        job.cancel()
+
+    @worker.task(result_seconds=60)
+    def ship() -> None:
+        checkpoint("pack", pack)
+
+    with Recorder() as recorder:
+        job = ship.enqueue()
+        recorder.work(worker)
+        assert job.status().state == "acked"
+
+
+@pytest.mark.parametrize("form", ["single", "bulk", "bulk with another message"])
+@pytest.mark.parametrize("look", [None, "lost"])
+@pytest.mark.usefixtures("_quick_notices")
+async def test_the_teardown_of_flask_gets_an_error_if_a_cancelled_thread_is_not_acked(client, form, look):
+    worker, app = Worker(client), flask.Flask("shop")
+    errors, started, may_end = [], threading.Event(), threading.Event()
+    app.teardown_appcontext(errors.append)
+    groups = ["ada", "bob"] if form == "bulk with another message" else ["ada"]
+
+    def work(deliveries):
+        started.set()
+        may_end.wait(60)
+        for delivery in deliveries:
+            look_at(delivery, look)
+
+    def one(_number: int) -> None:
+        work([current_delivery()])
+
+    def many(_numbers: list[int], deliveries: list[Delivery]) -> None:
+        work(deliveries)
+
+    if form == "single":
+        worker.handler("jobs")(one)
+    else:
+        worker.bulk_handler("jobs", size=len(groups), wait_seconds=60)(many)
+
+    first = await send(client, *groups)
+    with app.app_context():
+        async with at_work(worker):
+            await until(started.is_set)
+            await cancel(client, first)
+            may_end.set()
+            assert await end_of(client, first) == (("dead", ["refund"]) if look else ("acked", []))
+            assert [error is None for error in errors] == [look is None or len(groups) > 1]
+
+
+def declare_async(worker, form, function):
+    async def one(number: int) -> None:
+        await function(number)
+
+    async def many(numbers: list[int]) -> None:
+        await function(*numbers)
+
+    if form == "single":
+        worker.handler("jobs", concurrency=2)(one)
+    else:
+        worker.bulk_handler("jobs", size=1, concurrency=2)(many)
+
+
+@pytest.mark.parametrize("form", ["single", "bulk"])
+@pytest.mark.parametrize("hangs", [False, True])
+@pytest.mark.usefixtures("_quick_notices")
+async def test_an_async_job_keeps_its_group_while_its_executor_call_runs(client, monkeypatch, form, hangs):
+    worker, events, may_end = Worker(client), [], threading.Event()
+    if hangs:
+        monkeypatch.setattr(leases, "CANCELLED_SECONDS_MAX", 0.2)
+
+    def write(number):
+        events.append(f"start {number}")
+        if number == 0:
+            may_end.wait(600)
+        events.append(f"end {number}")
+
+    async def edit(number):
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(asyncio.to_thread(write, number))
+        except asyncio.CancelledError:
+            events.append("interrupted")
+            raise
+
+    declare_async(worker, form, edit)
+    first = await send(client, "ada", "ada")
+    try:
+        async with at_work(worker):
+            await until(lambda: events)
+            await client.cancel_message("jobs", first)
+            await until(lambda: "interrupted" in events)
+            if not hangs:
+                assert (await client.job("jobs", first, wait_seconds=0.3)).state == "leased"
+                may_end.set()
+
+            await until(lambda: "end 1" in events)
+            assert await end_of(client, first) == ("dead", ["refund"])
+        assert events[2:] == (["start 1", "end 1"] if hangs else ["end 0", "start 1", "end 1"])
+    finally:
+        may_end.set()
+
+
+@pytest.mark.parametrize("form", ["single", "bulk"])
+@pytest.mark.usefixtures("_quick_notices")
+async def test_a_cancelled_job_waits_for_no_executor_call_of_other_work(client, form):
+    worker, started, may_end = Worker(client), asyncio.Event(), threading.Event()
+    both_run = threading.Barrier(3)
+
+    def block():
+        both_run.wait(60)
+        may_end.wait(600)
+
+    async def edit(_number):
+        started.set()
+        await asyncio.Event().wait()
+
+    declare_async(worker, form, edit)
+    awaited, abandoned = (asyncio.ensure_future(asyncio.to_thread(block)) for _ in range(2))
+    try:
+        await asyncio.to_thread(both_run.wait, 60)
+        abandoned.cancel()
+        first = await send(client, "ada")
+        async with at_work(worker):
+            await started.wait()
+            await client.cancel_message("jobs", first)
+            assert await end_of(client, first) == ("dead", ["refund"])
+    finally:
+        may_end.set()
+        await awaited
