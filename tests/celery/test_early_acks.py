@@ -4,6 +4,7 @@ from contextlib import contextmanager, suppress
 from unittest.mock import Mock
 
 import pytest
+from billiard.einfo import ExceptionInfo
 from celery.concurrency import solo, thread
 from celery.exceptions import Ignore, Reject, Retry, Terminated, WorkerLostError
 from celery.worker import state
@@ -91,6 +92,31 @@ def test_a_task_that_a_cold_shutdown_cancels_is_a_dead_letter(site, task):
         pool.fail(Terminated(15))
     [reason] = reasons(site)
     assert "shut down" in reason
+
+
+def outcome_of(error):
+    """Return what Celery's tracer returns for a task that raises this error."""
+    try:
+        raise error
+    except BaseException:
+        return True, ExceptionInfo(), None
+
+
+@pytest.mark.parametrize("outcome", [(False, None, None), outcome_of(SystemExit(-241))], ids=["greenlet", "process"])
+def test_a_cancelled_task_whose_pool_reports_the_kill_as_its_outcome_is_a_dead_letter(site, task, outcome):
+    with running(task) as (request, pool), suppress(SystemExit):
+        request.cancel(pool)
+        pool.callbacks["callback"](outcome)
+    assert len(reasons(site)) == 1
+
+
+@pytest.mark.parametrize("error", [None, KeyError("vat"), Retry(), Ignore()])
+def test_a_task_that_has_ended_before_a_shutdown_cancels_it_is_acked(site, task, error):
+    """During a soft shutdown, prefork reads no results."""
+    with running(task) as (request, pool):
+        request.cancel(pool)
+        pool.callbacks["callback"](outcome_of(error)) if error else pool.succeed()
+    assert reasons(site) == []
 
 
 def test_a_task_that_the_pool_solo_cannot_cancel_is_a_dead_letter(site, task):

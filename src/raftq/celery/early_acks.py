@@ -19,6 +19,8 @@ from raftq.celery.task_requests import is_revoked, submitted_request
 from raftq.client.errors import one_line
 
 _INTERRUPTED: Final = "its worker shut down while it ran, so it may be partly or fully done"
+#: What the pool `gevent` reports for a task that it has killed.
+_NO_OUTCOME: Final = (False, None, None)
 
 
 def apply_async(celery_apply: Any, pool: Any, target: Callable[..., Any], *args: Any, **options: Any) -> Any:
@@ -55,7 +57,10 @@ def _on_limit(request: Any, celery_callback: Callable[..., Any], /, soft: bool, 
 def _on_end(request: Any, celery_callback: Callable[..., Any], /, *args: Any, **named: Any) -> Any:
     # A cold shutdown cancels a task as a revoke does: Celery forgets the task before the pool reports its end.
     was_cancelled = request not in state.active_requests and not is_revoked(request)
-    failure = Failure(_INTERRUPTED, is_always_kept=True) if was_cancelled else None
+    # The task may have ended before that, while its outcome waited for the main process.
+    has_outcome = any(isinstance(each, tuple) and each != _NO_OUTCOME for each in args)
+    failure = Failure(_INTERRUPTED, is_always_kept=True) if was_cancelled and not has_outcome else None
+
     try:
         return celery_callback(*args, **named)
     except BaseException as error:
