@@ -97,16 +97,27 @@ async def test_an_outage_neither_repeats_nor_fails_a_started_task(client, monkey
 
 @pytest.mark.parametrize("version", [versions.SINGLE_STARTS - 1])
 @with_memory_node
-async def test_a_cluster_that_would_repeat_a_started_task_gets_its_ack_when_celery_sends_it(client, version):
+async def test_a_cluster_that_would_repeat_a_started_task_gets_its_ack_at_the_start(client, version):
     await send(client, "ab")
     async with consuming(client) as celery:
-        await report(celery, 0, "start")
+        await report(celery, 0, "start")  # the pool `solo` sends its ack only after the task
         celery.receiver.report(celery.received[1]["delivery_tag"], "start")
         await celery.settle(1, "early ack")
-        assert list(await tasks(client, "any")) == ["a"]
-
-        await celery.settle(0, "early ack")
         assert await tasks(client, "any") == {}
+
+
+@pytest.mark.parametrize("version", [versions.SINGLE_STARTS - 1])
+@pytest.mark.parametrize("end", ["early ack", "ack"])
+@with_memory_node
+async def test_a_task_that_is_acked_at_its_start_takes_room_until_celery_settles_it(client, version, end, caplog):
+    await send(client, "ab")
+    async with consuming(client, limit=1) as celery:
+        await report(celery, 0, "start")
+        assert celery.names == "a"
+
+        await celery.settle(0, end)
+        assert celery.names == "ab"
+    assert (list(await tasks(client, "any")), "cannot" in caplog.text) == (["b"], False)
 
 
 @with_memory_node

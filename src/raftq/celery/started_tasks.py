@@ -17,11 +17,11 @@ from raftq.requests import STARTED_ONCE
 
 
 class StartedTasks:
-    """on_unrecorded: called with the first receipt and the delivery of a task whose start no node has recorded."""
+    """ack: acks a task whose start no node has recorded, as other brokers do."""
 
-    def __init__(self, client: AsyncClient, on_unrecorded: Callable[[str, Delivery], None]) -> None:
+    def __init__(self, client: AsyncClient, ack: Callable[[Delivery], Awaitable[None]]) -> None:
         self._client = client
-        self._on_unrecorded = on_unrecorded
+        self._ack = ack
         #: First receipt -> a task that is running. It outlasts its channel.
         self.running: dict[str, Delivery] = {}
 
@@ -47,4 +47,4 @@ class StartedTasks:
 
         if self.running.pop(receipt, None) is not None:
             leases.unstoppable.discard(delivery)
-            self._on_unrecorded(receipt, delivery)
+            await self._ack(delivery)
