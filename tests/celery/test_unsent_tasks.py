@@ -129,7 +129,21 @@ def test_a_task_with_an_unsent_successor_is_requeued_or_fails(site, make_shop, s
         error = NoRoute if fault == "no route" else OperationalError
         assert (states, shop.errors, site.tasks()) == ({"FAILURE"}, [error], [])
         assert shop.events.count("task-failed") == 1
-        assert site.tasks("dead") == ["job"] * (acks == "late")
+        assert site.tasks("dead") == ["job"]
+
+
+def test_a_redrive_continues_the_chain_of_an_early_acked_task_whose_next_step_was_refused(site, make_shop):
+    shop = make_shop(task_acks_late=False)
+    last = (shop.job.s() | shop.job.s()).delay()
+    shop.run_next_task("full queue")
+    [letter] = site.client.peek("dead").messages
+    assert "it has run, but" in letter.dead_letter.reason
+
+    site.client.redrive("dead")
+    shop.run_next_task()
+    shop.run_next_task()
+    assert (shop.runs, site.tasks()) == ([last.parent.id, last.parent.id, last.id], [])
+    assert last.state == "SUCCESS"
 
 
 @pytest.mark.parametrize("successor", ["retry", "step"])
@@ -234,8 +248,9 @@ def test_an_unsent_error_callback_that_is_given_by_name_leaves_the_error_of_its_
     assert (type(result.result), site.tasks()) == (ZeroDivisionError, [])
 
 
-def test_a_refusal_in_the_code_of_a_task_is_its_own_failure(site, make_shop):
-    shop = make_shop()
+@pytest.mark.parametrize("acks", ["late", "early"])
+def test_a_refusal_in_the_code_of_a_task_is_its_own_failure(site, make_shop, acks):
+    shop = make_shop(task_acks_late=acks == "late")
 
     @shop.app.task(name="sender", shared=False)
     def sender():
@@ -429,8 +444,9 @@ def test_a_task_that_raises_after_it_has_sent_its_retry_is_no_dead_letter(site, 
 @pytest.mark.filterwarnings("ignore:Exception raised outside body")
 @pytest.mark.parametrize("pool", [TaskPool, thread.TaskPool])
 @pytest.mark.parametrize("then", ["backend is down", "on_retry", "after_return", "reject", "cancel", "unsent step"])
-def test_a_task_whose_retry_was_sent_is_acked_whatever_follows(site, make_shop, monkeypatch, pool, then):
-    shop = make_shop(options={"reject_failures": True})
+@pytest.mark.parametrize("acks", ["late", "early"])
+def test_a_task_whose_retry_was_sent_is_acked_whatever_follows(site, make_shop, monkeypatch, pool, then, acks):
+    shop = make_shop(task_acks_late=acks == "late", options={"reject_failures": True})
     hooks = {then: Mock(side_effect=KeyError)} if then in ("on_retry", "after_return") else {}
     errors = {"reject": Reject(requeue=True), "cancel": asyncio.CancelledError()}
 

@@ -31,7 +31,7 @@ def send_task(celery_send: Any, app: Any, /, *args: Any, **options: Any) -> Any:
 
 def apply_async(celery_apply: Any, pool: Any, target: Any, args: Any = None, *others: Any, **options: Any) -> Any:
     request = submitted_request(options)
-    if request is None or not request.task.acks_late:
+    if request is None:
         return celery_apply(pool, target, args, *others, **options)
     # `args` contains the same dictionary, and pickle preserves that identity.
     return celery_apply(pool, _trace, (target, request.request_dict, *(args or ())), *others, **options)
