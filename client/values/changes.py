@@ -79,7 +79,7 @@ def changes(sent: Any, received: Any, path: str = "") -> Iterator[Change]:
 
     `Order(prices=[Decimal(1)])` and `Order(prices=["1"])` yield `Change("prices[]", Decimal(1), "1")`.
     """
-    parts = _parts(sent, received, path)
+    parts = paired_parts(sent, received, path)
     if parts is None:
         if not _is_equal(sent, received):
             yield Change(path, sent, received)
@@ -96,7 +96,7 @@ def has_other_class(sent: Any, received: Any) -> bool:
     return any(change.is_of_class for change in changes(sent, received))
 
 
-def _parts(sent: Any, received: Any, path: str) -> Iterable[tuple[Any, Any, str]] | None:
+def paired_parts(sent: Any, received: Any, path: str) -> Iterable[tuple[Any, Any, str]] | None:
     """Return the pairs of fields or items with their paths, or None unless both values have the same shape."""
     if (names := field_names(type(sent))) is not None:
         if _class_of(sent) is not _class_of(received):

@@ -21,9 +21,10 @@ from uuid import UUID
 
 import msgspec
 
+from raftq.client.values.changes import paired_parts
 from raftq.client.values.records import objects_in
 from raftq.client.values.rows import unloaded_attributes
-from raftq.client.values.type_facts import JSON_TYPES, union_members
+from raftq.client.values.type_facts import JSON_TYPES, has_part, union_members
 from raftq.client.values.writing import to_json_value
 
 _SEQUENCES = (list, tuple, deque)
@@ -64,6 +65,37 @@ def holds_bytes(value: Any) -> bool:
 def has_bytes_as_text(declared: Any, sent: Any, received: Any) -> bool:
     """Return whether bytes at any depth have arrived as base64, in a place that declares `str`."""
     return any(isinstance(path, _Base64Path) for path in _differences(declared, sent, received, "$", in_record=False))
+
+
+def declares_attrs(declared: Any) -> bool:
+    return has_part(declared, lambda part: hasattr(typing.get_origin(part) or part, "__attrs_attrs__"))
+
+
+def reset_attrs_field(sent: Any, received: Any) -> str | None:
+    """Describe the first field of an attrs class that has lost its value, because its name begins with an underscore.
+
+    A field outside of `__init__` or `==` is private state, which may be lost.
+    """
+    if (path := next(_reset_paths(sent, received, "$"), None)) is None:
+        return None
+    return (
+        f"`{path}` would be reset, since JSON leaves out an attrs field that begins with an underscore: rename it, or "
+        "give it `init=False` or `eq=False` if it need not arrive"
+    )
+
+
+def _reset_paths(sent: Any, received: Any, path: str) -> Iterator[str]:
+    if _is_plain_and_equal(sent, received):
+        return
+
+    fields = getattr(type(sent), "__attrs_attrs__", ())
+    left_out = {f"{path}.{field.name}": field for field in fields if field.name.startswith("_")}
+    for before, after, place in paired_parts(sent, received, path) or ():
+        if (field := left_out.get(place)) is not None:
+            if field.init and field.eq and not _is_equal(before, after):
+                yield place
+        elif not place.rpartition(".")[2].startswith("_"):
+            yield from _reset_paths(before, after, place)
 
 
 def first_difference(declared: Any, sent: Any, received: Any) -> str | None:

@@ -1,0 +1,88 @@
+"""JSON leaves out an attrs field whose name begins with an underscore, so a value that would lose one is refused."""
+
+import threading
+
+import attrs
+import pytest
+
+from raftq import Rejected, Worker, checkpoint
+from raftq.testing import Recorder
+
+
+@attrs.define
+class Payment:
+    id: int
+    _cents: int = 0
+
+
+@attrs.define
+class Invoice:
+    payments: list[Payment]
+
+
+@attrs.define
+class Response:
+    id: int
+    _parsed: int = attrs.field(default=0, init=False)
+    _reads: int = attrs.field(default=0, eq=False)
+    _lock: object = attrs.field(factory=threading.Lock)
+
+
+def used_response():
+    response = Response(1, reads=2)
+    response._parsed = 3
+    return response
+
+
+KEPT = [(Payment, Payment(1)), (Payment, {"id": 1, "_cents": 5}), (Response, used_response())]
+LOST = [
+    (Payment, Payment(1, cents=500)),
+    (Payment | None, Payment(1, cents=500)),
+    (dict[str, Payment], {"a": Payment(1, cents=500)}),
+    (Invoice, Invoice([Payment(1), Payment(2, cents=500)])),
+]
+
+
+def handler_of(kind):
+    @Worker().handler("payments")
+    def pay(body: kind): ...
+
+    return pay
+
+
+def run_checkpoint(kind, value):
+    """Return the id that a job gets from its checkpoint."""
+    worker, ids = Worker(), []
+
+    def charge() -> kind:
+        return value
+
+    @worker.task
+    def job():
+        ids.append(checkpoint("charge", charge).id)
+
+    with Recorder(run=worker):
+        job.enqueue()
+    return ids
+
+
+@pytest.mark.parametrize(("kind", "value"), KEPT)
+def test_guard_a_body_may_have_private_state_and_defaults(kind, value):
+    assert handler_of(kind).message(value).body["id"] == 1
+
+
+@pytest.mark.parametrize(("kind", "value"), KEPT)
+def test_guard_a_checkpoint_may_have_private_state_and_defaults(kind, value):
+    assert run_checkpoint(kind, value) == [1]
+
+
+@pytest.mark.parametrize(("kind", "value"), LOST)
+def test_a_body_that_would_lose_a_field_is_refused(kind, value):
+    with pytest.raises(TypeError, match=r"_cents` would be reset"):
+        handler_of(kind).message(value)
+
+
+@pytest.mark.parametrize(("kind", "value"), LOST)
+def test_a_checkpoint_that_would_lose_a_field_is_refused(kind, value):
+    with pytest.raises(Rejected, match=r"cannot be saved: .*_cents` would be reset"):
+        run_checkpoint(kind, value)
