@@ -14,6 +14,7 @@ from hashlib import blake2b
 from pathlib import Path
 from typing import Any, get_args, get_origin, get_type_hints
 
+from raftq import __version__
 from raftq.client.worker.arguments.parameters import signature_of
 from raftq.client.worker.declaring.bindings import QueueBinding
 from raftq.client.worker.jobs.handler import Handler
@@ -30,8 +31,11 @@ def releases_by_queue(bindings: Iterable[QueueBinding], app_version: str | None)
 
 
 def _name_of(handlers: Iterable[Handler], app_version: str) -> str:
-    """Hash the version, the kinds, and the files that declare the functions and the classes of their arguments."""
-    parts = {app_version.encode(errors="replace")}
+    """Hash the versions, the kinds, and the files that declare the functions and the classes of their arguments.
+
+    raftq's version counts, since a newer one may read arguments that an older one cannot.
+    """
+    parts = {f"raftq {__version__}".encode(), app_version.encode(errors="replace")}
     seen: dict[int, Any] = {}
     for handler in handlers:
         parts.add(ascii((handler.kind, _parameter_names(handler))).encode())

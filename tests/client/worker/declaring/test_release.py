@@ -6,6 +6,7 @@ import sys
 import pytest
 
 from raftq import Worker
+from raftq.client.worker.declaring import release
 from raftq.client.worker.declaring.release import releases_by_queue
 
 FILES = {
@@ -37,6 +38,12 @@ def release_of(tmp_path, monkeypatch):
 
 def test_the_same_code_in_another_folder_is_the_same_release(release_of):
     assert release_of("a", {}) == release_of("b", {}) != release_of("c", {}, "2.0")
+
+
+def test_another_version_of_raftq_makes_another_release(release_of, monkeypatch):
+    current = release_of("a", {})
+    monkeypatch.setattr(release, "__version__", "99.0.0")
+    assert release_of("b", {}) != current
 
 
 @pytest.mark.parametrize("module", ["release_orders", "release_base", "release_lines"])
