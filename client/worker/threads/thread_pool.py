@@ -105,10 +105,11 @@ class ThreadPool:
         scope: Scope = operator.call,
         is_async: bool | None = None,
         thread: Runner | None = None,
+        lazy_error: type[TypeError] = TypeError,
     ) -> Any:
         """Call the function, in a thread unless it is async, and return its result. If it returns an awaitable or a
-        future, as an `async def` under a synchronous decorator does, wait for that too. Raises TypeError if it returns
-        a lazy iterator, whose work was not done.
+        future, as an `async def` under a synchronous decorator does, wait for that too. Raises `lazy_error` if it
+        returns a lazy iterator, whose work was not done.
 
         scope: is called in the thread with the call of a synchronous function, and makes that call.
         is_async: the result of `inspect.iscoroutinefunction`, which is slow, if the caller has cached it.
@@ -130,7 +131,7 @@ class ThreadPool:
         except (StopIteration, SystemExit, KeyboardInterrupt) as error:
             raise Escaped(f"{type(error).__name__}: {error}") from error
         if result is not None:
-            check_result(name_of(function), result)
+            check_result(name_of(function), result, lazy_error)
         return result
 
     def run(self, call: Callable[[], Any]) -> asyncio.Future[Outcome]:
@@ -224,11 +225,11 @@ def _is_old_coroutine(result: Any) -> bool:
     return has_type(result, GeneratorType) and inspect.isawaitable(result)
 
 
-def check_result(name: str, result: Any) -> None:
-    """Raises TypeError if the function `name` returned a lazy iterator, since its work was then not done."""
+def check_result(name: str, result: Any, lazy_error: type[TypeError]) -> None:
+    """Raises `lazy_error` if the function `name` returned a lazy iterator, since its work was then not done."""
     if has_type(result, *LAZY):
         kind = type(result).__name__
-        raise TypeError(f"{name} returned a {kind}, whose work was not done: iterate over it there")
+        raise lazy_error(f"{name} returned a {kind}, whose work was not done: iterate over it there")
 
 
 def name_of(function: Callable[..., Any]) -> str:

@@ -1,5 +1,6 @@
 """A refused result, checkpoint, report or ack repeats no finished work, and a checkpoint is equal in each attempt."""
 
+import functools
 import itertools
 import math
 from dataclasses import dataclass, field
@@ -171,3 +172,43 @@ async def test_only_a_result_that_would_pass_through_base64_is_refused(client, i
     job = await declare(queue="orders", result_seconds=60)(give).aenqueue()
     await drain(worker)
     assert ("misread" in ((await client.job("orders", job.id)).reason or "")) == is_refused
+
+
+def _returning_generator(note_call):
+    def export():
+        note_call()
+        return (row for row in range(3))
+
+    return export
+
+
+def _decorated_yield(note_call):
+    def export():
+        yield
+
+    @functools.wraps(export)
+    def decorated():
+        note_call()
+        return export()
+
+    return decorated
+
+
+@pytest.mark.parametrize("is_task", [False, True], ids=["handler", "task"])
+@pytest.mark.parametrize(("make", "calls"), [(_returning_generator, 1), (_decorated_yield, 3)])
+@with_memory_node
+async def test_a_returned_generator_is_retried_only_if_the_function_has_not_run(client, is_task, make, calls):
+    worker, noted = Worker(client), []
+    function = make(lambda: noted.append(1))
+
+    @functools.wraps(function)
+    async def export():
+        return function()
+
+    declare = worker.task if is_task else worker.handler
+    await declare(queue="orders", retries=2)(export).aenqueue()
+    await drain(worker)
+
+    [letter] = (await client.peek("orders.dead")).messages
+    assert "export returned a generator" in letter.dead_letter.reason
+    assert len(noted) == calls

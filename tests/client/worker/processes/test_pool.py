@@ -170,7 +170,7 @@ def work(body: str) -> None:
         "odd": "rejected: Odd: not picklable",
         "never": "rejected: no such user",
         "exit": "rejected: SystemExit: 4",
-        "lazy": "rejected: TypeError: work returned a generator, whose work was not done: iterate over it there",
+        "lazy": "rejected: work returned a generator, whose work was not done: iterate over it there",
         "async": "rejected: TypeError: work returned a coroutine: async functions do not run in a process",
         3: "rejected: the body does not fit the handler: Expected `str`, got `int`",
     }
