@@ -10,7 +10,9 @@ from raftq.client.errors import Refused
 from raftq.client.testing.simulated_cluster import Job, SimulatedCluster
 from raftq.client.worker.tasks.handler import KEEPS_RESULT
 
-_CANCELLED = "cancelled: this step has succeeded, but it, its batch or the batch of its next step was cancelled"
+CHAIN_HINT = " To cancel the later steps of its chain, add `chain=True`, or `--chain` to the command."
+_CANCELLED = "cancelled: this step has succeeded, although it was cancelled while it ran"
+_BATCH_CANCELLED = "cancelled: this step has succeeded, but it or its next step is a part of a cancelled batch"
 #: The first step with the earliest of these verdicts stands for the chain.
 _ORDER = ("failed", "unfinished", "unknown", "last", "continued")
 
@@ -77,5 +79,6 @@ def _status(cluster: SimulatedCluster, job: Job) -> dict[str, Any]:
     marks = {name: job.message.attributes[name] for name in (KIND, KEEPS_RESULT) if name in job.message.attributes}
     status = {"attributes": marks, **cluster.status(origin.id), "queue": origin.queue}
     if status["state"] == "acked" and job.has_cancelled_step:
-        return status | {"state": "dead", "reason": _CANCELLED, "result": None}
+        reason = _CANCELLED if job.is_cancelled else _BATCH_CANCELLED
+        return status | {"state": "dead", "reason": reason, "result": None}
     return status

@@ -14,7 +14,7 @@ from raftq.api.http.problems import Problem
 from raftq.api.http.response_schemas import Count, ResponseStruct
 from raftq.api.inspection.archived_messages import find_record
 from raftq.api.inspection.chains.calls import CUT, UNNAMED, call_of
-from raftq.api.inspection.chains.steps import Step, Verdict, deciding_step, queue_name
+from raftq.api.inspection.chains.steps import Step, Verdict, deciding_step, has_succeeded_although_cancelled, queue_name
 from raftq.api.request.context import RequestContext
 from raftq.api.request.moved_jobs import may_read, may_read_content
 from raftq.api.routes.messages import job_status, message_content
@@ -40,11 +40,12 @@ class ChainStep(ResponseStruct, kw_only=True):
     depth: Count
     #: The task and its arguments, as far as they are stored. null if the step is unknown.
     call: str | None = None
-    #: `dead` if the chain has failed at this step. `unknown` also if the token may not read its queue.
+    #: `dead` if the chain has failed at this step, unless the step was cancelled and has succeeded anyway. `unknown`
+    #: also if the token may not read its queue.
     state: _State
     #: The state, described in words.
     text: str
-    #: The result of a chain that has succeeded. Only one step has it.
+    #: The result of a chain that has succeeded, in one of its steps, or of a step that was cancelled and acked.
     result: Any = UNSET
 
 
@@ -58,15 +59,18 @@ async def list_steps(ctx: RequestContext, steps: list[Step]) -> list[ChainStep]:
             continue
 
         state, text = _state_of(step)
+        is_late_success = has_succeeded_although_cancelled(ctx, step)
         entry = ChainStep(
             id=identifiers.message_id(*step.place[1]),
             queue=queue_name(ctx.node.replica.stale(), step.place[0]),
             depth=step.depth - 1,
             call=await _call(ctx, step, searches_archive=number < _ARCHIVED_MAX),
-            state=state,
+            state="acked" if is_late_success else state,
             text=text,
         )
-        result = step.outcome.result if step.outcome and step is deciding and step.verdict is Verdict.LAST else b""
+
+        shows_result = is_late_success or (step is deciding and step.verdict is Verdict.LAST)
+        result = step.outcome.result if step.outcome and shows_result else b""
         if result and result not in job_status.MISSING_RESULTS:
             entry.result = message_content.response_value(result, ctx.response_type)
         entries += [entry, *_unsent(ctx, step)]

@@ -30,7 +30,8 @@ _LOOKUPS_MAX: Final = 10
 _OUT_OF_REACH: Final = "a step is in a queue that was purged or deleted, or for which the token lacks the scope `read`"
 _NOT_KEPT: Final = "a step has left {}, and its outcome is not kept. Give each step result_seconds to outlast the chain"
 _TOO_OLD: Final = "a step has ended before all nodes were upgraded to a release that records next steps"
-_CANCELLED: Final = "cancelled: this step has succeeded, but it, its batch or the batch of its next step was cancelled"
+_CANCELLED: Final = "cancelled: this step has succeeded, although it was cancelled while it ran"
+_BATCH_CANCELLED: Final = "cancelled: this step has succeeded, but it or its next step is a part of a cancelled batch"
 
 
 class Verdict(IntEnum):
@@ -80,6 +81,12 @@ async def walk(ctx: RequestContext, position: MessagePosition) -> list[Step]:
 
 def deciding_step(steps: list[Step]) -> Step:
     return min(steps, key=lambda step: step.verdict)
+
+
+def has_succeeded_although_cancelled(ctx: RequestContext, step: Step) -> bool:
+    if step.place is None or step.outcome is None or step.outcome.state != "acked":
+        return False
+    return job_status.was_cancelled(ctx.node.replica.stale(), step.place[1], step.outcome)
 
 
 def queue_name(view: View, key: str) -> str:
@@ -147,7 +154,7 @@ def _failure(ctx: RequestContext, step: Step, record: SentRecord[MarkedStep] | N
     if record is None or record.stop is None:
         return None
     if record.stop == "cancelled":
-        return _CANCELLED
+        return _CANCELLED if has_succeeded_although_cancelled(ctx, step) else _BATCH_CANCELLED
 
     earlier = [_reason_of(ctx, move) for move in _dead_letterings(ctx.node.replica.stale(), step)]
     return f"{earlier[0] if earlier else 'failed'} (the step was redriven, but its chain had stopped by then)"

@@ -18,6 +18,7 @@ from raftq.queues import commands, replies
 
 _WAIT_SECONDS_MAX = 3600
 _LOG_INDEX_MAX = 2**53
+_CHAIN_HINT = " To cancel the later steps of its chain, add `chain=True`, or `--chain` to the command."
 
 
 async def cancel(ctx: RequestContext) -> Response:
@@ -27,7 +28,9 @@ async def cancel(ctx: RequestContext) -> Response:
     key, position = job_status.locate(ctx, view)
     end = view.outcome(position)
     if end is not None and end.state == "acked":
-        raise Problem("conflict", "The work on this message is done already.")
+        sent = view.sent_by(position)
+        hint = _CHAIN_HINT if sent is not None and sent.steps else ""
+        raise Problem("conflict", f"The work on this message is done already.{hint}")
     if end is not None and end.state == "dead" and end.position is None:
         return ctx.respond(CancelResponse("dead"))
     # The message has moved to another queue, by a redrive or as a dead letter. Cancel it there, since even a dead

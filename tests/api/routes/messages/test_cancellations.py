@@ -47,6 +47,10 @@ async def cancel(client, message_id, query="?chain=true", queue="jobs", **option
     return await client("POST", f"/v1/queues/{queue}/messages/{message_id}/cancel{query}", {}, **options)
 
 
+async def story(client, first, **options):
+    return (await client("GET", f"/v1/messages/{first}/story", **options)).json
+
+
 async def bodies(client, queue="jobs"):
     return [message["body"] for message in (await client("GET", f"/v1/queues/{queue}/messages")).json["messages"]]
 
@@ -218,3 +222,23 @@ def test_the_notices_of_a_node_are_bounded(monkeypatch):
     notices = cancellation_notices.CancellationNotices()
     notices.on_cancelled((index, key, (1, 0, index)) for index, key in enumerate("abaac", 1))
     assert [[notice.log_index for notice in notices.after(key, 0)] for key in "abc"] == [[4, 3], [], [5]]
+
+
+async def test_a_step_that_succeeds_although_it_was_cancelled_is_listed_as_acked_with_its_result(client):
+    first = await start(client, step("charge", step("ship")))
+    await finish_one(client)
+    [running] = await client.lease("jobs")
+    await cancel(client, first)
+    await client("POST", "/v1/queues/jobs/ack", {"receipts": [running["receipt"]], "results": ["paid"]})
+
+    [listed] = (await story(client, first))["chain"]
+    assert (listed["state"], listed["result"], "batch" in listed["text"]) == ("acked", "paid", False)
+    assert (await client("GET", f"/v1/queues/jobs/messages/{first}?chain=true")).json["state"] == "dead"
+
+
+@pytest.mark.parametrize("then", [[], [step("ship")]])
+async def test_the_refusal_to_cancel_an_acked_job_names_the_option_for_its_later_steps(client, then):
+    first = await start(client, *then)
+    await finish_one(client)
+    reply = await cancel(client, first, query="")
+    assert (reply.status, "--chain" in reply.json["detail"]) == (409, bool(then))
