@@ -103,12 +103,18 @@ async def enqueue(client, queue, messages):
         message.id = stored.id
 
 
+async def _close_together(clients):
+    """The bound of `stop-hangs` has room for one client that waits for an unreachable cluster, not for two in a row."""
+    await asyncio.gather(*(client.close() for client in clients))
+
+
 async def work(process):
     world = process.world
     names_dead_letter_queue = "late-queue" not in world.features and not world.plan.has_implicit_dead_letters
     try:
         async with AsyncExitStack() as stack:
             clients = [await stack.enter_async_context(process.client(cluster)) for cluster in world.clusters]
+            stack.push_async_callback(_close_together, clients)
             process.worker = Worker(
                 clients[0],
                 processes=world.plan.queues[0].processes or None,
