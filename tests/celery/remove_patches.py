@@ -41,6 +41,7 @@ TESTS = {
     "failed_tasks.on_unknown_message": "[on_unknown_message]",
     "failed_tasks.on_invalid_task": "[on_invalid_task]",
     "failed_tasks.on_decode_error": "[on_decode_error]",
+    "failed_tasks.create_task_handler": "of_the_wrong_shape",
     "remote_control.compatible_transports": "which_tasks_are_revoked",
     "remote_control.info": "the_stats_of_a_worker",
     "remote_control.filter_hidden_settings": "the_settings_that_inspect_shows",
@@ -48,6 +49,7 @@ TESTS = {
     "frame._dispatch_callbacks_and_chain": "[step-no route-late]",
     "frame.apply_async": "[step-no route-late]",
     "frame.cancel": "the_pool_solo_cannot_cancel",
+    "frame.__init__": "of_the_wrong_shape",
     "frame.on_replace": "[replace-no route-late]",
 }
 #: The entries that Celery 5.7 does not need.
@@ -77,7 +79,7 @@ def remove(key):
 
     installer._patch = patch_others
     patches.SENDERS = tuple(frame for frame in patches.SENDERS if frame_key(frame) != key)
-    for name in ("TRACER", "REPLACER", "CANCELLER"):
+    for name in ("TRACER", "REPLACER", "CANCELLER", "REQUEST_BUILDER"):
         if frame_key(getattr(patches, name)) == key:
             setattr(patches, name, ("removed", "removed"))
 

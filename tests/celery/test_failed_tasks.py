@@ -1,7 +1,8 @@
 """What `reject_failures` does with Celery's own requests. `test_workers.py` has the failures of real pools."""
 
 from contextlib import contextmanager
-from unittest.mock import Mock
+from functools import partial
+from unittest.mock import MagicMock, Mock
 
 import pytest
 from billiard.einfo import ExceptionInfo
@@ -155,6 +156,44 @@ def test_a_message_that_the_worker_cannot_run_is_a_dead_letter_with_a_reason(sit
         getattr(Consumer, method)(Mock(connection_errors=()), *body, request.message, *error)
     [reason] = reasons(site)
     assert ("garbled" if error else "not a Celery task") in reason
+
+
+@contextmanager
+def handling(task, body, handle, **headers):
+    """Publish a body for the task, and yield a call of Celery's handler for messages."""
+    app = task.app
+    with app.connection() as connection:
+        producer = connection.Producer()
+        producer.publish(body, routing_key="celery", serializer="json", headers={"task": task.name} | headers)
+        [message] = receive(connection, [app.amqp.default_queue], 1, prefetch_count=1)
+
+        consumer = MagicMock(connection_errors=(), disable_rate_limits=True, on_task_request=handle)
+        consumer.controller.state = state
+        consumer.on_invalid_task = partial(Consumer.on_invalid_task, consumer)
+        consumer.strategies = {task.name: task.start_strategy(app, consumer)}
+        yield partial(Consumer.create_task_handler(consumer), message)
+    state.reset_state()
+
+
+@pytest.mark.parametrize(
+    ("body", "headers"),
+    [([[1], {}], {"id": "1"}), (7, {"id": "1"}), ('{"args": []}', {"id": "1"}), ([[], {}, None], {})],
+)
+def test_a_message_of_the_wrong_shape_is_a_dead_letter_and_does_not_stop_the_worker(site, body, headers):
+    with handling(define_task(site, reject_failures=False), body, Mock(), **headers) as handle:
+        handle()
+    [reason] = reasons(site)
+    assert ("Error: " in reason, site.tasks()) == (True, [])
+
+
+def test_an_error_of_the_worker_does_not_make_a_valid_message_a_dead_letter(site):
+    broken_pool = Mock(side_effect=ValueError("Pool not running"))
+    with (
+        handling(define_task(site), [[], {}, None], broken_pool, id="1") as handle,
+        pytest.raises(ValueError, match="Pool"),
+    ):
+        handle()
+    assert (reasons(site), site.tasks()) == ([], ["charge"])
 
 
 def test_another_broker_still_acks_a_failed_task():

@@ -29,6 +29,9 @@ class Protection(NamedTuple):
 TRACER: Final = "celery.app.trace", "trace_task"
 REPLACER: Final = "celery.app.task", "on_replace"
 CANCELLER: Final = "celery.worker.request", "cancel"
+#: The module and the function that turn a message into a request.
+STRATEGY: Final = "celery.worker.strategy"
+REQUEST_BUILDER: Final = "celery.worker.request", "__init__"
 _DISPATCHER: Final = "celery.app.trace", "_dispatch_callbacks_and_chain"
 #: The functions with which Celery's tracer sends a task's callbacks and the next step of its chain.
 #: Early releases of 5.6 call `apply_async` directly.
@@ -117,6 +120,13 @@ PROTECTIONS: Final = (
             f"{_CONSUMER}.on_invalid_task",
             f"{_CONSUMER}.on_decode_error",
         ),
+    ),
+    Protection(
+        "a message of the wrong shape becomes a dead letter, and does not stop the worker",
+        hooks="failed_tasks",
+        patched=(f"{_CONSUMER}.create_task_handler",),
+        frames=(REQUEST_BUILDER,),
+        used=(STRATEGY,),
     ),
     Protection(
         "a new worker learns which tasks are revoked",
