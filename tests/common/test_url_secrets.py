@@ -37,6 +37,10 @@ from raftq.common.urls import node_urls
         ("Redirect location: '/login?next=%2Fr%3Ftoken%3D{}&page=2'", "abc"),
         ("https://h/?next=%2Fr%3Fa%3D1%26key%3D{}", "abc"),
         ("https://h/?authkey={0}&appkey={0}&jwt={0}&auth[token]={0}&auth%5Btoken%5D={0}", "abc"),
+        ("https://h/?user[login][password]={0}&a%5B0%5D%5Bapi_key%5D={0}", "abc=="),
+        ("[url=https://h/?key={}]", "abc"),
+        ("{{'url':'http://shop:{}@db:5432'}}", "a,b|c'd"),
+        ("http://shop:{}@db", "1,a"),
         ("docker://shop:{}@registry/nginx:1.25@sha256:ab12", "hunter2"),
         ("Invalid port: '{0}'\nCaused by ValueError: invalid literal for int() with base 10: '{0}'", "hunter2"),
         ("Failed to parse: 'shop:{}' is not a valid host or port", "hunter2"),
@@ -66,6 +70,12 @@ def test_only_the_secret_is_hidden(template: str, secret: str) -> None:
         "KeyError in row[name]=7, for mailto:ada@example.org",
         "http://[::1]:8080/@ada, file:///C:/ada@home",
         '{"url":"http://example.org:80","email":"ada@example.org"}',
+        "{'url':'http://db:5432','by':'ada@example.org'}",
+        "https://example.org,200,12:30:05,ada@example.org",
+        "https://example.org|status:500|owner=ada@example.org",
+        "https://example.org:8443|ada@example.org",
+        "cache miss [key=user:42] [routing_key=orders.eu,status=500]",
+        "cache[key]=rows[key==wanted]; rows[(a>1)&key==3]",
     ],
 )
 def test_a_text_without_a_secret_stays_as_it_is(text: str) -> None:

@@ -16,12 +16,12 @@ MASK = "***"
 # They stop at a double quote and at a backslash, so that a line of JSON stays valid.
 _PASSWORD = re.compile(
     r"""
-    (://[^\s/:"\\\[]*:)                         # the user, who may have an e-mail address
-    (?!\d+[?\#])                                # a port, before a query that has an @
+    (://[^\s/:"\\\[,|]*:)                       # the user, who may have an e-mail address
+    (?!\d+[?\#]|\d{2,5}[',|])                   # a port, before a query or another field that has an @
     [^\s/"\\]+(?=@(?!sha256:))                  # not the tag of a container image
     |
-    (://[^\s/:"\\\[@]*:)
-    (?!\d*[/?\#,;])                             # a port
+    (://[^\s/:"\\\[,|@]*:)
+    (?!\d*[/?\#,;]|\d{2,5}['|])                 # a port
     [^\s:"\\@]+(?=@(?!sha256:))                 # a password whose slashes are not escaped
     """,
     re.VERBOSE,
@@ -37,13 +37,14 @@ _TOKEN = re.compile(
 _PARAMETER = re.compile(
     r"""
     (
-        (?:[?&\#\[]|&amp;|%3F|%26|%5B)          # also in `auth[token]`, and in a URL that is a parameter of another
+        (?:[?&\#]|&amp;|%3F|%26)                # also in a URL that is a parameter of another
+        (?:(?:[\w.\[\]-]|%5[BD]){0,64}(?:\[|%5B))?  # as in `auth[token]`
         (?:
             [\w.-]{0,64}
             (?:[_.-]key|(?-i:Key)|(?:api|app|auth|access|secret)key|token|secret|passw(?:or)?d|signature|credential)
             | key | sig | pwd | pass | auth | appid | jwt
         )
-        (?:\]|%5D)?(?:=|%3D)
+        (?:\]|%5D)?(?:=(?!=)|%3D)              # no comparison in a line of code
     )
     [^\s&"\\]*[^\s&"\\'<>)\]},.:;]              # without the punctuation of the text around the URL
     """,
