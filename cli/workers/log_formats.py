@@ -58,8 +58,23 @@ class _JsonFormatter(logging.Formatter):
             line["exception"] = without_secrets(record.exc_text)
         for name, value in vars(record).items():
             if name not in _STANDARD_RECORD_FIELDS and not (value is None and name in FIELD_NAMES):
-                line[f"extra_{name}" if name in line else name] = value
+                line[f"extra_{name}" if name in line else name] = _extra_field(value)
         return json.dumps(line, default=str, skipkeys=True)
+
+
+def _extra_field(value: Any) -> Any:
+    """Return the value as JSON data without secrets. Masking its JSON text instead would stop at each escape."""
+    if not isinstance(value, str | int | float):
+        value = json.loads(json.dumps(value, default=str, skipkeys=True))
+    return _masked(value)
+
+
+def _masked(data: Any) -> Any:
+    if isinstance(data, dict):
+        return {without_secrets(key): _masked(item) for key, item in data.items()}
+    if isinstance(data, list):
+        return [_masked(item) for item in data]
+    return without_secrets(data) if isinstance(data, str) else data
 
 
 #: Attributes that every `logging.LogRecord` has. Any other attribute is logged as an extra field.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import io
+import json
 import logging
 import traceback
 
@@ -139,3 +140,25 @@ def test_a_saved_backup_keeps_its_url_and_does_not_show_the_password():
     saved = BackedUp(index=7, bytes=100, url="http://shop:SECRET@a:7701")
     assert repr(saved) == str(saved) == "BackedUp(index=7, bytes=100, url='http://shop:***@a:7701')"
     assert saved.url == "http://shop:SECRET@a:7701"
+
+
+def json_line(**extra):
+    handler = logging.StreamHandler(stream := io.StringIO())
+    set_format(handler, "json")
+    handler.handle(logging.makeLogRecord({"name": "shop", "levelname": "INFO", "msg": "calling", **extra}))
+    return json.loads(stream.getvalue())
+
+
+def test_extra_fields_without_secrets_keep_their_json():
+    line = json_line(count=7, done=True, note=None, nested={1: (0.5, "é"), (): "skipped"}, error=OSError("down"))
+
+    expected = {"count": 7, "done": True, "note": None, "nested": {"1": [0.5, "é"]}, "error": "down"}
+    assert {name: line[name] for name in expected} == expected
+
+
+def test_extra_fields_of_a_json_log_have_no_secrets_at_any_depth():
+    request = {"urls": [URL], URL: 200}
+    line = json_line(url=URL, request=request, error=OSError(URL))
+
+    assert (line["url"], line["request"], line["error"]) == (HIDDEN, {"urls": [HIDDEN], HIDDEN: 200}, HIDDEN)
+    assert request == {"urls": [URL], URL: 200}
