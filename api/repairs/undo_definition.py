@@ -39,13 +39,16 @@ async def prepare(step: UndoStep, run: UndoRun, queue: PurgedQueue, definition: 
 
 
 def _stops_left_behind(step: UndoStep, queue: PurgedQueue) -> frozenset[str]:
-    """Return the groups whose stops have stayed in the purged queue, unless that queue is the target."""
+    """Return the groups whose stops have stayed in the purged queue.
+
+    If that queue is the target, a stop keeps the order, unless newer messages wait ahead of the copies.
+    """
+    view = step.ctx.node.replica.stale()
     source = queue.source.info
     target = step.target_info()
     if target is not None and (target.key, target.created_index) == (source.key, source.created_index):
-        return frozenset()
+        return frozenset(view.stopped_groups_with_messages(source.key))
 
-    view = step.ctx.node.replica.stale()
     purged = view.queue(source.key)
     if purged is None or purged.created_index != source.created_index:  # the stops were deleted with that queue
         return queue.source.possibly_stopped_groups

@@ -34,7 +34,7 @@ _VARIABLE_WORD = re.compile(r"\b(?![45]\d\d\b)(?=[^\W\d]*\d)\w+")
 _UNCHANGED_DESCRIPTIONS = {
     "leased": "leased",
     "gone": "gone from this queue",
-    "stays": "without a queue to return to (name one with --to)",
+    "stays": "without a queue to return to (name one with --to), or in a group with strict_order",
     "waiting": "waiting for a signal (raftq move keeps a wait)",
 }
 

@@ -19,6 +19,8 @@ if TYPE_CHECKING:
 _PAGE_MESSAGES = 500
 _PAGES_MAX = 4
 
+_STRICT_REASON = "in groups with strict_order, whose order only raftq move keeps"
+
 
 async def explain(client: AsyncClient, queue: str, redrive: Redrive) -> list[str]:
     """Return one line per skip reason, with its number of messages. Call it right after the redrive has finished."""
@@ -61,6 +63,7 @@ async def _count_reasons(client: AsyncClient, queue: str, redrive: Redrive, coun
     """
     cursor = None
     exists = dict[str, bool]()
+    is_strict = (await client.queue_settings(queue)).get("strict_order")
     is_complete = True
     for _ in range(_PAGES_MAX):
         page = await client.peek(queue, limit=_PAGE_MESSAGES, cursor=cursor, filter=redrive.filter)
@@ -68,7 +71,8 @@ async def _count_reasons(client: AsyncClient, queue: str, redrive: Redrive, coun
             dead = message.dead_letter
             if (message.enqueued_at_ms if dead is None else dead.dead_at_ms) > redrive.begun_at_ms:
                 continue
-            reason = await _skip_reason(client, redrive, message, exists)
+            is_strict_job = is_strict and message.group and dead is None
+            reason = _STRICT_REASON if is_strict_job else await _skip_reason(client, redrive, message, exists)
             if reason is None:
                 is_complete = False
             else:

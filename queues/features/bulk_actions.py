@@ -20,7 +20,7 @@ from raftq.queues.command_base import (
     unknown_queue,
 )
 from raftq.queues.features import redrives
-from raftq.queues.features.groups.strict_order import awaits_failed_job
+from raftq.queues.features.groups.strict_order import forbids_redrive
 from raftq.queues.leases import DONE, GONE
 from raftq.queues.reads import PeekedMessage, Reads, WaitingMessage
 from raftq.queues.records import MessageRange, QueueKey, QueueRecord
@@ -135,7 +135,7 @@ class _BulkAction:
         if extension.awaited_name is not None:
             return WAITS
         target = redrives.target_of(self._state, self._queue, extension.dead, self._command.target)
-        if target is None or awaits_failed_job(self._state, self._queue, message_format.group_of(message.data)):
+        if target is None or forbids_redrive(self._state, self._queue, message.data):
             return NO_TARGET
         self._track(target).append(redrives.prepare_redrive(self._state, self._meta, self._queue, message))
         self._state.waiting.free(self._queue, self._pull(message))

@@ -4,7 +4,7 @@ A command starts a redrive, and `Expire` steps continue it. They scan each ready
 in delivery order. A moved message leaves its queue, and in the same step becomes a new ready message at the end of the
 target queue. Its failures and deliveries start from 0, and its redrive count increases. The limits and the default
 delay of the target queue do not apply. A message stays if the filter does not match, if it was redriven too often, if
-its target does not exist, or if its group waits for a failed job (see `strict_order`). From machine version 7 on, a
+its target does not exist, or if its group must keep its order (see `strict_order`). From machine version 7 on, a
 redrive to a given queue fails when that queue is deleted.
 
 Owns the table REDRIVE with the latest redrive of each queue, which stays readable after it finished, and
@@ -20,7 +20,7 @@ import msgspec
 from raftq.queues import keys, message_format, named_messages, records, retries, versions
 from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, RequestKey, handles, unknown_queue
 from raftq.queues.expiry import QUEUE_TIMER_HANDLERS, TIMER_LOOKUPS, ExpiryStep
-from raftq.queues.features.groups.strict_order import awaits_failed_job
+from raftq.queues.features.groups.strict_order import forbids_redrive
 from raftq.queues.features.topics import topics
 from raftq.queues.keys import table
 from raftq.queues.message_format import DeadLetter
@@ -307,7 +307,7 @@ class RedriveStep:
         if not topics.cached_filter(requested.filter).matches_message(unpacked):
             return None
         target = target_of(self._state, self._queue, extension.dead, requested.target)
-        if target is None or awaits_failed_job(self._state, self._queue, unpacked.group.encode()):
+        if target is None or forbids_redrive(self._state, self._queue, message.data):
             return None
         return _Move(message, target, prepare_redrive(self._state, self._meta, self._queue, message))
 

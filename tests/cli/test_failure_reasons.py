@@ -186,10 +186,21 @@ async def test_a_redrive_says_why_it_skipped_messages(raftq: Raftq) -> None:
         "skipped: 1 not dead-lettered, so without a queue to return to: name one with --to",
     ]
     no_queue = "without a queue to return to (name one with --to)\n"
+    stays = f"{no_queue.strip()}, or in a group with strict_order\n"
     assert (await raftq("queues", "redrive", "dead", "--status")).error == f"skipped: 5 {no_queue}"
-    assert (await raftq("queues", "redrive", "dead", "--reason=no template")).error == f"skipped: 1 {no_queue}"
+    assert (await raftq("queues", "redrive", "dead", "--reason=no template")).error == f"skipped: 1 {stays}"
     ended = await raftq("messages", "redrive", "dead", "2-0-1", "2-0-99")
-    assert ended.error == f"raftq: 2 of 2 messages were not changed: 1 gone from this queue, 1 {no_queue}"
+    assert ended.error == f"raftq: 2 of 2 messages were not changed: 1 gone from this queue, 1 {stays}"
+
+
+@pytest.mark.usefixtures("redrives_advance")
+async def test_a_redrive_says_why_the_jobs_of_strict_groups_stay(raftq: Raftq) -> None:
+    for queue in "ledger", "other":
+        await raftq("queues", "create", queue)
+    await raftq("queues", "set", "ledger", "--strict-order", "yes")
+    await raftq("enqueue", "ledger", "1", "--group", "ada")
+
+    assert "1 in groups with strict_order" in (await raftq("queues", "redrive", "ledger", "--to", "other")).error
 
 
 @pytest.mark.usefixtures("redrives_advance")

@@ -112,3 +112,27 @@ async def test_a_restore_into_a_queue_that_cannot_pause_a_group_copies_nothing(s
 
     ended = await site.repair("restore")
     assert ("max_leased_per_group" in ended.error, bool(ended.code), await drain(site)) == (True, True, []), ended
+
+
+@pytest.mark.parametrize("tool", TOOLS)
+async def test_a_second_repair_keeps_the_pause_of_the_first(site: Site, tool: str) -> None:
+    await stop(site)
+    await site.cause_need_for("undo of a deletion")
+    await site.repair("undo of a deletion")
+    assert "the group ada of jobs is paused" in (await site.raftq("move", "jobs", "--to", "elsewhere")).error
+
+    if tool != "move":
+        await site.cause_need_for(tool)
+        ended = await site.repair(tool)
+        assert ended.code == 0, ended
+    assert await drain(site) == ["other"]
+
+
+async def test_an_undo_pauses_a_stopped_group_whose_newer_jobs_would_pass_the_restored_ones(site: Site) -> None:
+    await stop(site)
+    await site.cause_need_for("undo of a purge")
+    await site.client.enqueue("jobs", [NewMessage(body=3, group="ada")])
+
+    ended = await site.repair("undo of a purge")
+    await redrive(site)
+    assert ("these groups are paused" in ended.out + ended.error, await drain(site)) == (True, ["other"]), ended

@@ -458,7 +458,10 @@ class Queue:
         return any(m.place for m in self.messages if m.group == group)
 
     def awaits_failed_job(self, group: str) -> bool:
-        return self.settings.max_leased_per_group is not None and (group in self.stops or self.has_places(group))
+        pause = self.group_pauses.get(group)
+        is_paused_like_stop = "strict_order" in self.options and pause is not None and pause.until_ms is None
+        awaits = group in self.stops or self.has_places(group) or is_paused_like_stop
+        return self.settings.max_leased_per_group is not None and awaits
 
     def within_rates(self, messages: list[Message]) -> list[Message]:
         """Return only as many messages of each group as the group's rate limit allows."""

@@ -17,7 +17,7 @@ from itertools import chain
 from raftq.queues import message_format, retries, versions
 from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, handles, ready_effects, unknown_queue
 from raftq.queues.enqueue_part import EnqueuePart
-from raftq.queues.features.groups import order_checks
+from raftq.queues.features.groups import group_pauses, order_checks
 from raftq.queues.features.groups.group_limits import GroupLimits
 from raftq.queues.features.groups.stops import Places, StopRecord, Stops
 from raftq.queues.features.queue_options import QueueOptions
@@ -159,10 +159,17 @@ def skip_failed(state: State, _meta: Meta, command: SkipFailed) -> tuple[FailedS
 
 
 def awaits_failed_job(state: State, queue: QueueRecord, group: bytes) -> bool:
-    """Return whether the group has stopped, or has a returned message. In another queue, it would lose its order."""
+    """Return whether the group has stopped, or has a returned message. In another queue, it would lose its order.
+
+    A repair turns a stop into an untimed pause, so in a strict queue each such pause counts too.
+    """
     if not group or queue.settings.max_leased_per_group is None:
         return False
-    return state.component(Stops).is_stopped(queue, group) or state.component(Places).has_any(queue, group)
+    if state.component(Stops).is_stopped(queue, group) or state.component(Places).has_any(queue, group):
+        return True
+
+    pause = group_pauses.stop_or_pause(state, queue, group) if order_checks.is_strict(state, queue.key) else None
+    return pause is not None and pause.until_ms is None
 
 
 def groups_awaiting_failed_jobs(state: State, queue: QueueRecord) -> Iterator[str]:
@@ -170,6 +177,23 @@ def groups_awaiting_failed_jobs(state: State, queue: QueueRecord) -> Iterator[st
     if queue.settings.max_leased_per_group is not None:
         for group in chain(state.component(Stops).groups(queue), state.component(Places).groups(queue)):
             yield group.decode()
+    yield from _groups_paused_like_stops(state, queue)
+
+
+def _groups_paused_like_stops(state: State, queue: QueueRecord) -> Iterator[str]:
+    if order_checks.is_strict(state, queue.key):
+        yield from (group for group, pause in group_pauses.paused_groups(state, queue) if pause.until_ms is None)
+
+
+def forbids_redrive(state: State, queue: QueueRecord, data: bytes) -> bool:
+    """Return whether this message must stay in its queue.
+
+    A redrive takes only ready messages, which could then run before an earlier job that is leased or delayed.
+    """
+    group = message_format.group_of(data)
+    is_strict_member = bool(group) and order_checks.is_strict(state, queue.key)
+    is_job = is_strict_member and message_format.extension_of(data).dead is None
+    return is_job or awaits_failed_job(state, queue, group)
 
 
 class StopReads(Reads):
@@ -182,6 +206,15 @@ class StopReads(Reads):
         return bool(stops.queues) and any(map(stops.count, self._queue_records(key)))
 
     def stopped_groups(self, key: str) -> list[str]:
-        """This reads a key for each stopped group."""
-        stops = self._state.component(Stops)
-        return [group.decode() for queue in self._queue_records(key) for group in stops.groups(queue)]
+        """Return the groups with a stop, or with a pause that counts as one. This reads a key for each."""
+        return [group for queue in self._queue_records(key) for group in self._stopped_groups(queue)]
+
+    def stopped_groups_with_messages(self, key: str) -> list[str]:
+        """Return those of the `stopped_groups` that have ready messages."""
+        limits = self._state.component(GroupLimits)
+        queues = self._queue_records(key)
+        return [group for queue in queues for group in self._stopped_groups(queue) if limits.count_ready(queue, group)]
+
+    def _stopped_groups(self, queue: QueueRecord) -> Iterator[str]:
+        yield from map(bytes.decode, self._state.component(Stops).groups(queue))
+        yield from _groups_paused_like_stops(self._state, queue)

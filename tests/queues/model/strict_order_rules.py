@@ -18,7 +18,18 @@ from raftq.queues.replies import Leased
 from raftq.replication.commands import SetVersion
 from tests.queues.model.strategies import small
 
-ACTIONS = {"send": 9, "work": 9, "redrive": 5, "edit": 2, "wait": 3, "skip": 1, "define": 2, "leave": 1, "purge": 0.3}
+ACTIONS = {
+    "send": 9,
+    "work": 9,
+    "redrive": 5,
+    "edit": 2,
+    "wait": 3,
+    "skip": 1,
+    "define": 2,
+    "leave": 1,
+    "purge": 0.3,
+    "pause": 1,
+}
 
 
 class StrictOrderRules(RuleBasedStateMachine):
@@ -69,6 +80,8 @@ class StrictOrderRules(RuleBasedStateMachine):
                 self.time_passes(300, 300, 1_000)
             case "skip":
                 return c.SkipFailed(random.choice([partition] * 4 + [name]), group.decode())
+            case "pause":
+                return c.PauseGroup(partition, "b", random.choice(["pause", "resume"]), random.choice([None, 400]))
             case "define":
                 settings = c.QueueSettings(max_leased_per_group=random.choice([None, 1, 1, 2]))
                 options = random.choice([{"strict_order": 1}] * 3 + [{"strict_order": None}, {"fair": 1}, {}])

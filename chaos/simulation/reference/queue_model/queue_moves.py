@@ -97,7 +97,7 @@ def _refusal(model: ModelState, command: MoveMessages, queues: list[Queue]) -> R
         if earlier != command.target and _queues(model, earlier) and model.receiver(earlier) == earlier:
             return Refused("move_unfinished")
 
-    groups = [(queue, group) for queue in queues for group in {*queue.stops, *(m.group for m in queue.messages)}]
+    groups = [(q, group) for q in queues for group in {*q.stops, *q.group_pauses, *(m.group for m in q.messages)}]
     if not any(queue.awaits_failed_job(group) for queue, group in groups):
         return None
     can_pause = all(target.settings.max_leased_per_group for target in _queues(model, command.target))

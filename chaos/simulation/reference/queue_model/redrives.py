@@ -84,7 +84,8 @@ def redrive_one(model: ModelState, meta: Meta, queue: Queue, command: Redrive, m
     exhausted = command.redrives_max is not None and extension.redriven >= command.redrives_max
     if target is None or target is queue or model.receiver(target.key) != target.key or exhausted or not matches:
         return False
-    if queue.awaits_failed_job(message.group):
+    is_strict_job = "strict_order" in queue.options and bool(message.group) and extension.dead is None
+    if is_strict_job or queue.awaits_failed_job(message.group):
         return False
     queue.messages.remove(message)
     queue.counts["redriven"] += 1

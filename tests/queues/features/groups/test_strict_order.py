@@ -276,6 +276,46 @@ def test_no_job_leaves_the_queue_while_its_group_waits_for_a_failed_job(stopped:
     assert positions(stopped, OTHER) == []
 
 
+@pytest.mark.parametrize(("strict", "duration_ms", "may_move"), [(1, None, False), (1, 500, True), (None, None, True)])
+def test_only_an_untimed_pause_in_a_strict_queue_refuses_a_move(
+    driver: Driver, strict: int | None, duration_ms: int | None, may_move: bool
+) -> None:
+    define(driver, strict, max_leased_per_group=1)
+    send(driver, b"1")
+    driver.do(c.PauseGroup(QUEUE, "ada", "pause", duration_ms))
+    assert isinstance(driver.do(c.MoveMessages(QUEUE, OTHER)), Refused) != may_move
+
+    driver.do(c.PauseGroup(QUEUE, "ada", "resume"))
+    assert driver.do(c.MoveMessages(QUEUE, OTHER)).done
+    assert drain(driver, OTHER) == [b"1"]
+
+
+@pytest.mark.parametrize("by_ids", [False, True])
+@pytest.mark.parametrize("strict", [1, None])
+def test_a_redrive_takes_no_job_out_of_a_strict_group(driver: Driver, strict: int | None, by_ids: bool) -> None:
+    define(driver, strict, max_leased_per_group=1)
+    define(driver, queue=OTHER)
+    send(driver, b"1", b"2")
+    driver.lease(1)
+    send(driver, b"free", group=b"")
+
+    driver.do(
+        c.ManageMessages(QUEUE, "redrive", positions(driver, QUEUE), OTHER) if by_ids else c.Redrive(QUEUE, OTHER)
+    )
+    wait(driver, 1)
+    assert drain(driver, OTHER) == ([b"free"] if strict else [b"2", b"free"])
+
+
+def test_a_dead_letter_returns_from_a_strict_dead_letter_queue(driver: Driver) -> None:
+    define(driver, queue=DEAD)
+    define(driver, dead_letter_queue=DEAD)
+    send(driver, b"1", b"2")
+    fail_next(driver)
+
+    redrive(driver)
+    assert drain(driver) == [b"1", b"2"]
+
+
 def test_a_stopped_group_leaves_a_quarantined_queue_paused(stopped: Driver) -> None:
     send(stopped, b"other", group=b"bob")
     stopped.do(c.DefineQueue("default/plain", c.QueueSettings()))
