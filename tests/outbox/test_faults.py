@@ -94,6 +94,36 @@ def test_only_other_groups_pass_a_row_that_a_proxy_keeps_refusing(client, db, pr
     assert (bodies(client), rows(db)) == (["before", "other group", "no group"], 3)
 
 
+@pytest.mark.parametrize("is_strict", [False, True])
+def test_only_a_strict_group_waits_behind_its_refused_row(client, db, proxied, is_strict):
+    client.define_queue("jobs", {"max_leased_per_group": 1, "strict_order": is_strict})
+    for body, group in ("x" * 1_100_000, None), ("x" * 1_100_000, "ada"), ("pays", "ada"), ("other", "bob"):
+        outbox.enqueue(db, "jobs", body, group=group)
+    db.commit()
+    proxied.send_waiting()
+    assert (client.stats("jobs")["ready"], rows(db)) == ((1, 3) if is_strict else (2, 2))
+
+    db.execute("DELETE FROM raftq_outbox_messages WHERE number = 2")
+    db.commit()
+    proxied.send_waiting()
+    assert (client.stats("jobs")["ready"], rows(db)) == (2, 1)
+
+
+def test_a_strict_queue_waits_behind_an_unreadable_row(client, db, proxied):
+    client.define_queue("jobs", {"strict_order": True})
+    for body in "orders", "pays":
+        outbox.enqueue(db, "jobs", body, group="ada")
+    db.execute("UPDATE raftq_outbox_messages SET message = '[]' WHERE number = 1")
+    db.commit()
+    proxied.send_waiting()
+    assert rows(db) == 2
+
+    db.execute("DELETE FROM raftq_outbox_messages WHERE number = 1")
+    db.commit()
+    proxied.send_waiting()
+    assert bodies(client) == ["pays"]
+
+
 def test_a_wrong_setting_of_the_client_refuses_no_row(db, relay, monkeypatch, caplog):
     def fail(*_, **__):
         raise ValueError("ca_file has no certificate")
