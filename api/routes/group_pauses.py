@@ -25,21 +25,43 @@ async def pause(ctx: RequestContext, group: str, seconds: float | None) -> None:
     ctx.activity = RequestActivity("group paused", {"group": group} | ({"seconds": seconds} if seconds else {}))
 
 
-async def resume(ctx: RequestContext, group: str, *, skips_failed: bool) -> None:
-    """Lift the pause of a group, if it has one, and with `skips_failed` its stops. Raises Problem 404, 409 or 422."""
+async def resume(ctx: RequestContext, group: str) -> None:
+    """Lift the pause of a group, if it has one. Raises Problem 404, 409 or 422."""
     await _in_all_partitions(ctx, PauseGroup(ctx.queue, group, "resume"))
-    if skips_failed:
-        await _skip_failed(ctx, group)
-    ctx.activity = RequestActivity("group resumed", {"group": group} | ({"skip_failed": True} if skips_failed else {}))
+    ctx.activity = RequestActivity("group resumed", {"group": group})
 
 
-async def _skip_failed(ctx: RequestContext, group: str) -> None:
+async def skip_failed(ctx: RequestContext, group: str, failed_message: str | None) -> int:
+    """Remove the stop of `failed_message`, or else all stops of the group, and lift its pause.
+
+    Return the number of removed stops. Raises Problem 404, 409 or 422.
+    """
+    identifiers.checked_id("group", group)
+    failed = None if failed_message is None else identifiers.parse_message_id(failed_message)
+    if failed_message is not None and failed is None:
+        raise problems.invalid("failed_message", "must be a message id")
+
+    count = await _remove_stops(ctx, SkipFailed(ctx.queue, group, failed))
+    if failed is not None and not count:
+        ctx.changed = False  # the commands have had no effect
+        raise problems.Problem("conflict", f"The group is not stopped at {failed_message}, so nothing was skipped.")
+
+    await resume(ctx, group)
+    named = {} if failed_message is None else {"failed_message": failed_message}
+    ctx.activity = RequestActivity("group resumed", {"group": group, "skip_failed": True, **named})
+    return count
+
+
+async def _remove_stops(ctx: RequestContext, command: SkipFailed) -> int:
     view = await up_to_date_view(ctx)
+    count = 0
     for key in _partition_keys(view, ctx.queue):
         has_more = view.version >= SkipFailed.since  # before that version, no group has stopped
         while has_more:
-            reply, _ = await propose(ctx, SkipFailed(key, group), replies.FailedSkipped, ctx.queue)
+            reply, _ = await propose(ctx, replace(command, queue=key), replies.FailedSkipped, ctx.queue)
             has_more = reply.has_more
+            count += reply.count
+    return count
 
 
 def _partition_keys(view: View, key: str) -> list[str]:

@@ -242,8 +242,14 @@ async def resume(ctx: RequestContext) -> Response:
     A group that has stopped at a failure continues only with `skip_failed`.
     """
     payload = await ctx.decode(request_schemas.RESUME)
+    if payload.failed_message is not None and not payload.skip_failed:
+        raise problems.invalid("failed_message", "needs skip_failed")
+
+    if payload.group is not None and payload.skip_failed:
+        skipped = await group_pauses.skip_failed(ctx, payload.group, payload.failed_message)
+        return _settings_response(ctx, ctx.node.replica.stale(), skipped)
     if payload.group is not None:
-        await group_pauses.resume(ctx, payload.group, skips_failed=payload.skip_failed)
+        await group_pauses.resume(ctx, payload.group)
         return _settings_response(ctx, ctx.node.replica.stale())
     if payload.skip_failed:
         raise problems.invalid("skip_failed", "needs group")
@@ -401,7 +407,7 @@ async def read(ctx: RequestContext) -> Response:
     return _settings_response(ctx, await requested_view(ctx))
 
 
-def _settings_response(ctx: RequestContext, view: View) -> Response:
+def _settings_response(ctx: RequestContext, view: View, skipped: int | UnsetType = UNSET) -> Response:
     queue = ctx.queue
     info = require_queue(view, queue)
     pause = _pause_response(ctx, view, info)
@@ -410,7 +416,7 @@ def _settings_response(ctx: RequestContext, view: View) -> Response:
     response = queue_response(
         queue, info.settings, info.options, info.partitions, pause=pause, target=target, inherited=inherited
     )
-    return ctx.respond(for_version(response, view.version))
+    return ctx.respond(for_version(replace(response, skipped=skipped), view.version))
 
 
 async def purge(ctx: RequestContext) -> Response:

@@ -20,12 +20,12 @@ class SimulatedPauses:
         self._settings = settings
         #: (queue, group) -> end of the pause.
         self._until_seconds: dict[tuple[Key, str | None], float] = {}
-        #: (queue, group) of each group that has stopped at a failure.
-        self._stopped: set[tuple[Key, str | None]] = set()
+        #: (queue, group) -> the ids of the failed messages at which the group has stopped.
+        self._stops: dict[tuple[Key, str | None], set[str]] = {}
 
     def until_seconds(self, queue: Key, group: str | None) -> float:
         """Return the time until which a pause or a stop keeps the group's messages waiting."""
-        if self._settings.get(queue, {}).get("paused") or (queue, group) in self._stopped:
+        if self._settings.get(queue, {}).get("paused") or self._stops.get((queue, group)):
             return math.inf
         return max(self._until_seconds.get((queue, paused), 0.0) for paused in (None, group))
 
@@ -45,13 +45,21 @@ class SimulatedPauses:
         if group is None:
             self._settings.get(queue, {}).pop("paused", None)
 
-    def on_failure(self, queue: Key, group: str | None) -> None:
+    def on_failure(self, queue: Key, group: str | None, message_id: str) -> None:
         """Called when a message has failed for good."""
         if group is not None and self._settings.get(queue, {}).get("strict_order"):
-            self._stopped.add((queue, group))
+            self._stops.setdefault((queue, group), set()).add(message_id)
 
-    def skip_failed(self, queue: Key, group: str | None) -> None:
-        self._stopped.discard((queue, group))
+    def skip_failed(self, queue: Key, group: str | None, failed_message: str | None) -> bool:
+        """Remove the stop of `failed_message`, or else all stops. Return False if that message has none."""
+        stops = self._stops.get((queue, group), set())
+        if failed_message is None:
+            stops.clear()
+        elif failed_message in stops:
+            stops.remove(failed_message)
+        else:
+            return False
+        return True
 
     def _can_pause_groups(self, queue: Key) -> bool:
         """A queue that the program has not defined is assumed to have the limit."""

@@ -136,3 +136,12 @@ async def test_an_undo_pauses_a_stopped_group_whose_newer_jobs_would_pass_the_re
     ended = await site.repair("undo of a purge")
     await redrive(site)
     assert ("these groups are paused" in ended.out + ended.error, await drain(site)) == (True, ["other"]), ended
+
+
+async def test_a_skip_says_what_it_has_skipped(site: Site) -> None:
+    await stop(site)
+    skip = "queues", "resume", "jobs", "--skip-failed", "--group"
+
+    assert "nothing was skipped" in (await site.raftq(*skip, "mistyped")).out
+    assert "not stopped at 9-0-9" in (await site.raftq(*skip, "ada", "--failed-message", "9-0-9")).error
+    assert "Skipped 1 failed job" in (await site.raftq(*skip, "ada")).out

@@ -41,11 +41,15 @@ class SkipFailed(QueueCommand, tag=135):
     feature_name = "Queues with strict_order"
     queue: QueueKey
     group: str
+    #: Remove only the stop of this message, if it has one. None: all stops of the group.
+    failed: MessagePosition | None = None
 
 
 class FailedSkipped(Reply, tag=135):
-    #: True if the group has more stops, so that the command must be repeated.
+    #: True if the command must be repeated to remove all stops.
     has_more: bool
+    #: Number of stops that were removed.
+    count: int
 
 
 class StrictOrder(Feature):
@@ -100,11 +104,17 @@ class StrictOrder(Feature):
             self._groups.put_back(queue, group, position, stop.place)
         self._stops.remove(queue, group, [dead.number])
 
-    def skip(self, queue: QueueRecord, group: bytes) -> bool:
-        """Remove the first stops of a group. Return whether more are left."""
+    def skip(self, queue: QueueRecord, group: bytes, failed: MessagePosition | None) -> FailedSkipped:
+        """Remove the stop of the message `failed`, or else the first stops of the group."""
+        if failed is None:
+            numbers = self._stops.numbers(queue, group, SKIPPED_MAX)
+        else:
+            stop = self._stops.find(queue, group, failed[2]) if failed[2] >= 0 else None
+            numbers = [failed[2]] if stop is not None and stop.position == failed else []
+
         self._before_change(queue, group)
-        self._stops.remove(queue, group, self._stops.numbers(queue, group, SKIPPED_MAX))
-        return self._stops.is_stopped(queue, group)
+        self._stops.remove(queue, group, numbers)
+        return FailedSkipped(has_more=failed is None and self._stops.is_stopped(queue, group), count=len(numbers))
 
     @override
     def on_free(self, queue: QueueRecord, message_range: MessageRange) -> None:
@@ -154,8 +164,8 @@ def skip_failed(state: State, _meta: Meta, command: SkipFailed) -> tuple[FailedS
         return Refused("invalid", f"group: give 1 to {ID_BYTES_MAX} bytes"), []
 
     leasable_before = queue.leasable
-    has_more = state.component(StrictOrder).skip(queue, group)
-    return FailedSkipped(has_more), ready_effects(state, queue, leasable_before)
+    reply = state.component(StrictOrder).skip(queue, group, command.failed)
+    return reply, ready_effects(state, queue, leasable_before)
 
 
 def awaits_failed_job(state: State, queue: QueueRecord, group: bytes) -> bool:

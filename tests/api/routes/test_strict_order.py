@@ -102,7 +102,7 @@ async def test_causes_groups_and_metrics_show_a_stop_even_without_waiting_jobs(c
             failed,
         )
         assert "`raftq queues redrive jobs.dead`" in cause["help"]
-        assert "`raftq queues resume jobs --group ada --skip-failed`" in cause["help"]
+        assert f"`raftq queues resume jobs --group ada --skip-failed --failed-message {failed}`" in cause["help"]
 
     metrics = (await client("GET", "/metrics/detailed")).data.decode()
     assert 'raftq_causes{queue="jobs",type="stopped-group",level="stuck"} 1' in metrics
@@ -114,3 +114,15 @@ async def test_a_producers_token_does_not_learn_the_group(client: Client) -> Non
     causes = (await client("GET", f"{QUEUE}/causes", headers=bearer(client, "produce:jobs"))).json["causes"]
     assert [cause["type"] for cause in causes] == ["stopped-group"]
     assert "ada" not in str(causes)
+
+
+@pytest.mark.parametrize("partitions", [None, 3])
+async def test_a_skip_that_names_its_job_skips_no_other(client: Client, partitions: int | None) -> None:
+    skip = SKIP | {"failed_message": await stop(client, 2, partitions=partitions)}
+    assert (await client("POST", f"{QUEUE}/resume", skip | {"failed_message": ""})).status == 422
+    assert (await client("POST", f"{QUEUE}/resume", skip)).json["skipped"] == 1
+
+    [second] = await lease(client)
+    await client("POST", f"{QUEUE}/reject", {"receipts": [second["receipt"]]})
+    assert (await client("POST", f"{QUEUE}/resume", skip)).status == 409
+    assert await lease(client) == []

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from raftq import Client, Rejected, Worker
+from raftq import Client, Refused, Rejected, Worker
 from raftq.testing import Recorder
 
 
@@ -67,3 +67,14 @@ def test_a_priority_in_a_strict_group_is_reported(ledger: Ledger) -> None:
     ledger.client.queue("ledger").enqueue("urgent", group="ada", priority=9)
     [refusal] = ledger.recorder._jobs.unsimulated.refusals
     assert "ledger has strict_order" in refusal
+
+
+def test_a_skip_that_names_its_job_skips_no_other(ledger: Ledger) -> None:
+    first, _, _ = ledger.send("bad", "bad", "pay")
+    ledger.work()
+    ledger.client.resume("ledger", group="ada", skip_failed=True, failed_message=first)
+    ledger.work()
+
+    with pytest.raises(Refused, match="not stopped at"):
+        ledger.client.resume("ledger", group="ada", skip_failed=True, failed_message=first)
+    assert ledger.work() == []

@@ -79,7 +79,9 @@ class StrictOrderRules(RuleBasedStateMachine):
             case "wait":
                 self.time_passes(300, 300, 1_000)
             case "skip":
-                return c.SkipFailed(random.choice([partition] * 4 + [name]), group.decode())
+                stops = [stops for queue in self.model.queues.values() for stops in queue.stops.values()]
+                failed = random.choice([None, *(stop.position for each in stops for stop in each.values())])
+                return c.SkipFailed(random.choice([partition] * 4 + [name]), group.decode(), failed)
             case "pause":
                 return c.PauseGroup(partition, "b", random.choice(["pause", "resume"]), random.choice([None, 400]))
             case "define":

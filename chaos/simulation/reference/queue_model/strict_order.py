@@ -69,8 +69,11 @@ def skip_failed(model: ModelState, command: SkipFailed, queue: Queue) -> Reply:
     if not 0 < len(command.group.encode()) <= 128:
         return INVALID
 
-    _remove(queue, command.group, sorted(queue.stops.get(command.group, ()))[: strict_order.SKIPPED_MAX])
-    return FailedSkipped(has_more=command.group in queue.stops)
+    stops = queue.stops.get(command.group, {})
+    matching = sorted(number for number, stop in stops.items() if command.failed in (None, stop.position))
+    skipped = matching[: strict_order.SKIPPED_MAX]
+    _remove(queue, command.group, skipped)
+    return FailedSkipped(has_more=skipped != matching, count=len(skipped))
 
 
 def _remove(queue: Queue, group: str, numbers: list[int]) -> None:
