@@ -20,6 +20,7 @@ FILES = [
 #: The module of hooks and the last part of a patched name or a frame -> a part of the name of the test that needs it.
 TESTS = {
     "early_acks.apply_async": "keeps_its_lease_after_the_early_ack",
+    "early_acks.flush": "no_process_has_got[written]",
     "dropped_tasks.apply_async": "the_pool_of_threads_drops",
     "sent_retries.send_task": "whatever_follows[backend is down",
     "sent_retries.apply_async": "whatever_follows[backend is down",

@@ -5,7 +5,9 @@ from unittest.mock import Mock
 
 import pytest
 from billiard.einfo import ExceptionInfo
+from billiard.pool import CLOSE, ApplyResult
 from celery.concurrency import solo, thread
+from celery.concurrency.asynpool import AsynPool
 from celery.exceptions import Ignore, Reject, Retry, Terminated, WorkerLostError
 from celery.worker import state
 from celery.worker.request import Request
@@ -126,6 +128,23 @@ def test_a_task_that_the_pool_solo_cannot_cancel_is_a_dead_letter(site, task):
         pool.fail(raised.value)
     [reason] = reasons(site)
     assert "NotImplementedError" in reason
+
+
+@pytest.mark.parametrize("stage", ["waiting", "half written", "written"])
+def test_a_shutdown_of_prefork_releases_only_a_task_that_no_process_has_got(site, task, stage):
+    with next_request(task) as request:
+        request.execute_using_pool(pool := PausedPool())
+        job = ApplyResult(jobs := {}, pool.callbacks["callback"], pool.callbacks["accept_callback"])
+        writer = Mock()
+        job._writer = lambda: writer
+        job._write_to = None if stage == "waiting" else Mock()
+        writers = {writer} if stage == "half written" else set()
+
+        AsynPool.flush(Mock(_cache=jobs, _state=CLOSE, _active_writers=writers, synack=False))
+        if jobs:  # the pool reads the reports of only these jobs
+            pool.start_task(request.message)
+            pool.succeed()
+    assert site.tasks(state="ready") == ["charge"] * (stage != "written")
 
 
 def test_a_task_that_ends_after_its_channel_is_acked_before_the_worker_can_exit(site, task):

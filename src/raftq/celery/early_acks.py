@@ -43,6 +43,24 @@ def apply_async(celery_apply: Any, pool: Any, target: Callable[..., Any], *args:
     return _end_on_error(request, celery_apply, pool, target, *args, **options)  # `solo` runs the task in this call
 
 
+def flush(celery_flush: Any, pool: Any) -> None:
+    """At a shutdown, prefork forgets the jobs whose start it has not read yet, and their messages are released.
+
+    But a process runs each job that it has got. So keep these jobs, and the pool reports their start and their end.
+    """
+    written = {key: job for key, job in pool._cache.items() if _has_start_hook(job) and _is_written(pool, job)}
+    celery_flush(pool)
+    pool._cache.update({key: job for key, job in written.items() if not job.ready()})
+
+
+def _has_start_hook(job: Any) -> bool:
+    return getattr(job._accept_callback, "func", None) is _on_start
+
+
+def _is_written(pool: Any, job: Any) -> bool:
+    return job._write_to is not None and job._writer() not in pool._active_writers
+
+
 def _on_start(request: Any, celery_callback: Callable[..., Any], /, *args: Any, **named: Any) -> Any:
     if not request.acknowledged:
         request.message.channel.on_task_start(request.message.delivery_tag)

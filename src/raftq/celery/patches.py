@@ -69,6 +69,11 @@ PROTECTIONS: Final = (
         used=(*SILENT_POOLS, *_REVOKES, "celery.worker.state:active_requests"),
     ),
     Protection(
+        "a task without acks_late that starts during a shutdown of prefork does not run again",
+        hooks="early_acks",
+        patched=("celery.concurrency.asynpool:AsynPool.flush",),
+    ),
+    Protection(
         "a task that Celery cannot finish returns to its queue",
         hooks="dropped_tasks",
         patched=("celery.concurrency.base:BasePool.apply_async",),
