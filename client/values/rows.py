@@ -12,6 +12,7 @@ import functools
 import sys
 from collections.abc import Callable, Iterable, Iterator, Set
 from contextlib import contextmanager, suppress
+from decimal import Decimal
 from typing import Any, NamedTuple
 
 from raftq.client.integrations import imported
@@ -160,6 +161,8 @@ def _column_reader(kind: Any, name: str) -> Callable[[Any], Any]:
             if loaded is str or isinstance(value, dict | list):
                 return value
             converted = validate(value)
+            if loaded is Decimal and isinstance(value, str) and type(converted) in (int, float):
+                return Decimal(value)
             return converted if loaded in (Any, type(converted)) else value
 
         return read
@@ -167,16 +170,21 @@ def _column_reader(kind: Any, name: str) -> Callable[[Any], Any]:
 
 
 def _loaded_class(sql_type: Any) -> Any:
-    """Return the class of the values that a column loads: `Any` if its own code converts them, `object` if unknown."""
+    """Return the class of the values that a column loads: `Any` if its own code converts them, `object` if unknown.
+
+    Code that converts a text often returns a text, as encryption does. So it counts only with another `python_type`.
+    """
     decorator = imported("sqlalchemy").TypeDecorator
     is_decorated = isinstance(sql_type, decorator)
-    if is_decorated and type(sql_type).process_result_value is not decorator.process_result_value:
-        return Any
 
+    loaded = object
     with suppress(NotImplementedError):
-        if sql_type.python_type is not object:
-            return sql_type.python_type
-    return _loaded_class(sql_type.impl) if is_decorated else object
+        loaded = sql_type.python_type
+    if loaded is object and is_decorated:
+        loaded = _loaded_class(sql_type.impl)
+
+    has_own_code = is_decorated and type(sql_type).process_result_value is not decorator.process_result_value
+    return Any if has_own_code and loaded is not str else loaded
 
 
 def _state_of(value: Any) -> Any:

@@ -453,12 +453,32 @@ class Color(enum.Enum):
 class UuidAsText(sqlalchemy.TypeDecorator):
     impl = sqlalchemy.String
     cache_ok = True
+    python_type = uuid.UUID
 
     def process_bind_param(self, value, _dialect):
         return value.hex
 
     def process_result_value(self, value, _dialect):
         return uuid.UUID(value)
+
+
+class Reversed(sqlalchemy.TypeDecorator):
+    impl = sqlalchemy.String
+    cache_ok = True
+
+    def process_bind_param(self, value, _dialect):
+        return value[::-1]
+
+    def process_result_value(self, value, _dialect):
+        return value[::-1]
+
+
+class InUtc(sqlalchemy.TypeDecorator):
+    impl = sqlalchemy.DateTime
+    cache_ok = True
+
+    def process_result_value(self, value, _dialect):
+        return value.replace(tzinfo=UTC)
 
 
 class Site(SQLModel, table=True):
@@ -471,9 +491,12 @@ class Site(SQLModel, table=True):
     amount: Amount = Field({"cents": 1}, sa_type=sqlalchemy.JSON)
     tags: set[str] = Field(["a"], sa_type=sqlalchemy.JSON)
     ratio: Decimal = Field(0.5, sa_type=sqlalchemy.Float)
+    hook: pydantic.HttpUrl = Field("https://a.example", sa_type=Reversed)
+    price: float = Field(0.0, sa_type=sqlalchemy.Numeric(10, 2))
 
     color: Color = Color.RED
     owner: uuid.UUID = Field(uuid.UUID(int=6), sa_type=UuidAsText)
+    paid_at: datetime = Field(datetime(2027, 1, 4, tzinfo=UTC), sa_type=InUtc)
     period: timedelta = timedelta(days=1)
     seen_at: datetime = datetime(2027, 1, 4, tzinfo=UTC)
 
@@ -482,7 +505,7 @@ class Site(SQLModel, table=True):
 def test_a_column_arrives_as_the_database_has_loaded_it_and_can_be_saved(engine):
     Site.__table__.create(engine)
     with Session(engine) as session:
-        session.add(Site(id=1))
+        session.add(Site(id=1, price=1.5))
         session.commit()
         row = session.get(Site, 1)
 
@@ -498,6 +521,11 @@ def test_a_column_arrives_as_the_database_has_loaded_it_and_can_be_saved(engine)
         with Session(engine) as session:
             session.merge(received)
             session.commit()
+
+
+def test_a_float_that_the_program_has_put_into_a_numeric_column_stays_a_float():
+    [received] = passed_on({"price": 1.5}, dict, Site)
+    assert (type(received.price), received.price) == (float, 1.5)
 
 
 def result_of_handler(value, returns):
