@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
-from raftq.client.models import Attribute, NewMessage, following
+from raftq.client.models import Attribute, NewMessage, following, with_fields
 from raftq.requests import NEEDS_CODEC
 
 M = TypeVar("M", bound=NewMessage)
@@ -130,8 +130,8 @@ def with_codec_marks(message: M) -> M:
     if not message.then:
         return message
     if needs_codec(message.attributes, message.then):
-        message = msgspec.structs.replace(message, attributes={**message.attributes, NEEDS_CODEC: True})
-    return msgspec.structs.replace(message, then=[with_codec_marks(step) for step in following(message.then)])
+        message = with_fields(message, attributes={**message.attributes, NEEDS_CODEC: True})
+    return with_fields(message, then=[with_codec_marks(step) for step in following(message.then)])
 
 
 def _gets_result(follow_up: Any) -> bool:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sized
 from contextlib import nullcontext
-from copy import copy
 from types import NoneType
 from typing import Any, NamedTuple
 
@@ -13,7 +12,7 @@ from msgspec import UNSET, structs
 from raftq.client.encoding.body_encoding import as_new_message, encode
 from raftq.client.encoding.codec import LOOKS_ENCODED, is_encoded
 from raftq.client.encoding.recipients import Recipient, addressed, recipient_of
-from raftq.client.models import Attribute, NewMessage, NextMessage
+from raftq.client.models import Attribute, CopiedBody, NewMessage, NextMessage, with_fields
 from raftq.client.values.hand_over import IMMUTABLE, copy_of_body
 from raftq.client.values.writing import DumpingOnce, encode_for_any_reader, encode_hook
 from raftq.client.worker.arguments import wait_for_warnings
@@ -69,7 +68,7 @@ class EnqueueTarget(NamedTuple):
 
         Raises TypeError for invalid arguments, and for a body that the worker would reject.
         """
-        body = self._body("enqueue", bodies, options, Options)
+        body = CopiedBody(self._body("enqueue", bodies, options, Options))
         options["attributes"] = self._attributes(options.get("attributes"))
         return PreparedCall(
             send=lambda client: client.queue(self.queue).enqueue(body, **options),
@@ -111,14 +110,13 @@ class EnqueueTarget(NamedTuple):
 
         message = _with_options(body, options)
         if (copied_body := copy_of_body(message.body)) is not message.body:
-            message = copy(message)  # unlike `structs.replace`, this does not validate the options again
-            message.body = copied_body
+            message = with_fields(message, body=copied_body)
         return message
 
     def message(self, /, *bodies: Any, **options: Any) -> NextMessage:
         """Return a message to be sent later. Raises the same errors as `prepare_enqueue`."""
         body = self._body("message", bodies, options, NextOptions)
-        return self._next_message(body=body, **options)
+        return self._next_message(body=CopiedBody(body), **options)
 
     def with_result(self, **options: Any) -> NextMessage:
         self._check_options("with_result", options, NextOptions)

@@ -184,3 +184,52 @@ def test_the_body_of_a_message_by_name_can_be_completed_through_the_message():
     of_dict.body["extra"] = of_record.body.extra = 7
 
     assert [sent["body"]["extra"] for sent in msgspec.msgpack.decode(encode([of_dict, of_record]))] == [7, 7]
+
+
+def senders():
+    worker = Worker()
+
+    @worker.handler("bodies")
+    def handler(body: list):
+        pass
+
+    @worker.task(queue="calls")
+    def task(body: list):
+        pass
+
+    return handler, task
+
+
+def test_a_message_of_a_handler_or_a_task_keeps_the_value_of_a_reused_list():
+    body = [{"numbers": [1]}]
+    of_handler, of_task = (sender.message(body) for sender in senders())
+    body[0]["numbers"].append(2)
+
+    assert of_handler.body == of_task.body["body"] == [{"numbers": [1]}]
+
+
+@pytest.mark.parametrize("road", ["eta", "handler", "task", "then", "handler many", "task many"])
+def test_no_enqueue_copies_its_body_more_often_than_a_plain_one(road, monkeypatch):
+    handler, task = senders()
+    body, copies, to_builtins = [{"marked": 1}], [], msgspec.to_builtins
+    queue = Client().queue("bodies")
+    send = {
+        "eta": lambda: queue.enqueue(body, eta=datetime.now(UTC)),
+        "handler": lambda: handler.enqueue(body),
+        "task": lambda: task.enqueue(body),
+        "then": lambda: queue.enqueue(1, then=handler.message(body)),
+        "handler many": lambda: handler.enqueue_many([body]),
+        "task many": lambda: task.enqueue_many([task.message(body)]),
+    }[road]
+
+    def counting(value, **options):
+        copies.append(value in (body, {"body": body}))
+        return to_builtins(value, **options)
+
+    monkeypatch.setattr(msgspec, "to_builtins", counting)
+    with Recorder():
+        queue.enqueue(body)  # the recorder makes a copy too
+        of_plain_enqueue = sum(copies)
+        copies.clear()
+        send()
+    assert sum(copies) == of_plain_enqueue > 0
