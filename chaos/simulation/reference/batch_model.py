@@ -253,7 +253,12 @@ class Batches:
     def create(self, meta: Meta, definition: CreateBatch, *, breaks_order: bool) -> Reply:
         existing = self.find(definition.batch)
         if existing is not None:
-            return existing.info() if existing.definition == definition else Refused("batch_exists")
+            if existing.definition != definition:
+                return Refused("batch_exists")
+            is_failing = existing.has_failed and existing.final_state is None
+            if is_failing and self._version() >= versions.STOPPED_BATCHES:
+                return Refused("batch_ended")
+            return existing.info()
         keep_ms_max = limits.RESULTS_MS_MAX
         if self._version() < versions.LONG_BATCH_RESULTS:
             keep_ms_max = limits.RESULTS_MS_DEFAULT

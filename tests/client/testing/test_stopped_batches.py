@@ -61,6 +61,18 @@ def test_a_batch_that_is_never_closed_sends_its_error_callbacks_after_its_parts(
     assert program.results == ["not_done", "not_done"]
 
 
+def test_a_failed_batch_that_still_takes_parts_refuses_a_rerun_of_its_producer(program: Program) -> None:
+    program.client.queue("parts").enqueue(1, batch=program.batch, delay_seconds=100)
+    assert program.batch.create().state == "open"
+
+    program.work(seconds=70)
+    with pytest.raises(Refused, match="not closed in time"), program.batch:
+        pytest.fail("the producer has run")
+
+    assert program.work() == ["failed", "always"]
+    assert program.batch.create().state == "failed"
+
+
 def test_an_open_batch_outlasts_work_that_takes_no_time(program: Program) -> None:
     program.client.queue("parts").enqueue(1, batch=program.batch)
     assert program.work() == []

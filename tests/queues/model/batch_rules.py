@@ -253,12 +253,14 @@ class BatchRules(RuleBasedStateMachine):
         """Cancel a batch or let it fail, and then end its parts."""
         self.do(SetVersion(version))
         name = f"default/s{len(self.model.batches.stored)}"
-        self.do(CreateBatch(name, data.draw(then_of(self.batches(data), True)), 700, 1_000, data.draw(st.booleans())))
+        create = CreateBatch(name, data.draw(then_of(self.batches(data), True)), 700, 1_000, data.draw(st.booleans()))
+        self.do(create)
         self.add_parts(InBatch(name), 2)
         if is_cancelled:
             self.do(CancelBatch(name))
         else:
             self.time_passes(800, 800, 1_000)
+        self.do(create)  # the producer runs again
 
         for what, which in [*steps[:4], ("reject", 0), ("ack", 2), ("ack", 2)]:
             self.work(name, what, which, data)

@@ -83,6 +83,18 @@ def test_a_failed_batch_takes_parts_until_it_has_ended(driver: Driver) -> None:
     assert enqueue(driver, b"3").reason == "batch_ended"
 
 
+def test_a_failed_batch_that_still_takes_parts_refuses_a_rerun_of_its_producer(driver: Driver) -> None:
+    create(driver, *THEN)
+    enqueue(driver, b"1")
+    assert create(driver, *THEN).state == "open"
+
+    wait(driver, HOUR_MS)
+    assert create(driver, *THEN).reason == "batch_ended"
+
+    ack(driver)
+    assert (create(driver, *THEN).state, bodies(driver)) == ("failed", CALLBACKS)
+
+
 @pytest.mark.parametrize("is_dead_before_failure", [False, True])
 @pytest.mark.parametrize("form", ["part", "part with a next step", "step before a part"])
 def test_a_failed_batch_does_not_wait_for_dead_letters(driver: Driver, form: str, is_dead_before_failure: bool) -> None:
@@ -128,3 +140,4 @@ def test_an_older_log_replays_with_its_own_rules(driver: Driver, is_cancelled: b
         driver.do(CancelBatch(NAME))
     wait(driver, HOUR_MS)
     assert bodies(driver) == expected
+    assert not create(driver, *THEN).created
