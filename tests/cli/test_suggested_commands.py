@@ -48,16 +48,24 @@ async def _fill(url: str, namespace: str) -> dict[str, str]:
     """Create something for each command to change, and return the facts that name it."""
     async with AsyncClient(url, namespace=namespace) as client:
         await client.define_queue("dead")
+        await client.define_queue("empty")
         await client.define_queue("jobs", {"dead_letter_queue": "dead", "max_leased_per_group": 1})
         await client.enqueue("jobs", [NewMessage(body="x", group="x'; y"), NewMessage(body="y"), NewMessage(body="z")])
         _, second = await client.lease("jobs", max=2)
         await client.reject("jobs", [second.receipt])
         delayed = await client.queue("jobs").enqueue("later", delay_seconds=600)
         [letter] = (await client.peek("dead")).messages
+
+        await client.define_queue("ledger", {"strict_order": True})
+        await client.queue("ledger").enqueue("x", group=FACTS["group"])
+        [failed] = await client.lease("ledger")
+        await client.reject("ledger", [failed.receipt])
     return FACTS | {
         "message": delayed.id,
         "dead_letter": letter.id,
         "dead_letter_queue": "dead",
+        "dead_letters": "empty",  # a redrive of it takes nothing that the other commands need
+        "failed_message": failed.id,
         "target": "other",
         "batch": "import",
     }
@@ -111,7 +119,10 @@ async def test_the_commands_of_every_cause_change_only_the_users_namespace_and_c
         for command in sorted(printed, key=lambda line: (line.startswith("move"), line.startswith("messages cancel"))):
             words = [placeholders.get(word, word) for word in shlex.split(command)]
             if words[:2] == ["messages", "redrive"]:
-                words[-1] = facts["dead_letter"]
+                words[-2:] = facts["dead_letter_queue"], facts["dead_letter"]
+            if "--failed-message" in words:
+                words[words.index("jobs")] = "ledger"
+                words[-1] = facts["failed_message"]
             assert "\n" not in command
             if words[0] in ("cluster", "tokens"):  # they have no namespace, and this node has no peers or tokens
                 assert words[2:4] == ["--url", url]

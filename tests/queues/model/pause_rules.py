@@ -28,6 +28,7 @@ from raftq.queues.commands import (
     Tick,
     Transact,
 )
+from raftq.queues.features.groups.group_pauses import Stop
 from raftq.queues.features.unique_jobs import PREFIXES
 from raftq.replication.commands import SetVersion
 from tests.queues.model.strategies import QUEUES, REQUESTS, small
@@ -104,7 +105,7 @@ class PauseRules(RuleBasedStateMachine):
             self.end_entry()
             for name, expected in self.model.queues.items():
                 if expected.settings.max_leased_per_group is not None:
-                    assert self.leader.machine.view().paused_groups(name, 10) == expected.group_pauses
+                    assert self.leader.machine.view().paused_groups(name, 10) == _pauses_and_stops(expected)
 
     @precondition(lambda self: self.leases and self.model.version >= ReleaseAndPause.since - 1)
     @rule(data=st.data(), request=REQUESTS, delay_ms=st.sampled_from([0, 0, 500]), pause_ms=PAUSE_MS)
@@ -132,3 +133,13 @@ class PauseRules(RuleBasedStateMachine):
             else:
                 fields = name, replace(given, paused=action == "define paused"), now_ms
                 self.do(DefineSchedule(*fields) if repeat is None else DefineScheduleWithRepeat(*fields, repeat))
+
+
+def _pauses_and_stops(queue: Any) -> dict[str, Any]:
+    """A stopped group is listed with its first stop, even if it is also paused."""
+    firsts = {group: stops[min(stops)] for group, stops in queue.stops.items()}
+    stops = {
+        group: Stop(is_by_worker=True, since_ms=first.since_ms, failed=first.position)
+        for group, first in firsts.items()
+    }
+    return {**queue.group_pauses, **stops}
