@@ -853,6 +853,7 @@ class Story:
         number, lease = await self._lease(name, 3, MINUTE_MS)
         await self._do(Reject(name, number, [Slots(lease, [0, 1, 2])]))
         await self._do(Redrive("default/ledger.failed", limit=1))
+        await self._do(SkipFailed(name, "skipped", failed=(number, 0, 99)))  # no such stop
         await self._do(SkipFailed(name, "skipped"))
         await self._pass(2)
 
