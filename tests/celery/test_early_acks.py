@@ -112,13 +112,21 @@ def test_a_cancelled_task_whose_pool_reports_the_kill_as_its_outcome_is_a_dead_l
     assert len(reasons(site)) == 1
 
 
-@pytest.mark.parametrize("error", [None, KeyError("vat"), Retry(), Ignore()])
+@pytest.mark.parametrize("error", [None, Retry(), Ignore()])
 def test_a_task_that_has_ended_before_a_shutdown_cancels_it_is_acked(site, task, error):
     """During a soft shutdown, prefork reads no results."""
     with running(task) as (request, pool):
         request.cancel(pool)
         pool.callbacks["callback"](outcome_of(error)) if error else pool.succeed()
     assert reasons(site) == []
+
+
+def test_a_cancelled_task_whose_cleanup_turns_the_kill_into_an_error_is_a_dead_letter(site, task):
+    with running(task) as (request, pool):
+        request.cancel(pool)
+        pool.callbacks["callback"](outcome_of(FileNotFoundError("report.tmp")))
+    [reason] = reasons(site)
+    assert "shut down" in reason
 
 
 def test_a_task_that_the_pool_solo_cannot_cancel_is_a_dead_letter(site, task):

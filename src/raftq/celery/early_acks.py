@@ -10,12 +10,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from celery.exceptions import WorkerLostError
+from celery.exceptions import TaskPredicate, WorkerLostError
 from celery.worker import state
 
 from raftq.celery.channel import Failure
 from raftq.celery.patches import SILENT_POOLS
-from raftq.celery.task_requests import is_revoked, submitted_request
+from raftq.celery.task_requests import exception_of, is_revoked, submitted_request
 from raftq.client.errors import one_line
 
 _INTERRUPTED: Final = "its worker shut down while it ran, so it may be partly or fully done"
@@ -75,9 +75,8 @@ def _on_limit(request: Any, celery_callback: Callable[..., Any], /, soft: bool, 
 def _on_end(request: Any, celery_callback: Callable[..., Any], /, *args: Any, **named: Any) -> Any:
     # A cold shutdown cancels a task as a revoke does: Celery forgets the task before the pool reports its end.
     was_cancelled = request not in state.active_requests and not is_revoked(request)
-    # The task may have ended before that, while its outcome waited for the main process.
-    has_outcome = any(isinstance(each, tuple) and each != _NO_OUTCOME for each in args)
-    failure = Failure(_INTERRUPTED, is_always_kept=True) if was_cancelled and not has_outcome else None
+    is_interrupted = was_cancelled and not any(map(_is_own_end, args))
+    failure = Failure(_INTERRUPTED, is_always_kept=True) if is_interrupted else None
 
     try:
         return celery_callback(*args, **named)
@@ -89,6 +88,18 @@ def _on_end(request: Any, celery_callback: Callable[..., Any], /, *args: Any, **
         raise
     finally:
         request.message.channel.on_task_end(request.message.delivery_tag, failure)
+
+
+def _is_own_end(outcome: Any) -> bool:
+    """A task may have ended before its cancellation, while its outcome waited for the main process.
+
+    An error does not show that, since a cleanup can turn the kill into any error.
+    """
+    if not isinstance(outcome, tuple) or outcome == _NO_OUTCOME:
+        return False
+
+    has_failed, value, _seconds = outcome
+    return not has_failed or isinstance(exception_of(value), TaskPredicate)
 
 
 def _end_on_error(request: Any, function: Callable[..., Any], /, *args: Any, **named: Any) -> Any:
