@@ -32,7 +32,7 @@ async def resume(ctx: RequestContext, group: str) -> None:
 
 
 async def skip_failed(ctx: RequestContext, group: str, failed_message: str | None) -> int:
-    """Remove the stop of `failed_message`, or else all stops of the group, and lift its pause.
+    """Remove the stop of `failed_message`, or else all stops of the group together with its pause.
 
     Return the number of removed stops. Raises Problem 404, 409 or 422.
     """
@@ -46,7 +46,8 @@ async def skip_failed(ctx: RequestContext, group: str, failed_message: str | Non
         ctx.changed = False  # the commands have had no effect
         raise problems.Problem("conflict", f"The group is not stopped at {failed_message}, so nothing was skipped.")
 
-    await resume(ctx, group)
+    if failed is None:
+        await resume(ctx, group)
     named = {} if failed_message is None else {"failed_message": failed_message}
     ctx.activity = RequestActivity("group resumed", {"group": group, "skip_failed": True, **named})
     return count

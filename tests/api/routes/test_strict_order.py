@@ -126,3 +126,13 @@ async def test_a_skip_that_names_its_job_skips_no_other(client: Client, partitio
     await client("POST", f"{QUEUE}/reject", {"receipts": [second["receipt"]]})
     assert (await client("POST", f"{QUEUE}/resume", skip)).status == 409
     assert await lease(client) == []
+
+
+async def test_a_skip_that_names_its_job_leaves_the_pause_of_an_operator(client: Client) -> None:
+    skip = SKIP | {"failed_message": await stop(client, 2)}
+    await client("POST", f"{QUEUE}/pause", {"group": "ada"})
+    assert (await client("POST", f"{QUEUE}/resume", skip)).json["skipped"] == 1
+    assert await lease(client) == []
+
+    await client("POST", f"{QUEUE}/resume", {"group": "ada"})
+    assert len(await lease(client)) == 1
