@@ -109,6 +109,19 @@ def test_only_a_strict_group_waits_behind_its_refused_row(client, db, proxied, i
     assert (client.stats("jobs")["ready"], rows(db)) == (2, 1)
 
 
+def test_the_log_names_each_row_that_holds_a_strict_group_once(client, db, proxied, caplog):
+    client.define_queue("jobs", {"strict_order": True})
+    for group in "ada", "bob":
+        outbox.enqueue(db, "jobs", "orders", group=group, priority=5)
+    db.commit()
+    proxied.send_waiting()
+    proxied.send_waiting()
+
+    errors = [record.getMessage() for record in caplog.records if record.levelname == "ERROR"]
+    assert len(errors) == len(set(errors)) == 2
+    assert all("strict_order" in error for error in errors)
+
+
 def test_a_strict_queue_waits_behind_an_unreadable_row(client, db, proxied):
     client.define_queue("jobs", {"strict_order": True})
     for body in "orders", "pays":
