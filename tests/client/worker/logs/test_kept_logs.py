@@ -119,7 +119,7 @@ async def test_each_attempt_keeps_the_end_of_its_own_lines(client, mode, monkeyp
 
 
 @pytest.mark.parametrize("mode", MODES)
-async def test_only_the_lines_of_the_program_keep_the_key_of_a_url(client, mode, monkeypatch):
+async def test_only_the_programs_own_log_keeps_the_key_of_a_url(client, mode, monkeypatch):
     monkeypatch.setenv("LOGGING_MODE", mode)
     worker, task = build(mode, client, retries=0)
     job = await task.aenqueue("fetches")
@@ -129,8 +129,8 @@ async def test_only_the_lines_of_the_program_keep_the_key_of_a_url(client, mode,
     story = await client.story(job.id, logs=True)
     [attempt] = story.logs
     assert "ConnectionError: https://example.org/?key=***" in attempt.log
-    assert "fetching https://example.org/?key=abc123" in attempt.log
-    assert repr(story).count("abc123") == 1
+    assert "fetching https://example.org/?key=***" in attempt.log
+    assert "abc123" not in repr(story)
     assert "OSError: https://example.org/?key=abc123" in stream.getvalue()
 
 
