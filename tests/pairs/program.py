@@ -266,6 +266,7 @@ class Program:
     def attempt(self, body: Any, key: Any = None, **metadata: Any) -> None:
         """Do the work of `job`: raise what the mode says, or record the call. key: the result of its checkpoint."""
         _held = self.state.use()
+        metadata["set_fields"] = sorted(getattr(body, "model_fields_set", ()))
         mode = (self.folder / "mode").read_text()
         tried = self.folder / f"tried-{hashlib.sha256(fingerprint(body).encode()).hexdigest()}"
         if mode == "hang":
@@ -326,7 +327,6 @@ class Program:
                 priority=delivery.priority,
                 signal=delivery.signal,
                 logged_as=sink and [delivery.id, delivery.deliveries],
-                set_fields=sorted(getattr(body, "model_fields_set", ())),
             )
 
         def returned(error: Exception) -> Any:

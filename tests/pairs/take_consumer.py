@@ -34,7 +34,10 @@ def _take(scenario: Scenario) -> bool:
 
     assert response.status == 200, response.data
     is_json = response.headers["Content-Type"] == "application/json"
-    scenario.attempt(_parse(response.data, scenario.body_type) if is_json else response.data)
+    text = response.data
+    if scenario.rows["send"] in ("SQS", "SNS") and scenario.body_type is not str:  # their bodies are JSON in a string
+        text = msgspec.json.decode(text, type=str).encode()
+    scenario.attempt(_parse(text, scenario.body_type) if is_json else text)
     return True
 
 
