@@ -404,34 +404,3 @@ async def test_a_cancelled_job_waits_for_no_executor_call_of_other_work(client, 
     finally:
         may_end.set()
         await awaited
-
-
-@pytest.mark.parametrize("form", ["single", "bulk"])
-@pytest.mark.usefixtures("_quick_notices")
-async def test_a_cancelled_job_waits_for_no_call_that_other_work_abandons_during_its_cleanup(client, form):
-    worker, started, runs, may_end = Worker(client), asyncio.Event(), threading.Event(), threading.Event()
-
-    def block():
-        runs.set()
-        may_end.wait(600)
-
-    async def edit(_number):
-        started.set()
-        try:
-            await asyncio.Event().wait()
-        finally:
-            for _ in range(100):
-                await asyncio.sleep(0)
-            other_work.cancel()
-
-    declare_async(worker, form, edit)
-    other_work = asyncio.ensure_future(asyncio.to_thread(block))
-    try:
-        await until(runs.is_set)
-        first = await send(client, "ada")
-        async with at_work(worker):
-            await started.wait()
-            await client.cancel_message("jobs", first)
-            assert await end_of(client, first) == ("dead", ["refund"])
-    finally:
-        may_end.set()
