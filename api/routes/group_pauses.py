@@ -49,7 +49,8 @@ async def skip_failed(ctx: RequestContext, group: str, failed_message: str | Non
     if failed is None:
         await resume(ctx, group)
     named = {} if failed_message is None else {"failed_message": failed_message}
-    ctx.activity = RequestActivity("group resumed", {"group": group, "skip_failed": True, **named})
+    action = "group resumed" if failed is None else "failed job skipped"
+    ctx.activity = RequestActivity(action, {"group": group, "skip_failed": True, **named})
     return count
 
 
