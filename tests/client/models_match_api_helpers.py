@@ -109,7 +109,7 @@ PAIRS: list[tuple[Any, Any, set[str]]] = [
     (
         settings.QueueState,
         shown.Queue,
-        {"dead_letters_to", "inherited_retention_seconds"},
+        {"dead_letters_to", "inherited_retention_seconds", "skipped"},
     ),  # programs build settings from a state
     (settings.PauseState, shown.Pause, set()),
     (stats.Stats, shown.QueueStats, {"queues"}),

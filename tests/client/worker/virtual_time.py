@@ -15,7 +15,7 @@ from typing import Any
 from unittest.mock import Mock, patch
 
 from raftq.client.client import AsyncClient
-from raftq.client.models import LeasedMessage, Settled
+from raftq.client.models import CancellationList, LeasedMessage, Settled
 from raftq.client.worker import failed_frames
 
 #: Duration of each request.
@@ -111,6 +111,10 @@ class MemoryClient(AsyncClient):
     ) -> list[LeasedMessage]:
         on_acked(await self._settle(queue, "ack", receipts))
         return [self._lease(heapq.heappop(self._ready)) for _ in range(min(options["max"], len(self._ready)))]
+
+    async def _cancellations(self, queue: str, after: int, wait_seconds: float) -> CancellationList:
+        await asyncio.sleep(wait_seconds)
+        return CancellationList(ids=[], cursor=after)
 
     def _lease(self, number: int) -> LeasedMessage:
         stored = self.messages[number]
