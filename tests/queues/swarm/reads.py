@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from raftq.queues.features.groups.stops import Stops
 from raftq.queues.features.unique_jobs import PREFIXES
 from raftq.queues.leases import Lease
 from raftq.queues.views.trackers.failure_streaks import FailureReads
@@ -17,7 +18,7 @@ def read_all(load: Workload) -> None:
         view.lookahead(key).size(0, 30, 1 << 20)
         view.ready(key, [load.group()], whole_groups=True)
         view.raisable_limits(key)
-        assert view.has_stops(key) == bool(view.stopped_groups(key))
+        _check_stops(load, key)
         view.index_unfit_jobs(key)
         view.may_have_unfit_jobs(key, "new")
         view.unfit_offers(Lease(key, 3), "new", view.wall_ms)
@@ -61,3 +62,12 @@ def _read_queue(load: Workload, key: str) -> None:
     view.largest_group(key)
     view.oldest_of_group(key, load.group())
     view.redrives(key)
+
+
+def _check_stops(load: Workload, key: str) -> None:
+    """`stopped_groups` also has the groups whose pause counts as a stop."""
+    view = load.view
+    stops = view._state.component(Stops)
+    groups = {group.decode() for queue in view._queue_records(key) for group in stops.groups(queue)}
+    assert view.has_stops(key) == bool(groups)
+    assert groups <= set(view.stopped_groups(key))
