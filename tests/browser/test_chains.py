@@ -47,14 +47,14 @@ def test_the_panel_lists_the_steps_as_calls_and_links_to_each(page: Any, url: st
 
 
 def test_the_first_step_of_a_chain_cancels_the_step_that_waits(page: Any, url: str, client: Client) -> None:
-    client.define_queue("orders", {"result_seconds": 600})
-    refund = NextMessage(queue="orders", body="refund", when="failed")
-    first = client.queue("orders").enqueue("charge", then=NextMessage(queue="orders", body="ship", then=refund))
-    client.ack("orders", [client.lease("orders")[0].receipt])
+    client.define_queue("parcels", {"result_seconds": 600})
+    refund = NextMessage(queue="parcels", body="refund", when="failed")
+    first = client.queue("parcels").enqueue("charge", then=NextMessage(queue="parcels", body="ship", then=refund))
+    client.ack("parcels", [client.lease("parcels")[0].receipt])
 
     page.goto(f"{url}/#/messages/{first.id}")
     for text in "Its chain has failed", "Nothing was cancelled":
         page.get_by_role("button", name="Cancel the chain").click()
         page.get_by_role("dialog").get_by_role("button", name="Cancel the chain").click()
         see(page, text)
-    assert [message.body for message in client.find("orders")] == ["refund"]
+    assert [message.body for message in client.find("parcels")] == ["refund"]
