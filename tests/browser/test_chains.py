@@ -47,14 +47,16 @@ def test_the_panel_lists_the_steps_as_calls_and_links_to_each(page: Any, url: st
 
 
 def test_the_first_step_of_a_chain_cancels_the_step_that_waits(page: Any, url: str, client: Client) -> None:
-    client.define_queue("parcels", {"result_seconds": 600})
-    refund = NextMessage(queue="parcels", body="refund", when="failed")
-    first = client.queue("parcels").enqueue("charge", then=NextMessage(queue="parcels", body="ship", then=refund))
-    client.ack("parcels", [client.lease("parcels")[0].receipt])
+    client.define_queue("chain-steps", {"result_seconds": 600})
+    refund = NextMessage(queue="chain-steps", body="refund", when="failed")
+    first = client.queue("chain-steps").enqueue(
+        "charge", then=NextMessage(queue="chain-steps", body="ship", then=refund)
+    )
+    client.ack("chain-steps", [client.lease("chain-steps")[0].receipt])
 
     page.goto(f"{url}/#/messages/{first.id}")
     for text in "Its chain has failed", "Nothing was cancelled":
         page.get_by_role("button", name="Cancel the chain").click()
         page.get_by_role("dialog").get_by_role("button", name="Cancel the chain").click()
         see(page, text)
-    assert [message.body for message in client.find("parcels")] == ["refund"]
+    assert [message.body for message in client.find("chain-steps")] == ["refund"]
