@@ -11,6 +11,7 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Annotated, Final
 
+from raftq import Worker
 from raftq.bench import system_stats
 from raftq.bench.connection import BenchmarkError
 from raftq.bench.report import BenchmarkResult, Row, Table, print_progress
@@ -22,7 +23,6 @@ from raftq.chaos.clusters.packets.layouts import Layout
 from raftq.client.client import AsyncClient
 from raftq.client.errors import RaftqError
 from raftq.client.models import NewMessage
-from raftq.client.worker.worker import Worker
 
 LAYOUTS: Final = {
     "Three zones, 2 ms apart": Layout("zones"),

@@ -18,7 +18,7 @@ from raftq.client.consuming.delivery import Delivery
 from raftq.client.errors import NotApplied, OutcomeUnknown
 from raftq.client.models import LeasedMessage, NewMessage
 from raftq.client.operations.stream import Stream
-from raftq.client.worker.worker import Worker
+from raftq.worker.worker import Worker
 
 #: The first word of a producer's name -> the size of its bodies, and its pause between two enqueues.
 _BODY_BYTES: Final = {"small": 200, "large": 1 << 20}

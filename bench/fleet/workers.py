@@ -13,11 +13,11 @@ from typing import Any
 
 import uvloop
 
+from raftq import Worker
 from raftq.bench.cluster import Cluster, wait_until
 from raftq.bench.load_generator import SPAWN
 from raftq.client.client import AsyncClient
 from raftq.client.connection.http.transport import AiohttpTransport
-from raftq.client.worker.worker import Worker
 
 #: The workers start this far apart, so that their polls do not all end at once.
 _START_INTERVAL_SECONDS = 0.045

@@ -16,9 +16,9 @@ from raftq.cli.common.foreign_refusals import for_commands
 from raftq.client.errors import Forbidden, NotFound
 from raftq.client.models import Message
 from raftq.client.operations.queues import dead_letters_to
-from raftq.client.worker.declaring.bindings import QueueBinding
-from raftq.client.worker.declaring.schedules import describe_undeclared
-from raftq.client.worker.worker import Worker
+from raftq.worker.declaring.bindings import QueueBinding
+from raftq.worker.declaring.schedules import describe_undeclared
+from raftq.worker.worker import Worker
 
 LIMIT = 100_000
 

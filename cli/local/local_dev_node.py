@@ -13,10 +13,10 @@ import click
 from raftq.cli.common.option_types import FOLDER, Number
 from raftq.cli.common.output import echo
 from raftq.cli.main import interrupt_on_signals
-from raftq.client.testing.server import Server
 from raftq.common.node_process import NotStarted
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.settings import addresses
+from raftq.testing.server import Server
 
 _PORT = 7701
 _STOP_SECONDS = 5.0

@@ -12,7 +12,7 @@ from raftq.cli.common.name_arguments import queue_argument
 from raftq.cli.common.output import echo
 from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.common.table_output import format_pause, format_seconds, format_value, print_table
-from raftq.client.worker.running.idle_diagnostics import known_causes
+from raftq.worker.running.idle_diagnostics import known_causes
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient

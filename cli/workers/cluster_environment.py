@@ -15,9 +15,9 @@ from raftq.cli.workers.env_file import url_in_env_file
 from raftq.cli.workers.environ_fallbacks import environ_fallbacks
 from raftq.client.connection import development, environment
 from raftq.client.log import Log
-from raftq.client.worker.worker import Worker, all_workers
 from raftq.common.urls import DEFAULT_URL, local_address, node_urls
 from raftq.node.exit_codes import Fatal
+from raftq.worker.worker import Worker, all_workers
 
 _log = Log("raftq.worker")
 

@@ -14,11 +14,11 @@ from raftq.cli.workers.cluster_environment import forced_namespace, namespace_fl
 from raftq.cli.workers.log_setup import LogFlags, adjust_logging
 from raftq.client.client import AsyncClient
 from raftq.client.encoding.tracebacks import frames_of
-from raftq.client.worker.processes.messages import HandlerKey
-from raftq.client.worker.processes.worker_import import ChildProgram, ProgramWorker, WorkerLocation
-from raftq.client.worker.task_function import TaskFunction
-from raftq.client.worker.worker import Worker, all_workers
 from raftq.node.exit_codes import Exit, Fatal
+from raftq.worker.processes.messages import HandlerKey
+from raftq.worker.processes.worker_import import ChildProgram, ProgramWorker, WorkerLocation
+from raftq.worker.task_function import TaskFunction
+from raftq.worker.worker import Worker, all_workers
 
 #: The variable of a `WorkerLocation` whose module has no worker, but imports its tasks.
 _BY_TASKS = "worker with tasks"

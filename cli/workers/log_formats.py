@@ -9,11 +9,11 @@ from typing import Any
 
 from raftq.client.consuming.current_delivery import current_delivery
 from raftq.client.log import is_of_raftq
-from raftq.client.worker.log_fields import NAMES as FIELD_NAMES
-from raftq.client.worker.log_fields import LogFields
 from raftq.common.systemd_journal import with_priorities
 from raftq.common.terminals import escape_lines
 from raftq.common.url_secrets import without_secrets
+from raftq.worker.log_fields import NAMES as FIELD_NAMES
+from raftq.worker.log_fields import LogFields
 
 _FIELDS = LogFields()
 

@@ -20,11 +20,11 @@ from raftq.cli.workers.log_setup import setup_logging
 from raftq.cli.workers.outbox_option import OUTBOX_VARIABLE, outbox_option, url_errors_as_fatal
 from raftq.client.log import Log
 from raftq.client.sync import Client
-from raftq.client.worker.metrics import serve_metrics
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.outbox import metrics, table_discovery
 from raftq.outbox.relay_thread import CLIENT_TIMEOUTS, Relay
 from raftq.outbox.schema import statements
+from raftq.worker.metrics import serve_metrics
 
 
 @click.group(

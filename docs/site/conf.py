@@ -133,7 +133,7 @@ MENU = {
         *(f"{design.parent.name}/DESIGN" for design in sorted(ROOT.glob("*/DESIGN.md"))),
         "api/repairs/DESIGN",
         "client/connection/DESIGN",
-        "client/worker/DESIGN",
+        "src/raftq/worker/DESIGN",
     ),
 }
 #: The site's search finds only what users of today's release need.

@@ -14,7 +14,7 @@ from playwright.sync_api import sync_playwright
 from raftq import JobFailed, Rejected, Worker
 from tests.browser.conftest import CHROMIUM, start
 from tests.browser.steps import open_queue, see
-from tests.client.worker.helpers import at_work
+from tests.worker.helpers import at_work
 
 PICTURE = Path(__file__).parents[2] / "docs" / "pictures" / "dashboard-chain.png"
 

@@ -17,7 +17,7 @@ from raftq import AsyncClient
 from raftq.cli.workers.log_formats import set_format
 from tests.browser.conftest import CHROMIUM, start
 from tests.browser.steps import open_message, open_queue
-from tests.client.worker.helpers import at_work
+from tests.worker.helpers import at_work
 
 PICTURE = Path(__file__).parents[2] / "docs" / "pictures" / "dashboard-job-log.png"
 #: It is compiled under a short file name, so that the traceback shows no path of this machine.

@@ -10,7 +10,7 @@ from raftq.celery.broadcasts import Broadcasts
 from raftq.celery.receiver import Receiver
 from raftq.client.connection.http.transport import NotSent
 from tests.celery.helpers import packed
-from tests.client.worker.virtual_time import now
+from tests.worker.virtual_time import now
 
 LEASE_SECONDS = 90
 

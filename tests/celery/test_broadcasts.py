@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from raftq import Busy, Forbidden, Unavailable
 from raftq.celery.broadcasts import EXPIRES_SECONDS, Broadcasts, Listener
 from tests.celery.helpers import packed
-from tests.client.worker.memory_worker import with_memory_node
-from tests.client.worker.virtual_time import now
+from tests.worker.memory_worker import with_memory_node
+from tests.worker.virtual_time import now
 
 COMMANDS = "celery.pidbox"
 

@@ -38,7 +38,7 @@ def test_a_producer_needs_only_the_url_and_imports_no_worker(site):
     program = """import sys, celery
 app = celery.Celery()
 for _ in range(2): app.send_task("job")
-print(*(name for name in ("celery.worker.consumer", "raftq.client.worker") if name in sys.modules))"""
+print(*(name for name in ("celery.worker.consumer", "raftq.worker") if name in sys.modules))"""
     assert run(program, CELERY_BROKER_URL=site.url(), RAFTQ_CA=site.ca_file, DEFECTS_OF_RAFTQ="") == []
     assert site.tasks() == ["job", "job"]
 

@@ -8,12 +8,12 @@ import pytest
 
 from raftq import Delivery, Forbidden, Unavailable
 from raftq.celery.receiver import BACKOFF_SECONDS, LAST_ATTEMPT
-from raftq.client.worker.failures import poison
+from raftq.worker.failures import poison
 from tests.celery.helpers import packed
 from tests.celery.receiver_helpers import LEASE_SECONDS, consuming, crash, refuse, send, tasks
 from tests.client.memory_node import MemoryNode
-from tests.client.worker.memory_worker import with_memory_node
-from tests.client.worker.virtual_time import now, until
+from tests.worker.memory_worker import with_memory_node
+from tests.worker.virtual_time import now, until
 
 
 @with_memory_node

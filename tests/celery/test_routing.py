@@ -10,7 +10,7 @@ import pytest
 from raftq import NewMessage, Refused
 from raftq.celery import routing, temporary_queues
 from raftq.celery.temporary_queues import RENEWAL_SECONDS, TemporaryQueue, register_of
-from tests.client.worker.memory_worker import with_memory_node
+from tests.worker.memory_worker import with_memory_node
 
 
 async def names(client):

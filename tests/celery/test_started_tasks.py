@@ -11,8 +11,8 @@ from raftq import Unavailable
 from raftq.queues import versions
 from tests.celery.receiver_helpers import LEASE_SECONDS, consuming, crash, refuse, send, tasks
 from tests.client.memory_node import MemoryNode
-from tests.client.worker.memory_worker import with_memory_node
-from tests.client.worker.virtual_time import until
+from tests.worker.memory_worker import with_memory_node
+from tests.worker.virtual_time import until
 
 
 async def report(celery, index, verb):

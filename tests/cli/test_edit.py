@@ -11,7 +11,7 @@ import pytest
 
 from raftq import AsyncClient, Worker
 from raftq.cli.messages import edit
-from raftq.client.worker.arguments.kind_routing import with_kind
+from raftq.worker.arguments.kind_routing import with_kind
 from tests.cli.conftest import Raftq
 from tests.cli.helpers import Cipher
 

@@ -9,8 +9,8 @@ import pytest
 from raftq import AsyncClient, Worker
 from raftq.cli.workers.outbox_option import obey_late_variable
 from raftq.client.connection import development
-from raftq.client.worker.enqueuing.worker_client import WorkerClient
 from raftq.outbox.worker_relay import has_relay
+from raftq.worker.enqueuing.worker_client import WorkerClient
 
 URL = "http://127.0.0.1:7701"
 VALUES = {"RAFTQ_URL": URL, "RAFTQ_NAMESPACE": "shop", "RAFTQ_TOKEN": f"rq_{'0' * 12}_{'a' * 43}"}

@@ -14,8 +14,8 @@ from raftq.cli.common.table_output import format_rows
 from raftq.cli.main import exit_with_error
 from raftq.cli.monitoring.terminal_screen import Line
 from raftq.cli.workers.log_formats import _TextFormatter
-from raftq.client.worker.log_fields import delivery_context
 from raftq.node.exit_codes import Exit
+from raftq.worker.log_fields import delivery_context
 from tests.cli.conftest import Raftq
 
 TEXT = "a\x1b[2J\x07\r\x9b\N{RIGHT-TO-LEFT OVERRIDE}é"

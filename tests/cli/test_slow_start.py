@@ -6,9 +6,9 @@ import logging
 import pytest
 
 from raftq import Worker
-from raftq.client.worker.processes.pool import ProcessPool
-from raftq.client.worker.processes.worker_import import WorkerLocation
-from raftq.client.worker.running import slow_start
+from raftq.worker.processes.pool import ProcessPool
+from raftq.worker.processes.worker_import import WorkerLocation
+from raftq.worker.running import slow_start
 
 
 @pytest.mark.parametrize("step", ["the hook or lifespan load_model", "its processes"])
@@ -26,7 +26,7 @@ async def test_a_slow_start_logs_its_step_repeatedly_and_still_succeeds(node, mo
 
     if step == "its processes":
         monkeypatch.setattr(ProcessPool, "start", load_model)
-        monkeypatch.setattr("raftq.client.worker.running.run_loop.WorkerRun._serve_queue", lambda *_: asyncio.sleep(0))
+        monkeypatch.setattr("raftq.worker.running.run_loop.WorkerRun._serve_queue", lambda *_: asyncio.sleep(0))
     else:
         worker.on_start(load_model)
     await worker.run(until_empty=True, signals=False)

@@ -24,7 +24,7 @@ def task(name, options=""):
 def write(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend(tmp_path)
-    monkeypatch.setattr("raftq.client.worker.worker._workers", WeakValueDictionary())
+    monkeypatch.setattr("raftq.worker.worker._workers", WeakValueDictionary())
     names = []
 
     def write(**modules):

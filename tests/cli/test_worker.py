@@ -298,7 +298,7 @@ async def test_it_ends_although_tasks_of_a_handler_ignore_their_cancellation(
     raftq: Raftq, program: Path, node: Node
 ) -> None:
     deaf = """
-from raftq.client.worker.threads import thread_pool
+from raftq.worker.threads import thread_pool
 
 thread_pool.CLEAN_UP_SECONDS = 0.1
 

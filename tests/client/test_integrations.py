@@ -13,7 +13,7 @@ from opentelemetry.sdk.trace.sampling import ParentBased
 
 from raftq import Client, Worker
 from raftq.client import integrations
-from tests.client.worker.helpers import QUEUE
+from tests.worker.helpers import QUEUE
 
 
 @pytest.fixture(autouse=True)

@@ -12,8 +12,8 @@ import pytest
 
 import raftq
 from raftq.client.log import Log
-from raftq.client.worker.processes.child_process import _log_if_record
-from raftq.client.worker.processes.messages import ForwardedLogRecord
+from raftq.worker.processes.child_process import _log_if_record
+from raftq.worker.processes.messages import ForwardedLogRecord
 
 FILE = """
 [loggers]
@@ -83,7 +83,7 @@ def test_a_program_can_silence_raftq(lines: Lines) -> None:
 
 def test_the_client_and_the_worker_have_no_other_loggers() -> None:
     """`dictConfig` would disable them."""
-    folders = [Path(raftq.__file__).parent / name for name in ("client", "django")]
+    folders = [Path(raftq.__file__).parent / name for name in ("client", "worker", "testing", "django")]
     files = [file for folder in folders for file in folder.rglob("*.py")]
     assert "log.py" in {file.name for file in files}
     assert [file.name for file in files if 'getLogger("raftq' in file.read_text(encoding="utf-8")] == []

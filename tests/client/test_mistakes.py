@@ -10,9 +10,9 @@ import pytest
 from raftq import Backoff, NewMessage, QueueSettings, Refused, Schedule, Worker
 from raftq.client import models
 from raftq.client.operations import queues
-from raftq.client.worker.threads import thread_pool
-from tests.client.worker.helpers import QUEUE
+from raftq.worker.threads import thread_pool
 from tests.support.waiting import until
+from tests.worker.helpers import QUEUE
 
 
 @pytest.fixture

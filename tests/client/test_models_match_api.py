@@ -15,7 +15,7 @@ import pytest
 from raftq import Delivery, Queue
 from raftq.api.http import response_schemas as shown
 from raftq.client import models
-from raftq.client.worker.handler_function import Options
+from raftq.worker.handler_function import Options
 from tests.client.models_match_api_helpers import PAIRS, PEEKED
 
 
@@ -37,7 +37,7 @@ def test_a_message_can_be_enqueued_with_every_field() -> None:
     """`encoding` is chosen by the client."""
     given = fields(models.NewMessage) - {"encoding"}
     assert {*inspect.signature(Queue.enqueue).parameters} - {"self"} == given, "change Queue.enqueue"
-    assert fields(Options) == given - {"body"}, "change Options of client/worker/handler_function.py"
+    assert fields(Options) == given - {"body"}, "change Options of src/raftq/worker/handler_function.py"
 
 
 def test_a_delivery_has_every_field_of_its_message() -> None:

@@ -13,7 +13,7 @@ from raftq.client.models import EnqueuedMessage, NewMessage
 from raftq.client.producing.producer import Batching
 from raftq.client.settings import Backoff, QueueSettings, Schedule
 from raftq.client.validation import check_seconds
-from raftq.client.worker.worker import Worker
+from raftq.worker.worker import Worker
 
 
 @pytest.fixture

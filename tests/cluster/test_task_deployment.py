@@ -55,7 +55,7 @@ def added(number: int): note(number, True)
 MAIN = """
 if __name__ == "__main__":
     import asyncio
-    from raftq.client.worker.failures import unfit_jobs
+    from raftq.worker.failures import unfit_jobs
 
     unfit_jobs.DELAY_SECONDS_MIN, unfit_jobs.DELAY_SECONDS_MAX = 0.5, 4
     asyncio.run(worker.run())

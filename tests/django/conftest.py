@@ -12,9 +12,9 @@ from django.db import connection
 from django.test import override_settings
 
 from raftq import Client, Worker
-from raftq.client.worker.enqueuing import django_outbox
 from raftq.django import transactions
 from raftq.testing import Server
+from raftq.worker.enqueuing import django_outbox
 from tests.django import settings as project
 
 settings.configure(**{name: value for name, value in vars(project).items() if name.isupper()})

@@ -18,8 +18,8 @@ from hypothesis import strategies as st
 
 from raftq import AsyncClient, Worker, outbox
 from raftq.cli.main import run
-from raftq.client.worker.enqueuing.worker_client import WorkerClient
 from raftq.testing import Recorder
+from raftq.worker.enqueuing.worker_client import WorkerClient
 from tests.django.conftest import REVERSED
 
 

@@ -10,11 +10,11 @@ from django.db import transaction
 
 import raftq.django
 from raftq import Rejected
-from raftq.client.worker.processes.messages import JobCrashed
 from raftq.django.task_run import run_task_once
 from raftq.django.task_worker import TaskWorker
 from raftq.django.tasks_api import HAS_METADATA, SUCCESSFUL, task_finished, task_started
 from raftq.requests import DIED_ALONE
+from raftq.worker.processes.messages import JobCrashed
 from tests.django import failing_tasks as tasks
 from tests.django.tasks import done, fail, note
 
@@ -208,3 +208,14 @@ def test_enqueue_on_commit_without_the_outbox_warns(client, monkeypatch):
     monkeypatch.setattr("django.apps.apps.is_installed", lambda _: False)
     with transaction.atomic(), pytest.warns(RuntimeWarning, match="INSTALLED_APPS"):
         note.enqueue("a")
+
+
+@pytest.mark.parametrize("package", ["raftq.client.worker", "raftq.worker"])
+def test_a_stored_error_of_the_worker_has_its_class_whichever_release_stored_it(client, package):
+    sent = client.queue("default").enqueue({"task": note.module_path})
+    client.change_queue("default", {"result_seconds": 60})
+    [leased] = client.lease("default")
+    client.reject("default", [leased.receipt], reason=f"{package}.delivery.Rejected: no")
+
+    result = note.get_result(f"default:{sent.id}")
+    assert result.errors[0].exception_class is Rejected

@@ -5,10 +5,10 @@ from types import SimpleNamespace
 import pytest
 from django.core.exceptions import ImproperlyConfigured
 
-from raftq.client.worker.options import HandlerOptions
 from raftq.django import RaftqBackend, task_options
 from raftq.django.options import RaftqTask, get_task_options
-from tests.client.worker.helpers import OPTION_VALUES
+from raftq.worker.options import HandlerOptions
+from tests.worker.helpers import OPTION_VALUES
 
 OF_TASKS = {"retries", "backoff_seconds", "retry_on", "timeout_seconds", "circuit_breaker_seconds"}
 pytestmark = pytest.mark.parametrize("name", HandlerOptions._fields)

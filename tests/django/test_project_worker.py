@@ -12,8 +12,8 @@ from django.test import TestCase, override_settings
 import raftq.django
 from raftq import Worker, outbox
 from raftq.cli.check.scan import check_workers
-from raftq.client.worker.enqueuing.worker_client import WorkerClient
 from raftq.testing import Recorder
+from raftq.worker.enqueuing.worker_client import WorkerClient
 from tests.django import settings, tasks
 
 

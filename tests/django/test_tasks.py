@@ -155,7 +155,7 @@ def test_a_task_may_have_its_own_time_limit(client: Client, run: Run) -> None:
 def test_each_task_has_its_own_circuit_breaker(
     task: Task, options: dict[str, int], run: Run, finished: list[TaskResult], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("raftq.client.worker.failures.decision.RELEASE_SECONDS_MAX", 0.1)
+    monkeypatch.setattr("raftq.worker.failures.decision.RELEASE_SECONDS_MAX", 0.1)
     with override_settings(TASKS={"default": {**settings.TASKS["default"], "OPTIONS": options}}):
         for number in range(8):
             task.enqueue(number)

@@ -15,6 +15,7 @@ _PATTERNS = (
     "[!.]*/[A-Z]*.md",
     "api/*/DESIGN.md",
     "client/*/DESIGN.md",
+    "src/raftq/worker/DESIGN.md",
 )
 PAGES = sorted({page for pattern in _PATTERNS for page in ROOT.glob(pattern)})
 
@@ -136,9 +137,7 @@ NOT_RUN = {
     "CONTRIBUTING.md: make cost FUNCTIONS=1 SOURCE=.": "takes minutes, and needs another checkout",
     "CONTRIBUTING.md: make cost ONLY='client enqueue": "takes minutes, and needs valgrind",
     "docs/integrations/celery.md: celery --app shop migrate redi": "needs Redis",
-    "docs/writing-jobs/worker-monitoring.md: raftq worker tasks:worker --he": (
-        "needs a fixed port. See tests/client/worker"
-    ),
+    "docs/writing-jobs/worker-monitoring.md: raftq worker tasks:worker --he": ("needs a fixed port. See tests/worker"),
     "docs/operating/machines.md: sudo python3 -m venv /opt/raft": "the image is built like this: tests/docker",
     "docs/operating/machines.md: raftq setup sync orders --from": "make drill",
     "docs/getting-started/proof.md: export RAFTQ_TOKEN=$(cat admin": (

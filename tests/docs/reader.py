@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from raftq import Client, Worker
-from raftq.client.worker.worker import _workers
+from raftq.worker.worker import _workers
 from tests.docs.programs import Program, is_continuation, module_name, programs_of
 
 #: The headings under which jobs fail on purpose. Anywhere else, a warning in the log fails the test.

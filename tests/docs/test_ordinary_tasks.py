@@ -19,10 +19,10 @@ import pytest
 from raftq import Client, NotFound, Rejected, Worker, current_delivery
 from raftq.node.local.polling import wait_until
 from raftq.testing import Server
-from tests.client.worker.helpers import at_work
 from tests.docs.blocks import ROOT
 from tests.docs.programs import programs_of
 from tests.support.waiting import until
+from tests.worker.helpers import at_work
 
 pytestmark = pytest.mark.extended
 

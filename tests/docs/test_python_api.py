@@ -42,7 +42,7 @@ def test_the_page_is_up_to_date() -> None:
 
 def test_a_listed_class_gets_its_source_its_signature_and_a_line_for_each_method() -> None:
     first, *methods = python_api_page.entry("raftq.Lifespan").splitlines()
-    assert first.startswith("- [`raftq.Lifespan`](../../client/worker/lifespan.py): A shared resource of a worker")
+    assert first.startswith("- [`raftq.Lifespan`](../../src/raftq/worker/lifespan.py): A shared resource of a worker")
     assert "  # What the function has yielded in this process.\n  value: T\n" in "\n".join(methods)
     assert "seconds: PauseLength | None = None" in python_api_page.entry("raftq.PauseQueue")
 

@@ -9,11 +9,11 @@ from kombu import Queue
 from msgspec.structs import replace
 
 from raftq import AsyncClient, Busy, NewMessage, Worker
-from raftq.client.worker.concurrency_limit import ConcurrencyLimit
-from raftq.client.worker.processes import pool
+from raftq.worker.concurrency_limit import ConcurrencyLimit
+from raftq.worker.processes import pool
 from tests.celery.conftest import node, site  # noqa: F401 - fixtures
-from tests.client.worker.memory_worker import drain, with_memory_node
-from tests.client.worker.virtual_time import until
+from tests.worker.memory_worker import drain, with_memory_node
+from tests.worker.virtual_time import until
 
 pytestmark = pytest.mark.sweep
 

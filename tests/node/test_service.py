@@ -14,7 +14,7 @@ from raftq.node import listen_sockets
 from raftq.node.settings import config_sources
 
 #: A node with TLS imports this module at its start, and other nodes never do. Only clients use the exports.
-NEVER_LATE = {"raftq.node.credentials.certificates", "raftq.client.exports"}
+NEVER_LATE = {"raftq.node.credentials.certificates", "raftq.exports"}
 LIST_MODULES = """
 import sys, raftq.node.main
 for name, module in list(sys.modules.items()):

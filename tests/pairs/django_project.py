@@ -8,7 +8,7 @@ import django
 from django.conf import settings
 from django.test import override_settings
 
-from raftq.client.worker.processes.worker_import import WorkerLocation
+from raftq.worker.processes.worker_import import WorkerLocation
 from tests.pairs.program import HANDLER, Program
 
 

@@ -15,9 +15,9 @@ import tomlkit
 
 from raftq import DeadLetter, Grant, Message, NewMessage, NextMessage, Refused
 from raftq.cli.check.scan import check_workers
-from raftq.client.worker.failures import queue_setup, unfit_jobs
-from raftq.client.worker.jobs.isolation import record_lone_attempt
 from raftq.node.local.polling import wait_until
+from raftq.worker.failures import queue_setup, unfit_jobs
+from raftq.worker.jobs.isolation import record_lone_attempt
 from tests.pairs import waiting_poll
 from tests.pairs.program import NEVER_SECONDS, SECRET
 from tests.pairs.services import WAIT_SECONDS
@@ -64,7 +64,7 @@ def _reject_until_stopped(scenario: Scenario) -> None:
         while not all(group.pause for group in await asyncio.to_thread(scenario.root.groups, scenario.queue)):
             await asyncio.sleep(0.02)
 
-    with mock.patch("raftq.client.worker.running.run_loop._wait_empty", until_stopped):
+    with mock.patch("raftq.worker.running.run_loop._wait_empty", until_stopped):
         scenario.work("reject")
     assert scenario.depth(scenario.dead) == len(scenario.root.groups(scenario.queue))
 
@@ -146,7 +146,7 @@ def run_alone_after_crash(scenario: Scenario, queue: str) -> None:
 
     if scenario.depth(queue):
         scenario.admin.change_queue(queue, {"max_failures": 2})
-        with mock.patch("raftq.client.worker.jobs.isolation.record_lone_attempt", record):
+        with mock.patch("raftq.worker.jobs.isolation.record_lone_attempt", record):
             scenario.work(before_start=crash)
         assert verdicts.count("run") == len(expired) > 0, f"{len(expired)} leases expired, and led to {verdicts}"
         scenario.admin.change_queue(queue, {"max_failures": scenario.settings["max_failures"]})

@@ -8,7 +8,7 @@ import weakref
 from contextlib import asynccontextmanager
 from unittest import mock
 
-from raftq.client.worker import failed_frames
+from raftq.worker import failed_frames
 
 
 class NoState:

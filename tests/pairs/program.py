@@ -30,8 +30,8 @@ from raftq import (
     acheckpoint,
     checkpoint,
 )
-from raftq.client.worker.logs.log_capture import own_sink
-from raftq.client.worker.processes.worker_import import WorkerLocation
+from raftq.worker.logs.log_capture import own_sink
+from raftq.worker.processes.worker_import import WorkerLocation
 from tests.pairs.job_state import STATE
 from tests.pairs.task_adapter import TaskAdapter
 

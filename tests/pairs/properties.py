@@ -7,8 +7,8 @@ from typing import Any
 
 from raftq import AsyncClient, NotFound, Refused, Worker
 from raftq.client.errors import failure_text
-from raftq.client.worker.enqueuing import shared_reads
 from raftq.testing import Recorder
+from raftq.worker.enqueuing import shared_reads
 from tests.pairs.events import LATE
 from tests.pairs.program import CODEC, SECRET, URL_SECRET, fingerprint
 from tests.pairs.scenario import Scenario

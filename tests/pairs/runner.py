@@ -38,7 +38,7 @@ def failures(
 
 def _set_up_process() -> None:
     logging.disable()
-    mock.patch("raftq.client.worker.logs.log_sender.CLOSE_SECONDS", services.WAIT_SECONDS).start()
+    mock.patch("raftq.worker.logs.log_sender.CLOSE_SECONDS", services.WAIT_SECONDS).start()
     # No handler blocks its event loop, and each worker would start a process for the guard.
     mock.patch("raftq.client.lease_guard.guard._can_start_processes", return_value=False).start()
     # On a slow machine, lone enqueues would fall back to aiohttp.

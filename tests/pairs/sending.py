@@ -16,9 +16,9 @@ import msgspec
 from raftq import AsyncClient, Enqueue, OutcomeUnknown, Schedule, outbox
 from raftq.client.connection.http.direct_connection import DirectConnection
 from raftq.client.connection.http.transport import AiohttpTransport, Exchange, Lost, Response
-from raftq.client.worker.declaring.schedules import DeclaredSchedules
 from raftq.outbox.schema import TABLE
 from raftq.testing import Recorder
+from raftq.worker.declaring.schedules import DeclaredSchedules
 from tests.pairs import celery_tasks, services
 from tests.pairs.program import SECRET
 from tests.support.direct_enqueues import expecting_direct_enqueue

@@ -19,7 +19,7 @@ from raftq.cli.commands import raftq
 from raftq.client.client import Queue
 from raftq.client.operations.stream import Stream
 from raftq.client.producing.batches import Batch
-from raftq.client.worker.handler_function import HandlerFunction, Options
+from raftq.worker.handler_function import HandlerFunction, Options
 from tests.pairs import plan
 from tests.pairs.exclusions import DOCUMENTED_LOSSES, UNSUPPORTED
 from tests.pairs.sending import SEND

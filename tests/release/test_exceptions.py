@@ -18,6 +18,8 @@ FOLDERS = (
     "node",
     "queues",
     "replication",
+    "src/raftq/testing",
+    "src/raftq/worker",
     "storage",
     "tests",
     "tools",

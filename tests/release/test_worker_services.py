@@ -11,8 +11,8 @@ import pytest
 import yaml
 
 from raftq.cli.workers.worker import worker
-from raftq.client.worker.processes.child_process import CLOSE_SECONDS
 from raftq.common import units
+from raftq.worker.processes.child_process import CLOSE_SECONDS
 from tests.docs.blocks import ROOT
 from tests.release.helpers import COMPOSE
 

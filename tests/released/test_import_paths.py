@@ -15,7 +15,8 @@ def test_every_path_that_the_released_manual_or_its_examples_name_can_be_importe
 
 
 def test_logger_names_do_not_depend_on_module_paths() -> None:
-    sources = [file.read_text() for file in Path(raftq.__file__).with_name("client").rglob("*.py")]
+    folders = [Path(raftq.__file__).with_name(name) for name in ("client", "worker", "testing")]
+    sources = [file.read_text() for folder in folders for file in folder.rglob("*.py")]
     assert {name for text in sources for name in re.findall(r"= Log\((.*)\)", text)} == {
         '"raftq.client"',
         '"raftq.worker"',

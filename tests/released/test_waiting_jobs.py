@@ -5,7 +5,7 @@ import msgspec
 from raftq import Worker, current_async_delivery
 from raftq.celery import envelope
 from raftq.requests import UnfitWait
-from tests.client.worker.memory_worker import drain, with_memory_node
+from tests.worker.memory_worker import drain, with_memory_node
 
 #: The wait of a job that did not fit a worker of 0.13.0. It has neither `refused_by` nor `delay_ms`.
 UNFIT_WAIT = {"kind": "shop.mail", "id": "1-0-1", "failures": 0, "since_ms": 1, "first_delivery": 1, "last_delivery": 2}

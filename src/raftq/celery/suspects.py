@@ -1,6 +1,6 @@
 """Runs a task alone before crashes use up its `max_failures`, so that it does not die of another task's crashes.
 
-A crash counts a failure for every task that the worker held. `raftq.client.worker.failures.poison` has the rule, and
+A crash counts a failure for every task that the worker held. `raftq.worker.failures.poison` has the rule, and
 this module lets the `Isolation` of raftq's own worker apply it to Celery's tasks. Everything here runs in the
 background thread.
 """
@@ -20,10 +20,10 @@ from raftq.client.consuming.delivery import Delivery
 from raftq.client.errors import RaftqError
 from raftq.client.integrations import imported
 from raftq.client.log import Log
-from raftq.client.worker.failures import poison
-from raftq.client.worker.failures.decision import DeliveryOutcome
-from raftq.client.worker.failures.settings_cache import SettingsCache
-from raftq.client.worker.jobs.isolation import Isolation
+from raftq.worker.failures import poison
+from raftq.worker.failures.decision import DeliveryOutcome
+from raftq.worker.failures.settings_cache import SettingsCache
+from raftq.worker.jobs.isolation import Isolation
 
 #: How long to wait for a suspect that was released while the other tasks finished.
 _LEASE_AGAIN_SECONDS: Final = 2.0

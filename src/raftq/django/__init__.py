@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Any
 _MODULES = {"RaftqBackend": "backend", "task_options": "options"}
 
 if TYPE_CHECKING:
-    from raftq.client.worker.worker import Worker
     from raftq.django.backend import RaftqBackend
     from raftq.django.options import task_options
+    from raftq.worker.worker import Worker
 
     worker: Worker
 else:

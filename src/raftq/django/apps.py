@@ -9,12 +9,12 @@ from django.db import connections, router
 from django.db.backends.signals import connection_created
 from django.db.models.signals import pre_migrate
 
-from raftq.client.worker.enqueuing.worker_client import WorkerClient
-from raftq.client.worker.threads import django_connections
 from raftq.django import project
 from raftq.django.system_checks import check_sqlite, check_worker
 from raftq.django.transactions import watch_callbacks
 from raftq.outbox.schema import DIALECTS, TABLE, statements
+from raftq.worker.enqueuing.worker_client import WorkerClient
+from raftq.worker.threads import django_connections
 
 
 class RaftqConfig(AppConfig):  # type: ignore[misc]

@@ -24,7 +24,6 @@ from raftq.client.errors import NotFound
 from raftq.client.log import Log
 from raftq.client.models import EnqueuedMessage
 from raftq.client.sync import Client
-from raftq.client.worker.options import HandlerOptions
 from raftq.django.jobs import Job, new_result, result_from_message, update_result
 from raftq.django.options import RaftqTask
 from raftq.django.tasks_api import (
@@ -37,6 +36,7 @@ from raftq.django.tasks_api import (
 )
 from raftq.outbox.task_rows import Destination, RelayInstructions
 from raftq.requests import DELAY_SECONDS_MAX
+from raftq.worker.options import HandlerOptions
 
 #: Web servers abort a request after 30 s or less. The client must time out before that, so that it can report why the
 #: cluster does not respond.

@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from django.core.exceptions import ImproperlyConfigured
 
 from raftq.client.client import AsyncClient
-from raftq.client.worker.worker import Worker
 from raftq.django.task_worker import TaskWorker
+from raftq.worker.worker import Worker
 
 
 class CombinedWorker(TaskWorker):

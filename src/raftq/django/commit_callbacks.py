@@ -11,7 +11,7 @@ from collections.abc import Callable
 from contextlib import nullcontext, suppress
 from typing import Any, NamedTuple
 
-from raftq.client.worker.threads.django_connections import has_aborted_transaction
+from raftq.worker.threads.django_connections import has_aborted_transaction
 
 
 class _Callback(NamedTuple):

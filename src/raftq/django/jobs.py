@@ -24,7 +24,6 @@ from raftq.client import models
 from raftq.client.encoding.body_encoding import encode_limited
 from raftq.client.errors import one_line
 from raftq.client.models import NewMessage
-from raftq.client.worker.delivery import Rejected
 from raftq.common.url_secrets import without_secrets
 from raftq.django.attempts import UNKNOWN_WORKER, Attempts
 from raftq.django.removed_task import removed_task, unimportable_task
@@ -39,10 +38,13 @@ from raftq.django.tasks_api import (
 )
 from raftq.outbox import task_rows
 from raftq.requests import DIED_ALONE, RESULT_BYTES_MAX
+from raftq.worker.delivery import Rejected
 
 _RAFTQ = f"{Path(raftq.__file__).parent}{os.sep}"
 #: Matches the class at the start of an `error_line` or a `failure_reason`.
 _ERROR_CLASS = re.compile(r"[\w.<>]+(?=: | \(|$)")
+#: The package of the worker's exceptions, in the reasons that releases up to 0.16.0 have stored.
+_STORED_WORKER_PREFIX = "raftq.client.worker."
 
 
 class Job(msgspec.Struct, omit_defaults=True, kw_only=True):
@@ -263,7 +265,7 @@ def _read_error(text: str) -> TaskError:
     """
     name = found[0] if (found := _ERROR_CLASS.match(text)) else ""
     if "." in name:
-        path = name
+        path = name.replace(_STORED_WORKER_PREFIX, "raftq.worker.")
     elif hasattr(builtins, name):
         path = f"builtins.{name}"
     else:

@@ -9,10 +9,6 @@ from django.utils import timezone
 
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.log import Log
-from raftq.client.worker.delivery import Rejected
-from raftq.client.worker.failures.circuit_breaker import LastAttemptFailed
-from raftq.client.worker.failures.decision import decide
-from raftq.client.worker.threads.thread_pool import Outcome
 from raftq.django.attempts import Attempts
 from raftq.django.backend import RaftqBackend
 from raftq.django.jobs import (
@@ -37,6 +33,10 @@ from raftq.django.tasks_api import (
     task_finished,
     task_started,
 )
+from raftq.worker.delivery import Rejected
+from raftq.worker.failures.circuit_breaker import LastAttemptFailed
+from raftq.worker.failures.decision import decide
+from raftq.worker.threads.thread_pool import Outcome
 
 #: The outcomes of the current attempt, of which the first is valid. The task's thread appends one, and so does the
 #: worker, which may have abandoned that thread. Not set in a child process, which is killed instead.

@@ -17,11 +17,6 @@ from raftq.client.consuming.delivery import Delivery
 from raftq.client.log import Log
 from raftq.client.sync import Client
 from raftq.client.validation import queue_name
-from raftq.client.worker.declaring.bindings import QueueBinding
-from raftq.client.worker.processes.messages import HandlerKey
-from raftq.client.worker.processes.worker_import import ChildProgram
-from raftq.client.worker.threads.thread_pool import call_in_own_thread
-from raftq.client.worker.worker import Worker
 from raftq.common.url_secrets import printable_urls
 from raftq.django.backend import RaftqBackend
 from raftq.django.jobs import Job
@@ -31,6 +26,11 @@ from raftq.django.task_run import run_task_once
 from raftq.django.tasks_api import task_backends
 from raftq.outbox import metrics
 from raftq.outbox.relay_thread import CLIENT_TIMEOUTS, Relay, stop_relays
+from raftq.worker.declaring.bindings import QueueBinding
+from raftq.worker.processes.messages import HandlerKey
+from raftq.worker.processes.worker_import import ChildProgram
+from raftq.worker.threads.thread_pool import call_in_own_thread
+from raftq.worker.worker import Worker
 
 _log = Log("raftq.worker")
 

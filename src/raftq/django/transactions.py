@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from django.db import connections
 
 from raftq.client.log import Log
-from raftq.client.worker.threads.django_connections import has_begun_transaction
+from raftq.worker.threads.django_connections import has_begun_transaction
 
 _log = Log("raftq.worker")
 #: While callbacks of `on_commit` run: each connection of their thread -> the blocks that it had open before them.

@@ -25,8 +25,8 @@ from raftq.client.encoding.recipients import with_codec_marks
 from raftq.client.models import NewMessage, NextMessage
 from raftq.client.validation import queue_name
 from raftq.client.values.writing import encode_for_any_reader, to_json_value
-from raftq.client.worker.enqueuing.enqueue_target import EnqueueTarget
 from raftq.requests import ID_BYTES_MAX
+from raftq.worker.enqueuing.enqueue_target import EnqueueTarget
 
 _encode = json.JSONEncoder(ensure_ascii=False, allow_nan=False).encode
 

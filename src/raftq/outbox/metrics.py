@@ -6,10 +6,10 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
 
-from raftq.client.worker.metrics import format_metric, label_value
-from raftq.client.worker.worker import Worker
 from raftq.outbox.interfaces import Backlog
 from raftq.outbox.relay_thread import Relay
+from raftq.worker.metrics import format_metric, label_value
+from raftq.worker.worker import Worker
 
 _TABLE_GAUGES: Final[dict[str, tuple[str, Callable[[Backlog], float]]]] = {
     "oldest_pending_seconds": ("Age of the oldest pending row, or 0.", lambda it: round(max(it.oldest_seconds, 0), 3)),

@@ -6,8 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from typing import Any
 
-from raftq.client.worker.threads.django_connections import has_aborted_transaction, has_begun_transaction
 from raftq.outbox.schema import TABLE
+from raftq.worker.threads.django_connections import has_aborted_transaction, has_begun_transaction
 
 
 class RecordedRow:

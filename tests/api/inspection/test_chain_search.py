@@ -13,7 +13,7 @@ import pytest
 from raftq import AsyncClient, NextMessage, NotFound
 from raftq.queues.features.batches import follow_up_backlog
 from tests.client.memory_node import URL, MemoryNode
-from tests.client.worker import virtual_time
+from tests.worker import virtual_time
 
 KEPT = {
     "long": {"result_seconds": 1000, "dead_letter_queue": "dead"},

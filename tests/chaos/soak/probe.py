@@ -122,6 +122,6 @@ if __name__ == "__main__":
     descriptor, sys.argv = int(sys.argv[1]), sys.argv[2:]
     os.set_inheritable(descriptor, False)
     gc.freeze = _remember_and_freeze
-    caps.apply("raftq.client" if "worker" in sys.argv else "raftq")
+    caps.apply(("raftq.client", "raftq.worker") if "worker" in sys.argv else ("raftq",))
     threading.Thread(target=_serve, args=[descriptor], daemon=True).start()
     runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)

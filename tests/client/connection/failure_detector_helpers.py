@@ -10,7 +10,7 @@ import msgspec
 from raftq import AsyncClient, NewMessage, Patience, Unavailable
 from raftq.client.connection.http.transport import Lost, Response
 from tests.client.fake_nodes import answer
-from tests.client.worker.virtual_time import run
+from tests.worker.virtual_time import run
 
 A, B, C = NODES = "http://a:1", "http://b:1", "http://c:1"
 HELLO = [NewMessage(body="hello")]

@@ -17,7 +17,7 @@ from raftq.client.consuming import leases
 from raftq.client.errors import RaftqError, Unavailable
 from raftq.client.models import NewMessage
 from raftq.client.sync import Client
-from raftq.client.worker.worker import Worker
+from raftq.worker.worker import Worker
 from tests.client.fake_nodes import IMPATIENT, ScriptedTransport, answer, client_of, without_delays
 
 ENQUEUED = answer({"messages": [{"id": "1-0-1", "duplicate": False}], "index": 7}, 201)

@@ -8,7 +8,7 @@ import pytest
 from raftq import AsyncClient, Patience, Refused, Unavailable
 from raftq.client.connection.http.transport import Distrusted, NotSent, Response
 from tests.client.connection.failure_detector_helpers import NODES, A, B, IdleSocket, Nodes, virtual
-from tests.client.worker.virtual_time import now
+from tests.worker.virtual_time import now
 
 UNTRUSTED = Distrusted("the certificate is not trusted")
 

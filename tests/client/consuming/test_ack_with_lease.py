@@ -14,8 +14,8 @@ from raftq import AsyncClient, Busy, LeaseLost, NewMessage, NotFound, OutcomeUnk
 from raftq.client.connection.http.transport import Exchange, Lost, NotSent, Response
 from tests.client.fake_nodes import carried_acks, problem
 from tests.client.memory_node import URL, MemoryNode
-from tests.client.worker import virtual_time
-from tests.client.worker.virtual_time import now, until
+from tests.worker import virtual_time
+from tests.worker.virtual_time import now, until
 
 JOBS = 6
 Fault = Callable[["Network", Exchange], Awaitable[Response]]

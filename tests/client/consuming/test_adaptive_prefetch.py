@@ -11,8 +11,8 @@ import pytest
 from raftq import OutcomeUnknown
 from raftq.client.connection.http.traffic import SlowTransfer
 from raftq.client.consuming.consumer import Consumer
-from tests.client.worker import virtual_time
-from tests.client.worker.virtual_time import MemoryClient, now, until
+from tests.worker import virtual_time
+from tests.worker.virtual_time import MemoryClient, now, until
 
 TASKS = 4
 

@@ -9,7 +9,7 @@ import pytest
 from raftq import AsyncClient, LeaseLost, NewMessage
 from raftq.client.connection.http.transport import Response
 from tests.client.memory_node import URL, MemoryNode
-from tests.client.worker import virtual_time
+from tests.worker import virtual_time
 
 
 class CountingNode(MemoryNode):

@@ -12,7 +12,7 @@ from raftq.client.connection import environment
 from raftq.client.connection.http.traffic import LEASE_BYTES_HEADER, LeaseBudget
 from raftq.client.connection.http.transport import Lost
 from raftq.client.connection.nodes.cluster_identity import ClusterIdentity
-from raftq.client.worker.declaring import schedules
+from raftq.worker.declaring import schedules
 from tests.client.fake_nodes import IMPATIENT
 from tests.client.memory_node import URL, MemoryNode
 from tests.support.waiting import until

@@ -11,10 +11,10 @@ from raftq.client.consuming.delivery import Delivery
 from raftq.client.errors import Refused
 from raftq.client.models import LeasedMessage
 from raftq.client.transactions import Nack
-from raftq.client.worker.worker import Worker
+from raftq.worker.worker import Worker
 from tests.client.fake_nodes import Node
-from tests.client.worker.helpers import QUEUE, at_work, enqueued
 from tests.support.waiting import until
+from tests.worker.helpers import QUEUE, at_work, enqueued
 
 
 async def reason(client: AsyncClient, state: str = "ready") -> str | None:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 
 from raftq import OutcomeUnknown
-from tests.client.worker.helpers import QUEUE, enqueued
-from tests.client.worker.memory_worker import with_memory_node
+from tests.worker.helpers import QUEUE, enqueued
+from tests.worker.memory_worker import with_memory_node
 
 
 @with_memory_node

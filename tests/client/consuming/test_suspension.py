@@ -13,9 +13,9 @@ import pytest
 from raftq import LeaseLost, Worker
 from raftq.client.consuming import leases, suspension
 from tests.client.memory_node import MemoryNode
-from tests.client.worker.helpers import QUEUE, enqueued
-from tests.client.worker.memory_worker import drain, with_memory_node
-from tests.client.worker.virtual_time import now
+from tests.worker.helpers import QUEUE, enqueued
+from tests.worker.memory_worker import drain, with_memory_node
+from tests.worker.virtual_time import now
 
 
 @pytest.fixture

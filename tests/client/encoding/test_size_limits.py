@@ -15,8 +15,8 @@ from raftq.client.encoding.codec import PayloadCodec
 from raftq.requests import PROGRESS_BYTES_MAX, RESULT_BYTES_MAX, SIGNAL_BYTES_MAX
 from raftq.testing import Recorder
 from tests.client.memory_node import URL, MemoryNode
-from tests.client.worker import virtual_time
-from tests.client.worker.memory_worker import drain
+from tests.worker import virtual_time
+from tests.worker.memory_worker import drain
 
 MIB = 1024 * 1024
 REMEDY = "or 1 MiB with a codec that compresses it or stores it elsewhere"

@@ -14,13 +14,13 @@ from raftq import AsyncClient, Delivery, Refused, Reject, Rejected, Worker
 from raftq.client.encoding.codec import MARK, PayloadCodec
 from raftq.client.encoding.tracebacks import traceback_of, truncate
 from raftq.client.models import FailedJob
-from raftq.client.worker.processes.remote_errors import RemoteError
 from raftq.requests import TRACEBACK_BYTES_MAX
 from raftq.testing import Recorder
+from raftq.worker.processes.remote_errors import RemoteError
 from tests.client.fake_nodes import Node
-from tests.client.worker.helpers import QUEUE, enqueued
-from tests.client.worker.processes.pool_helpers import Load, load  # noqa: F401 - a fixture
 from tests.pairs.program import Cipher
+from tests.worker.helpers import QUEUE, enqueued
+from tests.worker.processes.pool_helpers import Load, load  # noqa: F401 - a fixture
 
 FRAMES = ["check", "parse", "decode"]
 

@@ -37,8 +37,8 @@ from raftq.client.lease_guard.process import (
     overdue_leases,
 )
 from raftq.client.models import LeasedMessage, NewMessage
-from raftq.client.testing.server import Server
 from raftq.queues import commands
+from raftq.testing.server import Server
 from tests.client.fake_nodes import Node
 from tests.support.waiting import until
 

@@ -15,10 +15,10 @@ from raftq.client.errors import LeaseLost, NotFound, Refused
 from raftq.client.models import NewMessage
 from raftq.client.sync import SyncDelivery
 from raftq.client.transactions import Ack
-from raftq.client.worker.worker import Worker
 from raftq.requests import RESULT_BYTES_MAX
+from raftq.worker.worker import Worker
 from tests.client.fake_nodes import Node
-from tests.client.worker.helpers import QUEUE, enqueued
+from tests.worker.helpers import QUEUE, enqueued
 
 
 @dataclass

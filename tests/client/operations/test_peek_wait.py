@@ -8,7 +8,7 @@ import pytest
 
 from raftq import AsyncClient, NotFound, Refused
 from tests.client.memory_node import URL, MemoryNode
-from tests.client.worker import virtual_time
+from tests.worker import virtual_time
 
 
 def test_a_new_message_wakes_every_reader_and_a_deletion_ends_the_wait():

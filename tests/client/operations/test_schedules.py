@@ -6,7 +6,7 @@ from raftq.client.client import AsyncClient
 from raftq.client.errors import NotFound, Refused
 from raftq.client.models import NewMessage
 from raftq.client.settings import Schedule
-from raftq.client.worker.worker import Worker
+from raftq.worker.worker import Worker
 from tests.client.fake_nodes import Node
 
 

@@ -13,12 +13,12 @@ from raftq import AsyncClient, Delivery, NewMessage, NextMessage, Refused, SyncD
 from raftq.api.inspection import pending_batch_parts
 from raftq.client.encoding import tracing
 from raftq.client.models import Parts
-from raftq.client.worker.failures import queue_setup
 from raftq.queues.commands import AckWithResults
 from raftq.replication.replica import DiskReserve
+from raftq.worker.failures import queue_setup
 from tests.client.fake_nodes import Node
 from tests.client.producing.helpers import ack_all
-from tests.client.worker.arguments.helpers import Salted
+from tests.worker.arguments.helpers import Salted
 
 worker = Worker()
 

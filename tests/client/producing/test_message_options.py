@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from raftq.client.client import AsyncClient
-from raftq.client.worker.worker import Worker
+from raftq.worker.worker import Worker
 from tests.client.fake_nodes import Node
-from tests.client.worker.helpers import QUEUE
+from tests.worker.helpers import QUEUE
 
 
 async def test_a_message_expires_after_its_own_time(node: Node, client: AsyncClient) -> None:

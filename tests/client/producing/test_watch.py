@@ -16,8 +16,7 @@ from hypothesis import strategies as st
 
 from raftq import AsyncClient, Client, Delivery, NotFound, Refused, Rejected, SyncDelivery, Worker
 from raftq.api.routes.messages.large_json import BodyConverter
-from raftq.client.testing import simulated_routes
-from raftq.testing import Recorder
+from raftq.testing import Recorder, simulated_routes
 from tests.client.fake_nodes import Node
 
 #: Nothing listens there.

@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 
 from raftq import BulkResult, Refused, Worker, acheckpoint, checkpoint, current_async_delivery, current_delivery
-from raftq.client.worker.processes.worker_import import WorkerLocation
+from raftq.worker.processes.worker_import import WorkerLocation
 from tests.client.values.generated_values import describe, generate, json_form, spoil
 
 #: The environment variable with the arguments of `Program`, for handler processes.

@@ -24,7 +24,7 @@ from raftq.client.encoding.body_encoding import encode, encode_limited
 from raftq.client.values import reused_results
 from raftq.client.values.hand_over import copy_of_body, hand_over
 from raftq.testing import Recorder
-from tests.client.worker.memory_worker import drain, with_memory_node
+from tests.worker.memory_worker import drain, with_memory_node
 
 
 class Color(Enum):

@@ -26,11 +26,11 @@ from raftq.client.encoding.codec import MARK
 from raftq.client.values import losses
 from raftq.client.values.reading import result_reader
 from raftq.client.values.writing import encode_hook
-from raftq.client.worker.arguments.parameters import BodyConverter
+from raftq.worker.arguments.parameters import BodyConverter
 from tests.client.fake_nodes import Node
-from tests.client.worker import pydantic_features
-from tests.client.worker.arguments.helpers import Salted
-from tests.client.worker.pydantic_features import FIELDS, FRAGILE_FIELDS, MODELS
+from tests.worker import pydantic_features
+from tests.worker.arguments.helpers import Salted
+from tests.worker.pydantic_features import FIELDS, FRAGILE_FIELDS, MODELS
 
 pytestmark = pytest.mark.sweep
 

@@ -19,7 +19,7 @@ from raftq.client.encoding.body_encoding import encode_limited
 from raftq.client.values.one_time_values import dump_uses_up
 from raftq.client.values.writing import DumpingOnce, to_json_value
 from raftq.testing import Recorder
-from tests.client.worker.memory_worker import drain, with_memory_node
+from tests.worker.memory_worker import drain, with_memory_node
 
 
 class Envelope(pydantic.BaseModel):

@@ -16,7 +16,7 @@ from raftq import BulkResult, Delivery, JobFailed, Worker
 from raftq.client.values.hand_over import hand_over
 from raftq.client.values.writing import to_json
 from raftq.testing import Recorder
-from tests.client.worker.memory_worker import drain, with_memory_node
+from tests.worker.memory_worker import drain, with_memory_node
 
 DTYPES = arrays.boolean_dtypes() | arrays.integer_dtypes() | arrays.unsigned_integer_dtypes() | arrays.floating_dtypes()
 

@@ -10,7 +10,7 @@ import pydantic
 import pytest
 
 from raftq import Delivery, JobFailed, Worker, acheckpoint
-from tests.client.worker.memory_worker import drain, with_memory_node
+from tests.worker.memory_worker import drain, with_memory_node
 
 
 async def run(client, work):

@@ -15,8 +15,8 @@ from raftq.queues.commands import VERSION_MAX
 from tests.client.memory_node import URL, MemoryNode
 from tests.client.values.generated_values import NEEDS_ANNOTATION, describe, generate
 from tests.client.values.road_program import ROADS, VARIABLE, Program, expected_text
-from tests.client.worker.helpers import at_work
-from tests.client.worker.modes import MODES
+from tests.worker.helpers import at_work
+from tests.worker.modes import MODES
 
 #: One worker gets this many values, so that a process starts only once for all of them.
 WORKER_SEEDS = 20

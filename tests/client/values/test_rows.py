@@ -26,7 +26,7 @@ from raftq.client.encoding.body_encoding import encode
 from raftq.client.values import advice, guards
 from raftq.client.values.columns import rows_in
 from raftq.testing import Recorder
-from tests.client.worker.memory_worker import drain, with_memory_node
+from tests.worker.memory_worker import drain, with_memory_node
 
 TASKS = "raftq.tasks"
 STORED = {"id": 1, "status": "paid", "cents": 4200, "revision": 5}

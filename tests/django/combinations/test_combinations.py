@@ -17,10 +17,10 @@ from django.db import DataError, OperationalError, transaction
 from django.db.utils import ConnectionHandler
 
 from raftq.bench import temporary_postgres
-from raftq.client.worker.threads import django_connections
-from tests.client.worker.processes import query_helpers
-from tests.client.worker.processes.query_program import SLOW, strike_in_query
+from raftq.worker.threads import django_connections
 from tests.django.combinations.conditions import CONDITIONS, REQUIRED, covering_combinations
+from tests.worker.processes import query_helpers
+from tests.worker.processes.query_program import SLOW, strike_in_query
 
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("django-combinations")]
 

@@ -10,7 +10,7 @@ from raftq.client.connection.api_request import LARGE_BYTES
 from raftq.client.connection.http import traffic as traffic_module
 from raftq.client.connection.http.traffic import SilenceTimeout, Traffic, _KernelCounts
 from tests.client.connection.failure_detector_helpers import A, Nodes, virtual
-from tests.client.worker.virtual_time import now
+from tests.worker.virtual_time import now
 
 
 async def seconds_until_timeout(traffic):

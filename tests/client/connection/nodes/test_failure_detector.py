@@ -13,7 +13,7 @@ from raftq import OutcomeUnknown, RaftqError
 from raftq.client.connection.http.transport import Lost, NotSent, Response
 from tests.client.connection.failure_detector_helpers import HELLO, NODES, A, B, C, Nodes, virtual
 from tests.client.fake_nodes import problem
-from tests.client.worker.virtual_time import now
+from tests.worker.virtual_time import now
 
 
 @pytest.fixture

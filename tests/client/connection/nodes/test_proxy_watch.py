@@ -13,7 +13,7 @@ import pytest
 from raftq import AsyncClient, NewMessage, Patience, Unavailable
 from raftq.client.connection.http.transport import Lost, NotSent
 from tests.client.fake_nodes import answer
-from tests.client.worker.virtual_time import now, run
+from tests.worker.virtual_time import now, run
 
 PROXY, NODES, HELLO = "http://proxy:1", ("a", "b", "c"), [NewMessage(body="hello")]
 

@@ -12,7 +12,7 @@ from raftq.client.connection import request_retries
 from raftq.client.connection.http.transport import NotSent
 from tests.client.connection.failure_detector_helpers import HELLO, NODES, A, B, C, Nodes, virtual
 from tests.client.fake_nodes import problem
-from tests.client.worker.virtual_time import now
+from tests.worker.virtual_time import now
 
 ORDERS = pytest.mark.parametrize("seeds", list(permutations(NODES)), ids=lambda seeds: "".join(url[7] for url in seeds))
 

@@ -1,0 +1,350 @@
+"""`Handler`: a program's function with its options, and the state that its jobs share. `job_attempt` runs one job."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import random
+import sys
+import threading
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import cached_property, partial
+from types import CoroutineType, NoneType
+from typing import TYPE_CHECKING, Any
+
+from raftq.client.consuming.delivery import Delivery, UnstorableValue
+from raftq.client.consuming.leases import WorkSpec
+from raftq.client.encoding import kinds
+from raftq.client.encoding.tracebacks import traceback_of
+from raftq.client.errors import LeaseLost
+from raftq.client.log import Log
+from raftq.worker.arguments import wait_for_warnings
+from raftq.worker.arguments.kind_routing import kind_of, member_kinds
+from raftq.worker.arguments.parameters import Parameters, result_converter, signature_of
+from raftq.worker.calls import per_job_context
+from raftq.worker.calls.per_job_context import NO_CONTEXT
+from raftq.worker.delivery import HandlerDelivery
+from raftq.worker.failures.decision import Retries
+from raftq.worker.failures.retry_later import raise_if_returned
+from raftq.worker.jobs.handler_context import HandlerContext
+from raftq.worker.options import HandlerOptions
+from raftq.worker.processes.messages import JobResult
+from raftq.worker.threads.thread_pool import (
+    Outcome,
+    name_of,
+)
+
+if TYPE_CHECKING:
+    from raftq.client.values.value_type import ValueType
+    from raftq.client.values.writing import Dumps
+    from raftq.worker.calls.hanging_jobs import RunTimes
+    from raftq.worker.failures.settings_cache import SettingsCache
+    from raftq.worker.jobs.result_writer import ResultWriter
+    from raftq.worker.jobs.settler import Settler
+    from raftq.worker.threads.held_thread import HeldThread
+
+_log = Log("raftq.worker")
+
+
+class Handler:
+    """A registered handler function with its options.
+
+    Raises TypeError for a function that cannot be a handler. For `names`, see `Parameters`.
+    """
+
+    #: True in a subclass whose `options` differ between messages.
+    has_options_per_message = False
+    #: True for a bulk handler.
+    takes_lists = False
+    is_task = False
+    #: True if its messages are jobs of tasks, either of raftq or of Django.
+    runs_tasks = False
+    #: The options that the program has not set, and for which raftq has a fallback. The queue's settings may differ.
+    fallback_options: frozenset[str] = frozenset()
+    _parameters_type = Parameters
+
+    def __init__(self, function: Callable[..., Any], options: HandlerOptions, names: Mapping[str, Any]) -> None:
+        if inspect.isclass(function):
+            raise TypeError(f"{name_of(function)} is a class: decorate a function, or a method of an object")
+        if _has_yield(function):
+            raise TypeError(f"{name_of(function)} has a `yield`, so calling it would do nothing: remove the `yield`")
+        self.name = name_of(function)
+        self.declared_options = options
+        self.work = WorkSpec(self.name, options.timeout_seconds)
+        #: The program's function. A subclass may call it through an adapter, which then is `_function`.
+        self.declared_function = function
+        self._function = function
+        rejects_lazy_result = not (self.takes_lists or _has_yield(inspect.unwrap(function)))
+        #: Raised for a returned generator. A retry would repeat the work before the return, unless the function itself
+        #: has a `yield`, and so has not run. A bulk call is split like any other that fails.
+        self.lazy_error: type[TypeError] = UnstorableValue if rejects_lazy_result else TypeError
+        self._is_coroutine_function = inspect.iscoroutinefunction(function)
+        self.retries = options.retry_policy()
+        #: The largest `retries` of the handlers of its queue, once a worker has set that queue up.
+        self.most_retries = self.retries.maximum
+        self.dead_letter_queue = options.dead_letter_queue
+        self.parameters = self._parameters_type(function, names)
+        #: Has an item for each call of the function that may outlive its job: in a thread, or in a cancelled task.
+        self.running_calls: set[object] = set()
+        #: How long the queue stores the function's results. None: results are dropped.
+        self.result_seconds = options.result_seconds
+        #: The line of a bulk handler belongs to no single message, so it ignores the worker's default.
+        self.keeps_log = bool(options.keep_log) and not self.takes_lists
+        #: Whether the function runs in a child process. None: it does if the worker has `processes` and the function is
+        #: not async.
+        self.process = options.process
+        if options.process and self.is_async:
+            raise TypeError(f"{self.name} is async, so it cannot run in a process: write `def`")
+        #: `kind` is the value of the message attribute `kind` that routes messages to this handler. `has_own_kind` is
+        #: true if the program has set it explicitly, and false if it is derived from the body's type.
+        self.has_own_kind = options.kind is not None
+        self.kind = options.kind
+        body = self.parameters.body
+        self.member_kinds = member_kinds(None if body is None else body.kind)
+        if body is not None:
+            if options.kind:
+                kinds.declare_kind(options.kind, filter(None, [kind_of(body.kind), *self.member_kinds]))
+            else:
+                self.kind = kind_of(body.kind)
+
+    async def options(self, _delivery: Delivery, _context: HandlerContext, /) -> tuple[Retries, WorkSpec]:
+        """Return the retry policy and the timeout for a message. A subclass may choose them per message."""
+        return self.retries, self.work
+
+    # A program that only enqueues needs none of the next four.
+
+    @cached_property
+    def results(self) -> ResultWriter:
+        from raftq.worker.jobs.result_writer import ResultWriter
+
+        return ResultWriter(self.name, self.declared_function, self._result_type)
+
+    @cached_property
+    def settler(self) -> Settler:
+        from raftq.worker.jobs.settler import Settler
+
+        return Settler(self)
+
+    @cached_property
+    def settings(self) -> SettingsCache:
+        from raftq.worker.failures.settings_cache import SettingsCache
+
+        return SettingsCache()
+
+    @cached_property
+    def run_times(self) -> defaultdict[str, RunTimes]:
+        """By the name of the `WorkSpec`."""
+        from raftq.worker.calls.hanging_jobs import RunTimes
+
+        return defaultdict(RunTimes)
+
+    @cached_property
+    def is_async(self) -> bool:
+        function = inspect.unwrap(self._function)
+        return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)
+
+    @property
+    def takes_body(self) -> bool:
+        return self.parameters.body is not None
+
+    def result_converter(self, names: Mapping[str, Any]) -> Callable[[Any], Any]:
+        return result_converter(self._function, names)
+
+    def fits(self, body: Any) -> bool:
+        return self.parameters.body is not None and self.parameters.body.fits(body)
+
+    def check_fit(self, _delivery: Delivery, /) -> None:
+        """A subclass raises Rejected for a message that must reach neither the middlewares nor the circuit breaker."""
+
+    def call(self, delivery: HandlerDelivery) -> Any:
+        """Call the function directly, in the current thread. Used in handler processes."""
+        return self._function(*self._arguments(delivery))
+
+    def check_return(self, _delivery: HandlerDelivery, result: Any, /) -> None:
+        """Called in the job's own process when the function has returned. Raises if that is no success."""
+        raise_if_returned(result)
+
+    def wants_result(self, delivery: Delivery) -> bool:
+        return self.result_seconds is not None or delivery.needs_result
+
+    def write_result(self, delivery: Delivery, result: Any, dumps: Dumps | None = None) -> Any:
+        """Called when the function has returned. Return what its settlement gets in place of the result."""
+        if self.wants_result(delivery) and not delivery.settling:
+            return self.results.at_return(delivery, result, dumps)
+        return result
+
+    def _result_type(self) -> ValueType | None:
+        """Return the type with which a subclass's results are read back."""
+        return None
+
+    @property
+    def returns_nothing(self) -> bool:
+        """Whether the function is annotated with `-> None`, so that no reader can miss its result."""
+        return signature_of(self.declared_function).return_annotation in (None, "None", NoneType)
+
+    def failure_result(self, delivery: HandlerDelivery, error: BaseException) -> JobResult:
+        """Return how a handler process reports this exception to the worker."""
+        from raftq.worker.processes.remote_errors import RemoteError  # few workers use processes
+
+        return JobResult(failure=RemoteError.of(error), verdict=self.retries.judge(error, delivery))
+
+    def _arguments(self, delivery: HandlerDelivery) -> list[Any]:
+        if not self.parameters.takes_delivery:
+            wait_for_warnings.warn_of_job(self.name, delivery)
+        return self.parameters.arguments(delivery)
+
+    @property
+    def is_global(self) -> bool:
+        """Whether a module's file declares the function at its top level, unlike a test or a notebook."""
+        module = sys.modules.get(getattr(self._function, "__module__", None) or "")
+        return hasattr(module, "__file__") and "<locals>" not in getattr(self._function, "__qualname__", "<locals>")
+
+    def replaces(self, other: Handler) -> bool:
+        """Return whether this handler's function redefines the other's in an interactive session, such
+        as a notebook.
+        """
+        identities = {
+            (function.__module__, getattr(function, "__qualname__", function))
+            for function in (self._function, other._function)
+        }
+        return (
+            len(identities) == 1
+            and identities.pop()[0] == "__main__"
+            and not hasattr(sys.modules["__main__"], "__file__")
+        )
+
+    def runs_in_thread(self, context: HandlerContext) -> bool:
+        return not self.is_async and not self.runs_in_process(context)
+
+    @cached_property
+    def is_interruptible(self) -> bool:
+        """Whether a cancellation can stop the function in the worker's own process."""
+        return self.is_async
+
+    def runs_in_process(self, context: HandlerContext) -> bool:
+        return context.processes is not None and context.processes.has(self)
+
+    def around_call(
+        self,
+        call: Callable[[], Awaitable[Outcome]],
+        _delivery: Delivery,
+        _context: HandlerContext,
+        _retries: Retries,
+        /,
+    ) -> Awaitable[Outcome]:
+        """A hook with which a subclass wraps or replaces `call`, the step of a `JobAttempt` that runs the function."""
+        return call()
+
+    def traceback(self, delivery: Delivery, error: BaseException | None) -> str | None:
+        """Return where the job has failed, for its dead letter."""
+        return traceback_of(error, self._module_of(delivery))
+
+    def _module_of(self, _delivery: Delivery, /) -> str:
+        """Return the name of the application's module that handles the message."""
+        return getattr(self._function, "__module__", None) or ""
+
+    def retry_jitter(self) -> float:
+        return random.random()  # noqa: S311 - not a secret
+
+    def swallowed_cancellation(self, deliveries: Sequence[Delivery]) -> asyncio.CancelledError:
+        """Return the error that replaces the return of an interrupted call, whose work may be unfinished."""
+        if not all(delivery._is_lost or delivery.settling for delivery in deliveries):
+            _log.warning_once(
+                f"{self.name} has caught its cancellation and returned, so its work counts as unfinished: end "
+                "`except asyncio.CancelledError:` with `raise`, or ack the message there if the work is done"
+            )
+        return asyncio.CancelledError()
+
+    async def start_call(
+        self, delivery: HandlerDelivery, context: HandlerContext, work: WorkSpec, thread: HeldThread | None = None
+    ) -> Any:
+        """Call the function in a process, a thread or the event loop."""
+        if context.processes is not None and context.processes.has(self):
+            return await context.processes.call(self, delivery, work)
+
+        scope = partial(self._call_in_thread, delivery, context, work)
+        arguments = self._arguments(delivery)
+        is_async = self._is_coroutine_function
+        if not self.is_interruptible:
+            if delivery._is_cancelled:  # a middleware calls again
+                _stop_if_cancelled(delivery)
+            delivery._shield()
+
+        try:
+            result = await context.threads.call(
+                self._function, *arguments, scope=scope, is_async=is_async, thread=thread, lazy_error=self.lazy_error
+            )
+        except BaseException:
+            if not self.is_interruptible:
+                _stop_if_cancelled(delivery)
+            raise
+
+        if delivery._is_cancelled and delivery._is_lost:  # the function knows, so it may have skipped work
+            _stop_if_cancelled(delivery)
+        self.check_return(delivery, result)
+        return None if result is None else self.write_result(delivery, result)
+
+    def _call_in_thread(
+        self, delivery: HandlerDelivery, context: HandlerContext, work: WorkSpec, call: Callable[[], Any]
+    ) -> Any:
+        """Make a call in the handler's thread: give it a new Flask application context, and report when it has
+        returned.
+
+        If there are middlewares, the function shares their application context instead of getting a new one.
+        """
+        with NO_CONTEXT if self.is_async or context.middlewares else per_job_context.app_context():
+            result = self._run_tracked(call, delivery)
+            raise_if_all_gave_up([delivery])
+        if type(result) is CoroutineType and not self.is_interruptible:
+            context.loop.run(_unshield(delivery))  # the event loop runs the rest, and can interrupt it
+        if work.timeout_seconds is not None and not self.is_async:
+            # Report the end of the job from this thread, so that its timeout no longer limits the lease. The event loop
+            # may be blocked and see the result much later.
+            delivery.finish()
+        return None if result is None else self.write_result(delivery, result)
+
+    def track_task(self, task: asyncio.Task[None]) -> None:
+        """Count the task among the `running_calls` until it is done."""
+        self.running_calls.add(task)
+        task.add_done_callback(self.running_calls.discard)
+
+    def _run_tracked(self, call: Callable[[], Any], delivery: HandlerDelivery) -> Any:
+        self.running_calls.add(token := object())
+        delivery._thread_id = threading.get_ident()
+        try:
+            result = call()
+            raise_if_returned(result)  # here already, so that Flask's teardown gets the error
+            return result
+        finally:
+            delivery._thread_id = None
+            self.running_calls.discard(token)
+
+
+def raise_if_all_gave_up(deliveries: Sequence[Delivery]) -> None:
+    """Called in a thread whose function has returned, so that Flask's teardown commits no partial work.
+
+    Raises LeaseLost if the function has learned of the cancellation of each message, so that none will be acked.
+    """
+    for delivery in deliveries:
+        if not (delivery._is_cancelled and delivery._is_lost) or delivery.settling:
+            return
+    raise LeaseLost(deliveries[0]._lost)
+
+
+def _stop_if_cancelled(delivery: Delivery) -> None:
+    """Called for a call that has not done its work.
+
+    Raises CancelledError if its message was cancelled, so that no middleware commits, and no failure is logged.
+    """
+    delivery._unshield()
+    if delivery._is_cancelled and not delivery.settling:
+        raise asyncio.CancelledError
+
+
+async def _unshield(delivery: Delivery) -> None:
+    delivery._unshield()
+
+
+def _has_yield(function: Callable[..., Any]) -> bool:
+    return inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)

@@ -1,0 +1,41 @@
+"""`HandlerContext`: what the handlers of a running worker share."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, NamedTuple
+
+from raftq.client.client import AsyncClient
+from raftq.client.consuming.delivery import Delivery
+from raftq.worker.delivery import WorkerLoop
+from raftq.worker.threads.thread_pool import (
+    ThreadPool,
+)
+
+if TYPE_CHECKING:  # a program that only enqueues does not need them
+    from raftq.worker.calls.shared_timer import SharedTimer
+    from raftq.worker.failures.circuit_breaker import CircuitBreakers
+    from raftq.worker.failures.failure_log import FailureLog
+    from raftq.worker.failures.pause_log import PauseLog
+    from raftq.worker.logs.log_sender import LogSender
+    from raftq.worker.processes.pool import ProcessPool
+
+#: Wraps every call of a handler: `async def middleware(delivery, proceed): await proceed()`.
+Middleware = Callable[[Delivery, Callable[[], Awaitable[None]]], Awaitable[None]]
+
+
+class HandlerContext(NamedTuple):
+    """Everything that the handlers of a running worker share."""
+
+    client: AsyncClient
+    loop: WorkerLoop
+    threads: ThreadPool
+    failures: FailureLog
+    middlewares: list[Middleware]
+    #: The pool of handler processes, or None if no handler runs in a process.
+    processes: ProcessPool | None
+    breakers: CircuitBreakers
+    pauses: PauseLog
+    timer: SharedTimer
+    logs: LogSender
+    is_stopping: Callable[[], bool] = lambda: False

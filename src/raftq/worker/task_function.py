@@ -1,0 +1,375 @@
+"""`TaskFunction`: what `Worker.task` returns. It enqueues calls of the decorated function."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from datetime import datetime
+from functools import WRAPPER_ASSIGNMENTS, partial, update_wrapper
+from typing import TYPE_CHECKING, Any, Generic, Literal, NoReturn, ParamSpec, Protocol, TypedDict, TypeVar, Unpack
+from uuid import UUID
+
+from raftq.client.client import AsyncClient
+from raftq.client.encoding.body_encoding import as_new_message
+from raftq.client.encoding.kinds import KIND
+from raftq.client.errors import NotFound, is_missing
+from raftq.client.models import Attribute, BatchName, CopiedBody, EnqueuedMessage, NextMessage, Then
+from raftq.client.operations.signals import SignalOutcome
+from raftq.client.validation import check_message_id
+from raftq.requests import DedupUntil, When
+from raftq.worker.enqueuing.await_guard import guarded_method
+from raftq.worker.handler_function import Options
+from raftq.worker.task_job import TaskJob, UnsentJob
+
+if TYPE_CHECKING:  # only programs with tasks need it
+    from raftq.worker.tasks.definition import TaskDefinition
+
+P = ParamSpec("P")
+R = TypeVar("R")
+R_co = TypeVar("R_co", covariant=True)
+
+#: A relay polls its outbox about as often.
+_ARRIVAL_POLL_SECONDS = 0.1
+
+#: A method of other libraries or of handlers -> what to write instead.
+_FOREIGN_METHODS = {
+    **dict.fromkeys(("delay", "send", "defer", "delay_on_commit"), "{}.enqueue(...)"),
+    **dict.fromkeys(("apply_async", "send_with_options", "schedule", "configure"), "{}.using(...).enqueue(...)"),
+    **dict.fromkeys(("s", "si", "signature"), "{}.message(...)"),
+    **dict.fromkeys(("result", "get_result", "AsyncResult"), "{}.job(id).result()"),
+    **dict.fromkeys(("apply", "call", "call_local", "run"), "{}(...)"),
+    "cancel": "{}.job(id).cancel()",
+    "retry": "raise raftq.RetryLater()",
+    "request": "raftq.current_delivery()",
+}
+
+
+class CallOptions(TypedDict, total=False):
+    """The options of `TaskCaller.using`: all options of `Queue.enqueue`, and four that only tasks have."""
+
+    queue: str | None
+    priority: int | None
+    delay_seconds: float | None
+    eta: datetime | None
+    expires_seconds: float | None
+    dedup_id: str | int | UUID | None
+    dedup_until: DedupUntil | None
+    external_id: str | int | UUID | None
+    replace_key: str | int | UUID | None
+    group: str | int | UUID | None
+    wait_for: str | None
+    attributes: Mapping[str, Attribute] | None
+    batch: BatchName | None
+    then: Then | None
+    when: When | None
+    outbox: Literal[False] | None
+
+
+class TaskCaller(Generic[P, R_co]):
+    """A task with options, as `using` returns it. It is not callable, so a forgotten `enqueue` runs nothing here."""
+
+    def __init__(self, task: TaskFunction[P, R_co], options: Mapping[str, Any]) -> None:
+        self._task = task
+        self._options = options
+
+    @property
+    def name(self) -> str:
+        """The name by which a worker finds the task."""
+        return self._task._definition.name
+
+    @property
+    def queue(self) -> str:
+        """The queue to which the calls go."""
+        return self._task._definition.queue_of(self._options)
+
+    def using(self, **options: Unpack[CallOptions]) -> TaskCaller[P, R_co]:
+        """Return the task with message options that override the decorator's defaults. None removes an option.
+
+        Args:
+            **options: The options of `Queue.enqueue`, `when` for a follow-up message, and one of the task's queues as
+                `queue`. A `dedup_id` or a `replace_key` gets the prefix `NAME:`, so it belongs to this task.
+                `outbox=False` sends the call at once, even in a Django transaction. `external_id` is your own id of
+                the job, for `job_by_external_id`. It is only a name, and prevents no duplicates.
+
+        Example::
+
+            welcome.using(delay_seconds=60, dedup_id=7).enqueue(7)
+        """
+        return TaskCaller(self._task, self._task._definition.with_options(self._options, options))
+
+    def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> TaskJob[R_co]:
+        """Enqueue a call with these `args` and `kwargs`. When this returns, a majority of the nodes has it on disk.
+
+        It always blocks, also for an async function. In async code, await `aenqueue` instead.
+
+        In a Django transaction, the call waits in the outbox until the commit. Without an outbox, it raises Django's
+        TransactionManagementError, and nothing is sent.
+
+        Raises:
+            TypeError: The function would not get these arguments. Nothing was sent.
+        """
+        message = self._message(args, kwargs)
+        if self._task._definition.store_in_transaction(self._options, [message]):
+            return self._unsent_job(message)
+        return self._job(message, self._send_blocking("enqueue", _enqueuing(message)))
+
+    @guarded_method
+    async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> TaskJob[R_co]:
+        """Like `enqueue`, with the same `args` and `kwargs`, for async code."""
+        message = self._message(args, kwargs)
+        if await self._task._definition.astore_in_transaction(self._options, [message]):
+            return self._unsent_job(message)
+        return self._job(message, await self._send(_enqueuing(message)))
+
+    def enqueue_many(self, messages: Iterable[NextMessage], *, atomic: bool = True) -> list[TaskJob[R_co]]:
+        """Enqueue many calls in one request: all or none.
+
+        Args:
+            messages: Results of this task's `message`, for one queue. By default, nodes accept up to 1,000.
+            atomic: If False, any number is sent, in several requests.
+
+        Example::
+
+            welcome.enqueue_many(welcome.message(user) for user in users)
+        """
+        calls = self._own_messages(messages)
+        if not calls or self._task._definition.store_in_transaction(self._options, calls):
+            return list(map(self._unsent_job, calls))
+
+        stored = self._send_blocking("enqueue_many", _enqueuing_many(calls, atomic)).messages
+        return list(map(self._job, calls, stored))
+
+    @guarded_method
+    async def aenqueue_many(self, messages: Iterable[NextMessage], *, atomic: bool = True) -> list[TaskJob[R_co]]:
+        """Like `enqueue_many`, with the same `messages` and `atomic`, for async code."""
+        calls = self._own_messages(messages)
+        if not calls or await self._task._definition.astore_in_transaction(self._options, calls):
+            return list(map(self._unsent_job, calls))
+
+        stored = (await self._send(_enqueuing_many(calls, atomic))).messages
+        return list(map(self._job, calls, stored))
+
+    def message(self, /, *args: P.args, **kwargs: P.kwargs) -> NextMessage:
+        """Return a call with these `args` and `kwargs` without sending it: for `then`, the outbox, a schedule, a
+        transaction or `enqueue_many`.
+        """
+        if "outbox" in self._options:
+            raise TypeError("a message has no option `outbox`: write task.using(outbox=False).enqueue_many(messages)")
+        return self._message(args, kwargs)
+
+    def _message(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> NextMessage:
+        return self._task._definition.message(self._options, args, kwargs)
+
+    def with_result(self) -> NextMessage:
+        """Return a call for `then`, whose first argument will be the result of the preceding job."""
+        return self._task._definition.message_with_result(self._options)
+
+    def job(self, job_id: str, /) -> TaskJob[R_co]:
+        """Return the job with this `job_id`, without a request.
+
+        Raises:
+            ValueError: The task has several queues, and `using` has named none.
+        """
+        check_message_id(job_id)
+        return TaskJob[R_co](self._queue_of_earlier_jobs(), job_id)._of(self._task)
+
+    def job_by_key(
+        self, *, dedup_id: str | int | UUID | None = None, replace_key: str | int | UUID | None = None
+    ) -> TaskJob[R_co] | None:
+        """Return this task's unfinished job that holds the `dedup_id` or the `replace_key`, or None.
+
+        A running job may hold no key any more: see the client's `job_by_key`.
+        """
+        client = self._task._definition.client
+        client.check_blocking_call(self.name, "job_by_key")
+        return client.run_blocking(partial(self._find_by_key, dedup_id, replace_key))
+
+    @guarded_method
+    async def ajob_by_key(
+        self, *, dedup_id: str | int | UUID | None = None, replace_key: str | int | UUID | None = None
+    ) -> TaskJob[R_co] | None:
+        """Like `job_by_key`, with the same `dedup_id` or `replace_key`, for async code."""
+        job: TaskJob[R_co] | None = await self._send(partial(self._find_by_key, dedup_id, replace_key))
+        return job
+
+    async def _find_by_key(
+        self, dedup_id: str | int | UUID | None, replace_key: str | int | UUID | None, client: AsyncClient
+    ) -> TaskJob[R_co] | None:
+        keys = self._task._definition.with_options({}, {"dedup_id": dedup_id, "replace_key": replace_key})
+        try:
+            found = await client.job_by_key(self._queue_of_earlier_jobs(), **keys)
+        except NotFound as error:
+            if not is_missing(error):
+                raise
+            return None  # the first enqueue creates the queue
+        return None if found is None else self.job(found.id)
+
+    def job_by_external_id(self, external_id: str | int | UUID, /, *, wait_seconds: float = 0.0) -> TaskJob[R_co]:
+        """Return this task's newest job with the `external_id`, in any state. A finished job needs `result_seconds`.
+
+        Args:
+            wait_seconds: Wait up to this long for the job to arrive, as from the outbox.
+
+        Raises:
+            NotFound: The job is not stored yet, was never sent, or is forgotten. It need not be done.
+        """
+        client = self._task._definition.client
+        client.check_blocking_call(self.name, "job_by_external_id")
+        return client.run_blocking(partial(self._find_by_external_id, external_id, wait_seconds))
+
+    @guarded_method
+    async def ajob_by_external_id(
+        self, external_id: str | int | UUID, /, *, wait_seconds: float = 0.0
+    ) -> TaskJob[R_co]:
+        """Like `job_by_external_id`, with the same `external_id` and `wait_seconds`, for async code."""
+        job: TaskJob[R_co] = await self._send(partial(self._find_by_external_id, external_id, wait_seconds))
+        return job
+
+    async def _find_by_external_id(
+        self, external_id: str | int | UUID, wait_seconds: float, client: AsyncClient
+    ) -> TaskJob[R_co]:
+        text = self._task._definition.with_options({}, {"external_id": external_id}).get("external_id")
+        if text is None:
+            raise TypeError("external_id must be text, an integer or a UUID, not None")
+        if not wait_seconds >= 0:  # also NaN
+            raise ValueError(f"wait_seconds must be at least 0, not {wait_seconds}")
+
+        deadline = time.monotonic() + wait_seconds
+        while True:
+            try:
+                return await self._newest_with_external_id(text, client)
+            except NotFound as error:
+                if not is_missing(error) or time.monotonic() >= deadline:
+                    raise
+            await asyncio.sleep(_ARRIVAL_POLL_SECONDS)
+
+    async def _newest_with_external_id(self, external_id: str, client: AsyncClient) -> TaskJob[R_co]:
+        """Ask the queue that `using` has named, or else each queue of the task. Raises NotFound."""
+        found: list[tuple[int, str, str]] = []
+        errors: list[NotFound] = []
+        for queue in [self.queue] if "queue" in self._options else self._task._definition.handlers:
+            try:
+                job = await client._job_by_external_id(queue, external_id, self.name)
+            except NotFound as error:  # also for the queue, which the first enqueue creates
+                if not is_missing(error):
+                    raise
+                errors.append(error)
+            else:
+                found.append((job.enqueued_at_ms, queue, job.id))
+
+        if not found:
+            raise errors[0]
+        _, queue, job_id = max(found)
+        return TaskJob[R_co](queue, job_id)._of(self._task)
+
+    def signal(
+        self, name: str, value: Any = True, *, keep_seconds: float | None = None, request_id: str | None = None
+    ) -> SignalOutcome:
+        """Call the client's `signal` for the task's queue, with the same `name`, `value`, `keep_seconds` and
+        `request_id`. All tasks of a queue share the names of signals.
+        """
+        outcome: SignalOutcome = self._send_blocking("signal", self._signalling(name, value, keep_seconds, request_id))
+        return outcome
+
+    @guarded_method
+    async def asignal(
+        self, name: str, value: Any = True, *, keep_seconds: float | None = None, request_id: str | None = None
+    ) -> SignalOutcome:
+        """Like `signal`, with the same `name`, `value`, `keep_seconds` and `request_id`, for async code."""
+        outcome: SignalOutcome = await self._send(self._signalling(name, value, keep_seconds, request_id))
+        return outcome
+
+    def _signalling(
+        self, name: str, value: Any, keep_seconds: float | None, request_id: str | None
+    ) -> Callable[[Any], Any]:
+        queue = self._queue_of_earlier_jobs()
+        return lambda client: client.signal(queue, name, value, keep_seconds=keep_seconds, request_id=request_id)
+
+    def _queue_of_earlier_jobs(self) -> str:
+        """In a wrong queue, a waiting job would pass for a finished one."""
+        if "queue" not in self._options and len(self._task._definition.handlers) > 1:
+            raise ValueError(f"{self.name} has several queues: name the job's with {self.name}.using(queue=job.queue)")
+        return self.queue
+
+    def _own_messages(self, messages: Iterable[Any]) -> list[NextMessage]:
+        calls = list(messages)
+        are_own = all(isinstance(each, NextMessage) and each.attributes.get(KIND) == self.name for each in calls)
+        has_options = {**self._options, "outbox": False} != {**self._task._options, "outbox": False}
+        if not are_own or has_options:
+            raise TypeError(
+                f"enqueue_many() takes messages of {self.name}, which carry their own options: "
+                "write task.enqueue_many(task.using(...).message(item) for item in items)"
+            )
+        return calls
+
+    def _send_blocking(self, method: str, operation: Callable[[Any], Any]) -> Any:
+        client = self._task._definition.client
+        client.check_blocking_call(self.name, method)
+        return client._with_client_blocking(operation)
+
+    async def _send(self, operation: Callable[[Any], Any]) -> Any:
+        return await self._task._definition.client._with_client(operation)
+
+    def _job(self, message: NextMessage, stored: EnqueuedMessage) -> TaskJob[Any]:
+        job: TaskJob[Any] = TaskJob(message.queue, stored.id, stored.duplicate)
+        return job._of(self._task)
+
+    def _unsent_job(self, message: NextMessage) -> TaskJob[Any]:
+        return UnsentJob(message.queue)._of(self._task)
+
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> NoReturn:
+            advice = f": write {_FOREIGN_METHODS[name].format(self.name)}" if name in _FOREIGN_METHODS else ""
+            raise AttributeError(f"a task has no attribute {name!r}{advice}", name=name, obj=self)
+
+
+class TaskFunction(TaskCaller[P, R_co]):
+    """A function that `Worker.task` has decorated, with the methods of `TaskCaller`. A direct call runs it here.
+
+    Example::
+
+        welcome.enqueue(7, language="de")
+        await welcome.using(delay_seconds=60).aenqueue(7)
+    """
+
+    __name__: str
+    __qualname__: str
+
+    def __init__(self, function: Callable[P, R_co], definition: TaskDefinition, defaults: Mapping[str, Any]) -> None:
+        super().__init__(self, defaults)
+        self._function = function
+        self._definition = definition
+        definition.add_result_readers()
+
+        # With these attributes, `inspect` and frameworks know that they must await a direct call.
+        of_coroutines = ("__code__", "__defaults__", "__kwdefaults__") if inspect.iscoroutinefunction(function) else ()
+        self.__name__ = self.__qualname__ = definition.name
+        update_wrapper(self, function, assigned=(*WRAPPER_ASSIGNMENTS, *of_coroutines), updated=())
+
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R_co:
+        return self._function(*args, **kwargs)
+
+    def __reduce__(self) -> str:
+        """Like a function, a task is pickled by its name."""
+        return self.__qualname__
+
+    def __repr__(self) -> str:
+        return f"<task {self.name}>"
+
+
+class TaskDecorator(Protocol):
+    def __call__(self, function: Callable[P, R], /) -> TaskFunction[P, R]: ...
+
+
+def _enqueuing(message: NextMessage) -> Callable[[Any], Any]:
+    """Return the request as a function of a blocking or an async client. `Queue.enqueue` coalesces single messages."""
+    new = as_new_message(message, message.queue)
+    options = {name: getattr(new, name) for name in Options.__annotations__}
+    return lambda client: client.queue(message.queue).enqueue(CopiedBody(new.body), **options)
+
+
+def _enqueuing_many(messages: Sequence[NextMessage], atomic: bool) -> Callable[[Any], Any]:
+    return lambda client: client.queue(messages[0].queue).enqueue_many(messages, atomic=atomic)

@@ -1,0 +1,1 @@
+from tests.client.conftest import _forget_advice, client, node, unhurried

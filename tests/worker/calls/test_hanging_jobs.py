@@ -1,0 +1,64 @@
+"""When a job counts as hanging, in virtual time. `test_modes.py` checks the stacks of threads and processes."""
+
+import asyncio
+import gc
+import re
+import sys
+from contextlib import closing
+from types import SimpleNamespace
+
+import pytest
+
+from raftq.client import log
+from raftq.client.consuming.leases import WorkSpec
+from raftq.client.consuming.progress_record import ProgressRecord
+from raftq.worker.calls import hanging_jobs
+from raftq.worker.calls.hanging_jobs import HangWatch, RunTimes
+from raftq.worker.threads import executor_threads
+from tests.worker import virtual_time
+
+
+@pytest.mark.parametrize(
+    ("earlier", "timeout", "progress_until", "logged_at"),
+    [
+        ([0.1] * 10, None, 0, [60]),
+        ([0.1] * 10 + [150], None, 0, [450]),
+        ([0.1], None, 0, [600]),
+        ([1000], None, 0, []),
+        ([], 3000, 0, []),
+        ([0.1] * 10, None, 2000, []),
+        ([0.1] * 10, None, 1000, [1050]),
+    ],
+)
+def test_a_long_job_is_logged_once_if_it_is_unusual_and_shows_no_progress(
+    earlier, timeout, progress_until, logged_at, caplog, monkeypatch
+):
+    monkeypatch.setattr(log, "REPEAT_SECONDS", 0)
+    delivery = SimpleNamespace(_subject="job 1 of jobs", _record=None, _thread_id=None, _read_process_stack=None)
+    times = RunTimes()
+    for seconds in earlier:
+        times.add_success(seconds)
+
+    async def export():
+        for second in range(0, 2000, 20):
+            if second < progress_until:
+                delivery._record = ProgressRecord(None, second)
+            await asyncio.sleep(20)
+
+    async def watch():
+        task = asyncio.create_task(export())
+        with closing(HangWatch(times, WorkSpec("export", timeout), task, [delivery])):
+            await task
+
+    virtual_time.run(watch())
+    assert list(map(int, re.findall(r"has run for (\d+) s", caplog.text))) == logged_at
+
+
+@pytest.mark.parametrize("read", [lambda: hanging_jobs.thread_stack(1), executor_threads.running_calls])
+def test_no_garbage_collection_can_run_while_the_stacks_are_read(read, monkeypatch):
+    """On Python 3.11.2, a collection that frees a `threading.local` would freeze the whole process."""
+    may_collect = []
+    monkeypatch.setattr(sys, "_current_frames", lambda: may_collect.append(gc.isenabled()) or {})
+    read()
+    assert may_collect == [False]
+    assert gc.isenabled()

@@ -1,0 +1,212 @@
+"""Fixed seeds of the worker's simulation. They run in a process of their own, which has a fixed hash seed."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        "0 20",
+        "0 15 --features bulk,kill",
+        "0 10 --features bulk,flaky,returns,named,results",
+        "0 10 --features bulk,returns,named,stops,chunks,pauses,pauses-group,flaky",
+        "25 40 --features poison,two-clusters,outage",
+        "0 15 --features breaker,dependency,ordered",
+        "0 15 --features bulk,cancel-batch",
+        "0 10 --features bulk,wait,cancel,expires",
+        "0 8 --features cancel,uninterruptible,slow,ordered,chain,acks,transacts",
+        "0 5 --features cancel,uninterruptible,slow,ordered,bulk,flaky",
+        "0 5 --features cancel,processes,slow,ordered,chain",
+        "0 5 --features long,poison,two-queues",
+        "0 10 --features processes,child-dies,failed-start,slow-start,poison",
+        "0 10 --features processes,cleanup,stop,slow",
+        "0 4 --features processes,hangs,broken-connection,numpy,results",
+        "0 2 --features reuses,results,bad-results,rejected,refused-acks",
+        "0 2 --features reuses,results,bulk,returns,rejected,refused-acks",
+        "0 10 --features suspension,two-workers,prefetch",
+        "0 10 --features lossy,unanswered,stop",
+        "0 10 --features tasks,retry-later,returns-retry,flaky,proxy,chain,checkpoints,results,bad-results,bad",
+        "0 4 --features flask,returns-retry,rejected,pauses,bad,hangs,acks,implicit-dead",
+        "0 4 --features flask,returns-retry,rejected,pauses,bad,bulk",
+        "0 4 --features bulk,implicit-dead,bad,nacks,flaky",
+        "0 6 --features tasks,deploys,two-workers,flaky,checkpoints",
+        "0 4 --features tasks,deploys,untyped,ordered,kill,lossy",
+        "0 10 --features lossy,stop,outage,max-leased",
+        "0 15 --features bursts,two-workers,prefetch,lossy",
+        "0 5 --features threads,swallows,hangs,stop-twice",
+        "0 5 --features bulk,threads,swallows,hangs,stop-twice",
+        "0 6 --features new-cluster,slow,flaky,two-workers,prefetch,transacts,checkpoints",
+        "0 4 --features new-cluster,bulk,lossy,stop",
+        "0 4 --features quick-first,two-workers",
+        "0 2 --features slow-rate,two-queues,total",
+        "2 3 --features gaps,two-queues,total,slow-rate,group-rate",
+        "6 10 --features gaps,two-queues,total,prefetch",
+        "1 3 --features gaps,two-queues,total,slow-rate,periodic",
+        "1 4 --features long,two-queues,total,two-workers,prefetch,trickle",
+        "0 4 --features no-retries,bad,nacks,kill",
+        "0 4 --features no-retries,poison,erratic",
+        *(pytest.param(f"{first} {first + 35}", marks=pytest.mark.extended) for first in range(20, 545, 35)),
+        "0 5 --twice --features batch,chain,checkpoints,flaky,bad,kill,silent-node,processes,child-dies",
+    ],
+)
+def test_workers_are_safe_and_make_progress(arguments, pytestconfig):
+    command = [sys.executable, "-m", "tests.worker.simulation", *arguments.split()]
+    done = subprocess.run(command, cwd=pytestconfig.rootpath, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+#: The violated rule, the arguments of the simulation, and the code that plants a bug.
+PLANTED_BUGS = {
+    "an interrupted job may settle its message": (
+        "acked-without-success",
+        "0 20 --features processes,cleanup,stop,slow",
+        "worker.delivery.HandlerDelivery.revoke = lambda _: None",
+    ),
+    "only renewals find cancellations": (
+        "cancellation-unnoticed",
+        "0 20 --features cancel,slow",
+        "client.consuming.cancellation_watch.CancellationWatch.start = lambda *_: None",
+    ),
+    "a job that has learned of its cancellation is acked": (
+        "acked-without-success",
+        "0 20 --features cancel,uninterruptible,slow",
+        "client.consuming.delivery.Delivery._accept_cancellation = lambda _: None",
+    ),
+    "leases ignore a cancelled batch": (
+        "cancelled-part-leased",
+        "0 10 --features bulk,cancel-batch",
+        "queues.features.batches.cancelled_parts.CancelledParts.skip_selected = lambda *_: []",
+    ),
+    "a job waits for its timer beside a worker that knows it": (
+        "held-up",
+        "0 6 --features tasks,deploys,two-workers",
+        "queues.views.unfit_offers.UnfitReads.may_have_unfit_jobs = lambda *_: False",
+    ),
+    "a release gets the jobs that it has refused": (
+        "released-again-and-again",
+        "0 6 --features tasks,deploys",
+        "client.connection.request_headers.RequestHeaders.release_for = lambda *_: None",
+    ),
+    "a receipt goes to a new cluster": (
+        "receipt-of-another-cluster",
+        "0 6 --features new-cluster,slow",
+        "client.consuming.settlements.only_in = raftq.client.operations.messages.only_at_issuer = "
+        "lambda *_: __import__('contextlib').nullcontext()",
+    ),
+    "a returned rejection is acked": (
+        "acked-without-success",
+        "0 4 --features returns-retry,rejected",
+        "worker.jobs.handler.raise_if_returned = lambda _: None",
+    ),
+    "a job has no application context of its own": (
+        "ack-before-teardown",
+        "0 1 --features flask",
+        "worker.calls.per_job_context.app_context = __import__('contextlib').nullcontext",
+    ),
+    "a failed job's memory stays": (
+        "garbage-stays",
+        "0 4 --features bad",
+        "worker.failed_frames.Collector.collect_soon = lambda _: None",
+    ),
+    "collections have no budget": (
+        "collects-too-often",
+        "0 4 --features bulk,bad",
+        "worker.failed_frames.TIME_SHARE = 1e9",
+    ),
+    "a reason has the key of a URL": (
+        "secret-stored",
+        "0 4 --features bad",
+        "common.url_secrets._PARAMETER = __import__('re').compile('(^$)x')",
+    ),
+    "a result is written at its settlement": (
+        "wrong-result",
+        "0 1 --features reuses,results",
+        "worker.jobs.result_writer.is_mutable_value = lambda _: False",
+    ),
+    "a timed-out thread is not told": (
+        "not-told",
+        "0 4 --features threads,hangs",
+        "worker.delivery.HandlerDelivery.revoke = lambda _: None",
+    ),
+    "an interrupted job is acked": (
+        "acked-without-success",
+        "0 4 --features swallows,stop-twice",
+        "worker.jobs.handler.Handler.swallowed_cancellation = lambda *_: None",
+    ),
+    "a worker hoards slow jobs": (
+        "held-up",
+        "0 4 --features quick-first,two-workers",
+        "client.consuming.consumer._Prefetcher._release_idle = lambda *_: None",
+    ),
+    "each failure looks like a crash": (
+        "ordinary-failure-stops-worker",
+        "0 4 --features no-retries,bad,nacks,kill",
+        "worker.failures.poison.may_have_crashed = lambda message: message.failures",
+    ),
+    "releases use up the rate": (
+        "releases-use-the-rate",
+        "0 2 --features slow-rate,two-queues,total",
+        "client.consuming.consumer.Consumer._is_limited = False",
+    ),
+    "an idle gap brings back long polls": (
+        "releases-use-the-rate",
+        "2 7 --features gaps,two-queues,total,slow-rate,group-rate",
+        "worker.concurrency_limit.ConcurrencyLimit._next_without_slot = "
+        "lambda self, consumer: anext(consumer) if self._free > 0 else asyncio.sleep(0.1)",
+    ),
+    "periodic jobs waste each lease of a rate": (
+        "releases-use-the-rate",
+        "1 3 --features gaps,two-queues,total,slow-rate,periodic",
+        "worker.concurrency_limit.ConcurrencyLimit.suspend_long_polls = lambda *_: None",
+    ),
+    "a fixed prefetch is kept while another queue has the slots": (
+        "held-up",
+        "1 4 --features long,two-queues,total,two-workers,prefetch,trickle",
+        "client.consuming.consumer.Consumer.serve = lambda *_, **__: None",
+    ),
+    "a release makes a suspect": (
+        "ordinary-failure-stops-worker",
+        "0 4 --features gaps,two-queues,total,no-retries,bad",
+        "worker.jobs.isolation._may_have_been_in_a_crash = "
+        "lambda job: asyncio.sleep(0, job.delivery.deliveries > job.delivery.failures + 1)",
+    ),
+    "prefetched messages overtake a released one": (
+        "start-order",
+        "19 20 --features gaps,two-queues,total,prefetch",
+        "client.consuming.consumer.Consumer._release_unstarted = lambda _, delivery: delivery.release()",
+    ),
+    "a fixed prefetch is released and refilled": (
+        "released-again-and-again",
+        "6 10 --features gaps,two-queues,total,prefetch",
+        "client.consuming.consumer.Consumer.serve = lambda *_, **__: None\n"
+        "raftq.client.consuming.consumer._Prefetcher._release_idle = "
+        "lambda self, _: (self._release_buffered(1), self._start_idle_timer())",
+    ),
+}
+WITH_A_BUG = """
+import asyncio
+import raftq.worker.running.run_loop
+from tests.worker.simulation.__main__ import main
+
+raftq.{}
+raise SystemExit(main())
+"""
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("bug", PLANTED_BUGS)
+def test_the_simulation_finds_a_planted_bug(bug, pytestconfig):
+    rule, arguments, code = PLANTED_BUGS[bug]
+    command = [sys.executable, "-c", WITH_A_BUG.format(code), *arguments.split()]
+    environment = os.environ | {"PYTHONHASHSEED": "0"}
+    done = subprocess.run(command, cwd=pytestconfig.rootpath, env=environment, capture_output=True, text=True)
+    assert rule in done.stdout, done.stdout + done.stderr
+    assert done.returncode == 1

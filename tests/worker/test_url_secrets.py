@@ -1,0 +1,164 @@
+"""The secrets of URLs are neither stored with a failure, nor shown by the client."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import json
+import logging
+import traceback
+
+import pytest
+
+from raftq import AsyncClient, Patience, RaftqError, Reject, Worker
+from raftq.cli.workers.log_formats import set_format
+from raftq.client.log import Log
+from raftq.client.models import BackedUp
+from raftq.requests import REASON_BYTES_MAX
+from raftq.testing import Recorder
+from tests.support.waiting import until
+from tests.worker.memory_worker import drain, with_memory_node
+
+URL = "https://shop:SECRET@example.org/orders?page=2&api_key=SECRET"
+HIDDEN = "https://shop:***@example.org/orders?page=2&api_key=***"
+
+
+async def failures(client):
+    return [(each.dead_letter.reason, each.dead_letter.traceback) for each in (await client.peek("dead")).messages]
+
+
+@pytest.mark.parametrize("kind", ["task", "handler", "bulk_handler"])
+@with_memory_node
+async def test_a_failure_is_stored_without_secrets_and_its_body_with_them(client, kind):
+    worker, seen = Worker(client, retries=0, dead_letter_queue="dead"), []
+
+    async def one(url: str) -> None:
+        seen.append(OSError(url))
+        raise seen[-1] from ConnectionError(url)
+
+    async def many(urls: list[str]) -> None:
+        await one(urls[0])
+
+    is_bulk = kind == "bulk_handler"
+    job = worker.bulk_handler("jobs", size=2)(many) if is_bulk else getattr(worker, kind)(queue="jobs")(one)
+    await job.aenqueue(URL)
+    await drain(worker)
+
+    [(reason, trace)] = await failures(client)
+    assert reason.endswith(f"OSError: {HIDDEN}")
+    assert trace.endswith(f"Caused by ConnectionError: {HIDDEN}")
+    assert URL in str((await client.peek("dead")).messages[0].body)
+    assert seen[0].args == (URL,)
+
+
+@pytest.mark.parametrize("way", ["delivery", "client", "transaction", "mapping"])
+@with_memory_node
+async def test_a_reason_that_the_program_gives_is_stored_without_secrets(client, way):
+    await client.queue("jobs").define(dead_letter_queue="dead")
+    await client.queue("jobs").enqueue(1)
+    texts = {"reason": URL, "traceback": URL}
+    async with client.queue("jobs").consume() as consumer:
+        delivery = await anext(consumer)
+        if way == "delivery":
+            await delivery.reject(**texts)
+        elif way == "client":
+            await client.reject("jobs", [delivery.receipt], **texts)
+        elif way == "transaction":
+            await client.transact([Reject("jobs", [delivery.receipt], **texts)])
+        else:
+            await client.transact([{"reject": {"queue": "jobs", "receipts": [delivery.receipt], **texts}}])
+    assert await failures(client) == [(f"rejected: {HIDDEN}", HIDDEN)]
+
+
+@with_memory_node
+async def test_a_reason_that_is_cut_within_a_password_keeps_no_piece_of_it(client):
+    await client.queue("jobs").define(dead_letter_queue="dead")
+    await client.queue("jobs").enqueue(1)
+    async with client.queue("jobs").consume() as consumer:
+        await (await anext(consumer)).reject(reason=f"https://shop:{'SECRET' * REASON_BYTES_MAX}@example.org")
+    assert await failures(client) == [("rejected: https://shop:***@example.org", None)]
+
+
+def test_the_recorder_stores_a_failure_without_secrets():
+    worker = Worker(retries=0)
+
+    @worker.task(result_seconds=60)
+    def fetch() -> None:
+        raise OSError(URL)
+
+    with Recorder() as recorder:
+        job = fetch.enqueue()
+        recorder.work(worker, follow_failures=True)
+        assert job.status().reason.endswith(HIDDEN)
+
+
+@pytest.mark.parametrize("log_format", ["text", "json"])
+def test_the_log_of_the_command_hides_secrets_also_in_the_records_of_libraries(log_format):
+    stream = io.StringIO()
+    handler = logging.StreamHandler(stream)
+    set_format(handler, log_format)
+    for name in "raftq.worker", "httpx":
+        exc_info = OSError, OSError(URL), None
+        handler.handle(logging.makeLogRecord({"name": name, "msg": URL, "exc_info": exc_info}))
+    assert (stream.getvalue().count(HIDDEN), stream.getvalue().count(URL)) == (4, 0)
+
+
+def test_the_handlers_of_the_program_get_the_whole_exception_and_the_usual_templates(caplog):
+    error = OSError(URL)
+    Log("raftq.worker").error("%s failed", URL, exc_info=error)
+    Log("raftq.worker").error("%s failed", "a job")
+    with_secret, plain = caplog.records
+    assert (with_secret.getMessage(), with_secret.exc_info[1]) == (f"{HIDDEN} failed", error)
+    assert (plain.msg, plain.args) == ("%s failed", ("a job",))
+
+
+async def test_a_client_shows_the_password_of_its_url_nowhere(caplog):
+    url = "http://shop:SECRET@127.0.0.1:1"
+    async with AsyncClient(url, patience=Patience(timeout_seconds=0.2)) as client:
+        with pytest.raises(RaftqError) as caught:
+            await client.queue("jobs").enqueue(1)
+        assert repr(client) == "<client of http://shop:***@127.0.0.1:1>"
+    assert "SECRET" not in "".join([*traceback.format_exception(caught.value), repr(caught.value), caplog.text])
+
+
+async def test_a_worker_does_not_log_the_password_of_a_url_without_a_scheme(caplog):
+    caplog.set_level(logging.INFO)
+    worker = Worker("shop:SECRET@127.0.0.1:1")
+
+    @worker.handler("jobs")
+    async def job(number: int) -> None: ...
+
+    running = asyncio.create_task(worker.run(signals=False))
+    await until(lambda: "working on" in caplog.text)
+    running.cancel()
+    await asyncio.wait([running])
+    assert "at shop:***@127.0.0.1:1" in caplog.text
+    assert "SECRET" not in caplog.text
+
+
+def test_a_saved_backup_keeps_its_url_and_does_not_show_the_password():
+    saved = BackedUp(index=7, bytes=100, url="http://shop:SECRET@a:7701")
+    assert repr(saved) == str(saved) == "BackedUp(index=7, bytes=100, url='http://shop:***@a:7701')"
+    assert saved.url == "http://shop:SECRET@a:7701"
+
+
+def json_line(**extra):
+    handler = logging.StreamHandler(stream := io.StringIO())
+    set_format(handler, "json")
+    handler.handle(logging.makeLogRecord({"name": "shop", "levelname": "INFO", "msg": "calling", **extra}))
+    return json.loads(stream.getvalue())
+
+
+def test_extra_fields_without_secrets_keep_their_json():
+    line = json_line(count=7, done=True, note=None, nested={1: (0.5, "é"), (): "skipped"}, error=OSError("down"))
+
+    expected = {"count": 7, "done": True, "note": None, "nested": {"1": [0.5, "é"]}, "error": "down"}
+    assert {name: line[name] for name in expected} == expected
+
+
+def test_extra_fields_of_a_json_log_have_no_secrets_at_any_depth():
+    request = {"urls": [URL], URL: 200}
+    line = json_line(url=URL, request=request, error=OSError(URL))
+
+    assert (line["url"], line["request"], line["error"]) == (HIDDEN, {"urls": [HIDDEN], HIDDEN: 200}, HIDDEN)
+    assert request == {"urls": [URL], URL: 200}
