@@ -13,7 +13,7 @@ from typing import Annotated, Any, Final, Literal, NamedTuple
 
 from pydantic import BaseModel, Field, create_model
 
-from raftq import AsyncClient, TaskFunction, Worker
+from raftq import AsyncClient, Client, NewMessage, TaskFunction, Worker
 
 NextUnit = Callable[[], bool]
 
@@ -97,6 +97,20 @@ def empty_async_job(next_unit: NextUnit) -> None:
     _work(worker, empty, 7, "en")
 
 
+def bulk_message(next_unit: NextUnit) -> None:
+    worker = Worker()
+
+    @worker.bulk_handler("jobs", size=100, lease_seconds=LEASE_SECONDS)
+    async def empty(bodies: list[dict[str, int]]) -> None:
+        for _ in bodies:
+            if not next_unit():
+                worker.stop()
+
+    with Client() as client:
+        client.queue("jobs").enqueue_many([NewMessage(body={"number": 7})] * BACKLOG_JOBS, atomic=False)
+    asyncio.run(worker.run())
+
+
 def pydantic_job(next_unit: NextUnit) -> None:
     worker = Worker()
 
@@ -138,6 +152,7 @@ CLIENT_LOADS: Final = (
     ClientLoad("Python producer, async enqueue", "client", async_enqueue, 20, 200),
     ClientLoad("Python worker, empty job", "worker", empty_job, 300, 1000),
     ClientLoad("Python worker, empty async job", "worker", empty_async_job, 300, 1000),
+    ClientLoad("Python worker, message of a bulk handler", "worker", bulk_message, 300, 1000),
     ClientLoad("Python worker, pydantic job with a result", "worker", pydantic_job, 300, 1000),
     ClientLoad("Python client, result with unions", "client", result_with_unions, 3, 10),
 )
