@@ -5,7 +5,7 @@ import threading
 import attrs
 import pytest
 
-from raftq import Rejected, Worker, checkpoint
+from raftq import Client, Rejected, Worker, checkpoint
 from raftq.testing import Recorder
 
 
@@ -86,3 +86,59 @@ def test_a_body_that_would_lose_a_field_is_refused(kind, value):
 def test_a_checkpoint_that_would_lose_a_field_is_refused(kind, value):
     with pytest.raises(Rejected, match=r"cannot be saved: .*_cents` would be reset"):
         run_checkpoint(kind, value)
+
+
+def run_chain(kind, value, producer):
+    """Return what the next step gets. producer: how the first step is declared."""
+    worker, received = Worker(), []
+
+    def charge():
+        return value
+
+    if producer != "task without an annotation":
+        charge.__annotations__["return"] = kind
+
+    @worker.task
+    def ship(payment: kind):
+        received.append(payment)
+
+    with Recorder() as recorder:
+        if producer == "handler":
+            worker.handler("charges")(charge).enqueue(then=ship.with_result())
+        else:
+            worker.task(charge).using(then=ship.with_result()).enqueue()
+        recorder.work(worker)
+    return received
+
+
+PRODUCERS = ["task", "task without an annotation", "handler"]
+
+
+@pytest.mark.parametrize("producer", PRODUCERS)
+@pytest.mark.parametrize(("kind", "value"), KEPT)
+def test_guard_a_result_for_a_next_step_may_have_private_state_and_defaults(kind, value, producer):
+    assert [payment.id for payment in run_chain(kind, value, producer)] == [1]
+
+
+@pytest.mark.parametrize("producer", PRODUCERS)
+@pytest.mark.parametrize(("kind", "value"), LOST)
+def test_no_next_step_runs_with_a_result_that_has_lost_a_field(kind, value, producer):
+    with pytest.raises(Rejected, match=r"cannot be stored: .*_cents` would be reset"):
+        run_chain(kind, value, producer)
+
+
+def test_guard_a_caller_and_a_batch_still_get_the_other_fields():
+    worker = Worker()
+
+    @worker.task(result_seconds=60)
+    def charge() -> Payment:
+        return Payment(1, cents=500)
+
+    with Recorder() as recorder, Client() as client:
+        job = charge.enqueue()
+        with client.batch("charges") as batch:
+            charge.using(batch=batch).enqueue()
+        recorder.work(worker)
+
+        assert job.result().id == 1
+        assert batch.results() == [{"id": 1}]
