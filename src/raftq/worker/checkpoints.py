@@ -61,7 +61,7 @@ def checkpoint(name: str, function: Callable[P, T], /, *args: P.args, **kwargs: 
     Raises:
         Rejected: The attempt has already used the name, or the result cannot be saved or does not fit the annotation.
             A call whose result cannot be saved is still not repeated.
-        LeaseLost: The lease has ended, so the result may not be saved.
+        LeaseLost: The job was cancelled before the call. Or the lease has ended, so the result may not be saved.
         TypeError: The call is in a bulk handler, or needs `acheckpoint`.
 
     Example::

@@ -387,8 +387,8 @@ class Worker:
             process: Whether the function runs in one of the worker's processes. By default, it does if the worker
                 has `processes` and the function is not async.
             result_seconds: Store the function's return value, a JSON value of up to 64 KiB, for this long: see
-                `result` of `HandlerFunction`. If the queue already has a different `result_seconds`, that is kept.
-                By default, only batches and follow-up messages get the result.
+                `result` of `HandlerFunction`. The worker raises the queue's `result_seconds` to this value, unless an
+                operator has set it. By default, only batches and follow-up messages get the result.
             kind: The kind of message that the function handles, if the queue has several handlers. The default is
                 the name of its body type.
             circuit_breaker_seconds: The longest outage that uses up no retries. When 5 messages in a row fail at
