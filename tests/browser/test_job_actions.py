@@ -192,6 +192,29 @@ def test_a_dead_letter_queue_begins_with_its_reasons_and_shows_no_zeros(page, ur
     assert not {"leased", "delayed", "acked", "median wait"} & set(figures.inner_text().splitlines())
 
 
+#: Records whether the page has ever shown a timing, even for a moment.
+WATCH_TIMINGS = """
+new MutationObserver(() => {
+  window.hasShownTimings ||= Boolean(document.querySelector(".figures")?.innerText.includes("median wait"));
+}).observe(document, { subtree: true, childList: true, attributes: true });
+"""
+
+
+@pytest.mark.parametrize("is_dead_letter_queue", [False, True])
+def test_only_an_ordinary_queue_ever_shows_empty_timings(page, url, client, is_dead_letter_queue):
+    queue = f"untimed-{is_dead_letter_queue}"
+    client.queue(queue).define()
+    if is_dead_letter_queue:
+        client.queue("untimed-source").define(dead_letter_queue=queue)
+
+    page.add_init_script(WATCH_TIMINGS)
+    open_queue(page, url, queue)
+    page.locator(".figures").get_by_text("dead" if is_dead_letter_queue else "ready", exact=True).wait_for()
+    page.get_by_text("median wait").wait_for(state="attached" if is_dead_letter_queue else "visible")
+
+    assert page.evaluate("window.hasShownTimings") is not is_dead_letter_queue
+
+
 def test_redrive_is_in_view_however_long_the_history_of_a_dead_letter_is(page, url, client):
     client.queue("charges").define(dead_letter_queue="charges.dead", max_failures=8)
     client.queue("charges").enqueue({"order": 7})

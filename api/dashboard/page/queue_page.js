@@ -111,9 +111,15 @@ export const queue = (name, { parts, filter }) => {
   const bar = h("nav", { class: "tabs", "aria-label": "Tabs" });
   const content = h("div");
 
+  /** A dead-letter queue shows no empty timings. Only the complete list of queues tells whether this is one. */
+  const hideEmptyTimings = () => {
+    const mayHoldDeadLetters = !live.complete || deadLetterSources(name).length > 0;
+    timings.hidden = mayHoldDeadLetters && timings.classList.contains("empty");
+  };
   const showTimings = ({ wait_seconds: wait, run_seconds: run }) => {
     timings.classList.toggle("empty", !wait && !run);
     render(timings, timingFacts("wait", wait), timingFacts("run", run));
+    hideEmptyTimings();
   };
   const load = async () => {
     if (live.complete && !live.queues.has(name) && !settings?.partitions) return;
@@ -164,7 +170,6 @@ export const queue = (name, { parts, filter }) => {
     const sources = deadLetterSources(name);
     const dlq = deadLetterQueueOf(stats);
     shares.refresh([sources.length > 1 && name, dlq].filter(Boolean));
-    timings.hidden = sources.length > 0 && timings.classList.contains("empty");
     const origins = sources.length > 0 && fact("dead letters of", sources.length > 1 ? originLinks(name, sources, shares.of(name)) : queueLink(sources[0]));
     render(numbers, origins, stats.paused && fact("state", pauseText(settings?.pause)), statFacts(stats, sources.length > 0), dlq && deadLetterFact(name, shares.of(dlq)), droppedFacts(duplicates, schedules));
     showButtons(sources.length > 0, stats);
@@ -222,6 +227,7 @@ export const queue = (name, { parts, filter }) => {
       causeView.update(causes);
       render(mutedView, mutedTypes(name, muted, load));
       showTabs();
+      hideEmptyTimings();
       tab.update?.();
       if (!stats) {
         const partitions = Array.from({ length: settings?.partitions ?? 0 }, (_, index) => `${name}.${index}`);
