@@ -226,6 +226,11 @@ class _Step:
             )
         if PURGED in self._query.streams:
             yield "raftq queues undelete keeps delays and chains. If you use both commands, the jobs run twice."
+        if "dead" in self._query.outcomes:
+            yield (
+                "A replay leaves the dead letters of these jobs, so each job that is also redriven runs twice. "
+                "If the dead letters still exist, redrive them instead."
+            )
         if run.continues_ms is not None:
             yield (
                 f"This replays only what has finished since {runs.time_text(run.continues_ms)}, where an earlier run "

@@ -205,3 +205,14 @@ async def test_a_new_copy_of_implicit_dead_letters_reports_the_retention_that_it
     ended = await site.raftq(*words.split())
     assert (ended.code, "it was 600 seconds" in ended.out + ended.error) == (0, True), ended
     assert (await site.client.stats("jobs.dead"))["ready"] == 1
+
+
+@pytest.mark.parametrize("outcome", ["acked", "dead"])
+async def test_only_a_replay_of_dead_jobs_advises_a_redrive_before_it_begins(site: Site, outcome: str) -> None:
+    await site.client.ack("jobs", await site.lease())
+    await site.client.reject("jobs", await site.lease())
+    site.cluster.expire()
+
+    ended = await site.raftq("archive", "replay", "jobs", "--outcome", outcome, "--dry-run")
+    assert f"would enqueue 1 {outcome} message" in ended.out
+    assert ("redrive them instead" in ended.error) == (outcome == "dead")
