@@ -21,8 +21,9 @@ from raftq.requests import MessageFields, When
 from raftq.testing.simulated_checkpoints import call_as_job
 from raftq.worker.arguments.parameters import BULK_MARK, Parameters
 from raftq.worker.bulk.signature import BulkParameters
-from raftq.worker.delivery import HandlerDelivery, WorkerLoop
+from raftq.worker.delivery import HandlerDelivery
 from raftq.worker.task_function import TaskFunction
+from raftq.worker.worker_loop import WorkerLoop
 
 T = TypeVar("T")
 

@@ -22,8 +22,8 @@ from greenlet import greenlet
 from raftq import Client, OutcomeUnknown, Worker
 from raftq.client.connection.http import transport
 from raftq.worker import delivery
-from raftq.worker.delivery import WorkerLoop
 from raftq.worker.enqueuing import await_guard
+from raftq.worker.worker_loop import WorkerLoop
 from tests.client.fake_nodes import running
 from tests.worker.helpers import QUEUE, enqueued
 

@@ -15,9 +15,9 @@ from raftq.client.client import AsyncClient
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.errors import LeaseLost
 from raftq.client.sync import SyncDelivery
-from raftq.worker.delivery import WorkerLoop
 from raftq.worker.threads import thread_pool
 from raftq.worker.worker import Worker
+from raftq.worker.worker_loop import WorkerLoop
 from tests.client.fake_nodes import Node
 from tests.support.waiting import until
 from tests.worker.helpers import QUEUE, at_work, ended, enqueued
@@ -154,7 +154,7 @@ async def test_a_program_ends_although_the_coroutine_never_does(
 ) -> None:
     program = """
 from raftq.worker.threads import thread_pool
-from raftq.worker.delivery import WorkerLoop
+from raftq.worker.worker_loop import WorkerLoop
 
 async def ask():
     await asyncio.sleep(0.001)

@@ -28,13 +28,14 @@ from raftq.client.operations.jobs import job_poller
 from raftq.client.producing.watch import JobWatch
 from raftq.client.sync import Client
 from raftq.worker.arguments.parameters import Parameters
-from raftq.worker.delivery import CompletedAwaitable, WorkerLoop
+from raftq.worker.delivery import CompletedAwaitable
 from raftq.worker.enqueuing import django_outbox
 from raftq.worker.enqueuing.await_guard import calling_frame, guarded
 from raftq.worker.enqueuing.django_outbox import Call, Project, UnsentMessage, UnsentNow
 from raftq.worker.enqueuing.enqueue_target import EnqueueTarget
 from raftq.worker.enqueuing.method_objects import NAMES, HandlerMethod, add_attribute
 from raftq.worker.threads.thread_pool import name_of
+from raftq.worker.worker_loop import WorkerLoop
 
 if TYPE_CHECKING:
     from raftq.worker.enqueuing.shared_reads import SharedReads

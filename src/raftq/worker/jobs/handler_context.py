@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from raftq.client.client import AsyncClient
 from raftq.client.consuming.delivery import Delivery
-from raftq.worker.delivery import WorkerLoop
 from raftq.worker.threads.thread_pool import (
     ThreadPool,
 )
+from raftq.worker.worker_loop import WorkerLoop
 
 if TYPE_CHECKING:  # a program that only enqueues does not need them
     from raftq.worker.calls.shared_timer import SharedTimer

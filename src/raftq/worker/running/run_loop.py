@@ -29,7 +29,7 @@ from raftq.worker.calls.shared_timer import SharedTimer
 from raftq.worker.concurrency_limit import ConcurrencyLimit
 from raftq.worker.declaring import schedules
 from raftq.worker.declaring.bindings import Limits, QueueBinding
-from raftq.worker.delivery import Rejected, WorkerLoop
+from raftq.worker.delivery import Rejected
 from raftq.worker.failures import queue_setup, unfit_jobs
 from raftq.worker.failures.circuit_breaker import CircuitBreakers, stop_timers_during_pauses
 from raftq.worker.failures.decision import DeliveryOutcome
@@ -48,6 +48,7 @@ from raftq.worker.running.lease_pacing import LeasePacer
 from raftq.worker.running.slow_start import logged_if_slow
 from raftq.worker.threads import django_connections, thread_timeouts
 from raftq.worker.threads.thread_pool import CLEAN_UP_SECONDS, ThreadPool, cancel_and_wait, name_of
+from raftq.worker.worker_loop import WorkerLoop
 
 #: Poll interval while the worker waits for a missing queue to be created.
 MISSING_QUEUE_POLL_SECONDS = 1.0
