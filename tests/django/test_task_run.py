@@ -13,6 +13,7 @@ from raftq.django.jobs import Job
 from raftq.django.options import get_task_options
 from raftq.django.tasks_api import task, task_backends
 from raftq.worker.delivery import Rejected
+from raftq.worker.job_state import JobState
 
 
 @task
@@ -25,7 +26,7 @@ def fail(*_, **__):
 
 
 def run():
-    delivery = SimpleNamespace(id="1-0-1", enqueued_at_ms=0, failures=0, progress=None, circuit_breaker_open=False)
+    delivery = SimpleNamespace(id="1-0-1", enqueued_at_ms=0, failures=0, progress=None, _job=JobState())
     delivery.cancelled = delivery._is_lost = False
     return task_run.run_task_once(task_backends["default"], "default", delivery, Job(task=answer.module_path))
 

@@ -36,6 +36,7 @@ from raftq.django.tasks_api import (
 from raftq.worker.delivery import Rejected
 from raftq.worker.failures.circuit_breaker import LastAttemptFailed
 from raftq.worker.failures.decision import decide
+from raftq.worker.job_state import job_of
 from raftq.worker.threads.thread_pool import Outcome
 
 #: The outcomes of the current attempt, of which the first is valid. The task's thread appends one, and so does the
@@ -71,7 +72,7 @@ def run_task_once(backend: RaftqBackend, queue: str, delivery: Delivery, job: Jo
             ) from invalid
     except Exception as error:
         retries = backend.settings.handler_options()._replace(**get_task_options(task)).retry_policy()
-        if decide(error, delivery, retries, is_outage=delivery.circuit_breaker_open).action != "dead letter":
+        if decide(error, delivery, retries, is_outage=job_of(delivery).breaker_was_open).action != "dead letter":
             raise
         rejected = (Rejected if retries.rejects(error, delivery) else LastAttemptFailed)(failure_reason(error))
         if not delivery.cancelled and _is_first(Outcome(error=rejected)):

@@ -10,7 +10,7 @@ from typing import Any
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.errors import LeaseLost
 from raftq.client.models import split_progress
-from raftq.worker.checkpoints import names_used_by
+from raftq.worker.job_state import job_of
 from raftq.worker.log_fields import delivery_context
 
 _REASON = "the test has interrupted it after a checkpoint"
@@ -29,7 +29,7 @@ def interrupt(delivery: Delivery) -> Interrupted:
 def is_interruption_due(delivery: Delivery, before: Any, after: Any) -> bool:
     """Return whether a change of the stored progress has saved a job checkpoint, and no other is still running."""
     saved = split_progress(after)[0].keys()
-    return bool(saved - split_progress(before)[0].keys()) and saved >= names_used_by(delivery).keys()
+    return bool(saved - split_progress(before)[0].keys()) and saved >= job_of(delivery).checkpoint_names.keys()
 
 
 def call_as_job(function: Callable[[Any], Any], delivery: Delivery) -> Any:

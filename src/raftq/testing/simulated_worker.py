@@ -45,6 +45,7 @@ from raftq.worker.delivery import CompletedAwaitable, HandlerDelivery, Rejected
 from raftq.worker.failures import queue_setup
 from raftq.worker.failures.circuit_breaker import CircuitBreaker, CircuitBreakers
 from raftq.worker.failures.decision import Decision, Retries, Unfinished, decide
+from raftq.worker.job_state import job_of
 from raftq.worker.jobs.handler import Handler
 from raftq.worker.jobs.settler import failure_would_end
 from raftq.worker.lifespan import LifespanRunner
@@ -311,7 +312,7 @@ class SimulatedWorker:
             enqueued_at_ms=self._jobs.wall_ms(job.stored_seconds),
             expires_at_ms=self._jobs.expires_at_ms(job),
         )
-        delivery.set_traceback_finder(handler.traceback)
+        job_of(delivery).find_traceback = handler.traceback
         delivery._shield()  # the simulation interrupts no handler
         lease.delivery = delivery
         return _LeasedJob(job, lease, delivery)

@@ -26,6 +26,7 @@ from raftq.client.values.hand_over import PLAIN_BYTES_MAX
 from raftq.client.values.writing import DumpingOnce
 from raftq.requests import PROGRESS_BYTES_MAX
 from raftq.worker.delivery import HandlerDelivery, Rejected
+from raftq.worker.job_state import job_of
 from raftq.worker.threads.thread_pool import LAZY, has_type, name_of
 
 if TYPE_CHECKING:
@@ -39,8 +40,6 @@ _CURE = (
     "such as the id of its object"
 )
 _NONE = msgspec.msgpack.encode(None)
-#: Attribute of a delivery with the names whose calls have raised. The next checkpoint frees the room for their markers.
-_FAILED_NAMES = "_failed_checkpoint_names"
 
 _log = Log("raftq.worker")
 
@@ -165,12 +164,6 @@ async def _run_async(call: _Checkpoint, args: tuple[Any, ...], kwargs: dict[str,
     return call.compared(result, call.convert(data))
 
 
-def names_used_by(delivery: Delivery) -> dict[str, object]:
-    """Return the job checkpoints that this attempt has begun in this process, by name."""
-    names: dict[str, object] = vars(delivery).setdefault("_checkpoint_names", {})
-    return names
-
-
 class _Checkpoint:
     """One use of a job checkpoint. In the worker's event loop, `begin` and `save` return coroutines."""
 
@@ -183,7 +176,7 @@ class _Checkpoint:
         self._type: ResultType | None = None
 
     @property
-    def _job(self) -> HandlerDelivery:
+    def _delivery(self) -> HandlerDelivery:
         assert self.delivery is not None
         return self.delivery
 
@@ -192,7 +185,7 @@ class _Checkpoint:
         """Reserve the name for this attempt. If the block raises, the name is free again, so that the handler can
         retry the function or its save itself.
         """
-        names = names_used_by(self._job)
+        names = job_of(self._delivery).checkpoint_names
         if names.setdefault(self._name, self) is not self:  # atomic, since threads may share a job
             raise Rejected(
                 f"checkpoint {self._name!r} is used twice in one attempt: give each call its own name, such as "
@@ -202,7 +195,7 @@ class _Checkpoint:
         try:
             yield
         except BaseException:
-            vars(self._job).setdefault(_FAILED_NAMES, []).append(self._name)
+            job_of(self._delivery).failed_checkpoints.append(self._name)
             del names[self._name]
             raise
 
@@ -261,8 +254,10 @@ class _Checkpoint:
             raise Rejected(f"checkpoint {self._name!r} cannot be saved: {error}") from error
 
     def begin(self) -> Any:
-        failed = vars(self._job).pop(_FAILED_NAMES, [])
-        return self._job.call_method(Delivery._begin_checkpoint, (self._name, failed), {})
+        job = job_of(self._delivery)
+        failed = job.failed_checkpoints
+        job.failed_checkpoints = []
+        return self._delivery.call_method(Delivery._begin_checkpoint, (self._name, failed), {})
 
     def encode(self, result: Any) -> bytes:
         if self._type is None:
@@ -284,7 +279,7 @@ class _Checkpoint:
             raise ValueError(f"reading its result raised {one_line(error)}") from error
 
     def save(self, data: bytes) -> Any:
-        return self._job.call_method(Delivery._save_checkpoint, (self._name, data), {})
+        return self._delivery.call_method(Delivery._save_checkpoint, (self._name, data), {})
 
     def needs_await(self) -> TypeError:
         form = "checkpoint" if self._needs_result else "checkpoint_call"

@@ -17,6 +17,7 @@ from raftq.client.encoding.tracebacks import traceback_of
 from raftq.client.errors import LeaseLost, failure_text
 from raftq.client.errors import Rejected as Rejected
 from raftq.client.sync import SyncDelivery
+from raftq.worker.job_state import job_of
 from raftq.worker.worker_loop import WorkerLoop
 
 #: Texts for the error that is raised when a handler uses its delivery as if it were the message body. Users of other
@@ -69,7 +70,7 @@ def _noting_reads(name: str) -> Any:
     """Return a property for `signal` or `timed_out`, which notes that the job has read it."""
 
     def read(self: HandlerDelivery) -> Any:
-        self._was_signal_read = True
+        job_of(self).was_signal_read = True
         return vars(self).get(name, getattr(Delivery, name))
 
     def write(self: HandlerDelivery, value: Any) -> None:
@@ -86,15 +87,10 @@ class HandlerDelivery(Delivery):
 
     __slots__ = ("_is_interrupted", "_is_revoked", "_outer_error", "_wrapped", "was_called")
 
-    #: Where the handler's function is running, unless that is the event loop.
-    _thread_id: int | None = None
-    _read_process_stack: Callable[[], Awaitable[str]] | None = None
-    _find_traceback: Callable[[HandlerDelivery, BaseException], str | None] | None = None
-
     def __init__(self, wrapped: Delivery, loop: WorkerLoop) -> None:
         self.__dict__ = wrapped.__dict__
         self._wrapped = wrapped
-        self._loop = loop  # `_loop` is shared with `wrapped`, for `of`
+        job_of(wrapped).loop = loop
         #: True once the handler has called a method that settles the message or extends its lease.
         self.was_called = False
         self._is_interrupted = False
@@ -132,13 +128,20 @@ class HandlerDelivery(Delivery):
         """Return the delivery in the form in which its handler has it. Return None if no handler has got it."""
         if delivery is None or isinstance(delivery, HandlerDelivery):
             return delivery
-        loop = vars(delivery).get("_loop")
+        loop = job_of(delivery).loop
         return None if loop is None else HandlerDelivery(delivery, loop)
 
     @property
     def is_in_event_loop(self) -> bool:
         """Whether the caller must await the methods. A child process has no event loop of the worker."""
-        return "_loop" in vars(self) and self._loop.is_current_thread
+        loop = job_of(self).loop
+        return loop is not None and loop.is_current_thread
+
+    @property
+    def _loop(self) -> WorkerLoop:
+        loop = job_of(self).loop
+        assert loop is not None
+        return loop
 
     def __del__(self) -> None:
         """Do nothing: the wrapped delivery already warns if the message was not settled."""
@@ -167,7 +170,8 @@ class HandlerDelivery(Delivery):
 
         traceback = options.get("traceback")
         if traceback is None:
-            traceback = traceback_of(error) if self._find_traceback is None else self._find_traceback(self, error)
+            find_traceback = job_of(self).find_traceback
+            traceback = traceback_of(error) if find_traceback is None else find_traceback(self, error)
         return options | {"reason": failure_text(error), "traceback": traceback}
 
     async def _confirm(self, request: Callable[[], Awaitable[None]]) -> None:
@@ -207,17 +211,14 @@ class HandlerDelivery(Delivery):
         """Called by the worker."""
         self._default_nack_reason = reason
 
-    def set_traceback_finder(self, find: Callable[[HandlerDelivery, BaseException], str | None]) -> None:
-        """Called by the worker with `Handler.traceback`."""
-        self._find_traceback = find
-
     def for_threads(self) -> SyncDelivery:
         return _ThreadDelivery(self)
 
 
 def _note_failure(delivery: Delivery, method: str, options: dict[str, Any]) -> None:
     if method in _FAILURES and (method != "release" or options.get("reason") is not None):
-        vars(delivery).setdefault("_own_failure", _FAILURES[method])
+        job = job_of(delivery)
+        job.own_failure = job.own_failure or _FAILURES[method]
 
 
 def _for_handler(method: Callable[..., Any]) -> Any:
@@ -269,7 +270,7 @@ class _ThreadDelivery(SyncDelivery):
 
 def failure_of(delivery: Delivery, error: BaseException | None) -> BaseException | str | None:
     """Return how a job has failed, for its span. error: what the handler has raised."""
-    return error if error is not None or delivery.acked else vars(delivery).get("_own_failure")
+    return error if error is not None or delivery.acked else job_of(delivery).own_failure
 
 
 def current_delivery() -> SyncDelivery | None:

@@ -14,6 +14,7 @@ from raftq.client.consuming.leases import WorkSpec
 from raftq.client.consuming.progress_record import ProgressRecord
 from raftq.worker.calls import hanging_jobs
 from raftq.worker.calls.hanging_jobs import HangWatch, RunTimes
+from raftq.worker.job_state import JobState
 from raftq.worker.threads import executor_threads
 from tests.worker import virtual_time
 
@@ -34,7 +35,7 @@ def test_a_long_job_is_logged_once_if_it_is_unusual_and_shows_no_progress(
     earlier, timeout, progress_until, logged_at, caplog, monkeypatch
 ):
     monkeypatch.setattr(log, "REPEAT_SECONDS", 0)
-    delivery = SimpleNamespace(_subject="job 1 of jobs", _record=None, _thread_id=None, _read_process_stack=None)
+    delivery = SimpleNamespace(_subject="job 1 of jobs", _record=None, _job=JobState())
     times = RunTimes()
     for seconds in earlier:
         times.add_success(seconds)

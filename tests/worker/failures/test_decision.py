@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from types import SimpleNamespace
 
 import pytest
@@ -10,6 +9,7 @@ import pytest
 from raftq import PauseQueue, Rejected
 from raftq.worker.failures import poison
 from raftq.worker.failures.decision import Decision, Retries, decide
+from raftq.worker.job_state import JobState, job_of
 
 DEAD = {"dead_letter_queue": "dead"}
 
@@ -29,12 +29,13 @@ DEAD = {"dead_letter_queue": "dead"}
     ],
 )
 def test_each_outcome_has_its_settlement(error, failures, settings, is_outage, expected):
-    attempt = SimpleNamespace(_release_seconds_max=30, deliveries=4, failures=failures)
+    attempt = SimpleNamespace(_job=JobState(), deliveries=4, failures=failures)
+    job_of(attempt).release_seconds_max = 30
     assert decide(error, attempt, Retries(2), settings, is_outage=is_outage) == expected
 
 
 def delay(retries, failures, settings=None, **options):
-    attempt = SimpleNamespace(_release_seconds_max=math.inf, deliveries=failures + 1, failures=failures)
+    attempt = SimpleNamespace(_job=JobState(), deliveries=failures + 1, failures=failures)
     return decide(OSError(), attempt, retries, settings, **options).delay_seconds
 
 

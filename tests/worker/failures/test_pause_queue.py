@@ -15,6 +15,7 @@ import pytest
 from raftq import AsyncClient, Delivery, PauseQueue, Release, Worker
 from raftq.testing import Recorder
 from raftq.worker.failures.circuit_breaker import FAILURES_TO_OPEN
+from raftq.worker.job_state import job_of
 from tests.client.fake_nodes import Node
 from tests.support.waiting import until
 from tests.worker import virtual_time
@@ -161,7 +162,7 @@ async def test_pauses_neither_open_nor_close_the_circuit_breaker(node: Node, cli
     @worker.handler(QUEUE, concurrency=1, backoff_seconds=600, circuit_breaker_seconds=600)
     async def sync(_body: str, delivery: Delivery) -> None:
         step = steps[min(len(states), len(steps) - 1)]
-        states.append(delivery.circuit_breaker_open)
+        states.append(job_of(delivery).breaker_was_open)
         if step != "succeed":
             raise PauseQueue(0.001) if step == "pause" else ConnectionError("503")
 

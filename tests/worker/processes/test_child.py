@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from raftq.client.consuming.leases import WorkSpec
+from raftq.worker.job_state import JobState, job_of
 from raftq.worker.processes import child
 
 
@@ -37,11 +38,11 @@ def test_the_timeout_of_a_job_that_has_ended_cannot_strike_the_next_job(worker: 
 
 
 def test_a_timeout_does_not_break_the_cleanup_of_an_interrupted_job(worker: Any) -> None:
-    delivery = SimpleNamespace(_has_timed_out=False)
+    delivery = SimpleNamespace(_job=JobState())
     with child._job_timeout(WorkSpec("work", 1000), delivery, worker):
         worker.interruption.is_requested = True
         signal.raise_signal(child.TIMEOUT_SIGNAL)
-    assert not delivery._has_timed_out
+    assert not job_of(delivery).has_timed_out
 
 
 def test_a_job_that_is_logging_whenever_its_timeout_strikes_gets_the_warning(worker: Any, caplog: Any) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.log import Log, RateLimitedLog
+from raftq.worker.job_state import job_of
 
 _log = Log("raftq.worker")
 _job_log = RateLimitedLog(_log)
@@ -29,7 +30,7 @@ def warn_of_job(handler: str, delivery: Delivery) -> None:
 
 def warn_if_unread(task: str, delivery: Delivery) -> None:
     """Called when a task has returned."""
-    if not delivery._was_signal_read and (delivery.timed_out or delivery.signal is not None):
+    if not job_of(delivery).was_signal_read and (delivery.timed_out or delivery.signal is not None):
         _log.warning_once(
             f"`{task}` has waited for a signal, but has read neither its value nor whether it came, so it also runs "
             "after a refusal or a timeout: check current_delivery().signal or .timed_out"

@@ -28,6 +28,7 @@ from raftq.worker.delivery import HandlerDelivery, failure_of
 from raftq.worker.failed_frames import job_time
 from raftq.worker.failures.circuit_breaker import CircuitBreaker
 from raftq.worker.failures.decision import Retries, Unfinished
+from raftq.worker.job_state import job_of
 from raftq.worker.jobs.handler import Handler, raise_if_all_gave_up
 from raftq.worker.jobs.handler_context import HandlerContext
 from raftq.worker.jobs.job_log import log_finished
@@ -169,7 +170,7 @@ class BulkHandler(Handler):
         has_timed_out = job_time() - started_at >= (self.work.timeout_seconds or math.inf)
         for delivery in wrapped:
             delivery.intercept_nack(None)
-            delivery._has_timed_out = has_timed_out
+            job_of(delivery).has_timed_out = has_timed_out
         if result.error is None:
             run_seconds = job_time() - started_at
             run_times.add_success(run_seconds)
@@ -190,7 +191,7 @@ class BulkHandler(Handler):
         return self.retries._replace(maximum=None) if count > 1 and delivery.failures else self.retries
 
     def _wrap(self, delivery: Delivery, retries: Retries, context: HandlerContext) -> HandlerDelivery:
-        delivery._job_name = self.name
+        job_of(delivery).name = self.name
         wrapped = HandlerDelivery(delivery, context.loop)
         self.settler.before_call(wrapped, delivery, retries, context)
         return wrapped

@@ -17,6 +17,7 @@ from raftq.client.consuming.leases import WorkSpec
 from raftq.client.encoding.tracebacks import frames_of
 from raftq.client.log import Log, RateLimitedLog
 from raftq.worker.delivery import HandlerDelivery
+from raftq.worker.job_state import job_of
 from raftq.worker.threads.executor_threads import current_frames
 
 #: A job may take `FACTOR` times as long as the longest successful job, and at least `SECONDS_MIN`. `raftq why` has the
@@ -85,10 +86,11 @@ class HangWatch:
 
     async def _report(self, seconds: float) -> None:
         delivery = self._deliveries[0]
-        if delivery._read_process_stack is not None:
-            stack = await delivery._read_process_stack()
+        job = job_of(delivery)
+        if job.read_process_stack is not None:
+            stack = await job.read_process_stack()
         else:
-            stack = thread_stack(delivery._thread_id) or _format(_awaiting_frames(self._task.get_coro()))
+            stack = thread_stack(job.thread_id) or _format(_awaiting_frames(self._task.get_coro()))
         if not self._task.done():
             self._times.log.warning(
                 f"{self._work.name} seems to hang. Its stack, with the innermost call last:\n{stack}",

@@ -33,6 +33,7 @@ from raftq.client.pauses import requested_pause_seconds
 from raftq.worker.delivery import Rejected
 from raftq.worker.failures.decision import RELEASE_SECONDS_MAX, Retries, release_seconds
 from raftq.worker.failures.retry_later import retry_request
+from raftq.worker.job_state import job_of
 
 #: The breaker opens when this many messages in a row fail at their first attempt.
 FAILURES_TO_OPEN = 5
@@ -192,7 +193,7 @@ class CircuitBreaker:
             age_seconds = ASSUMED_BACKOFF_SECONDS * (2 ** min(delivery.failures, 10) - 1)
             self.note_failure(delivery, has_success_since=self._succeeded_at > self._clock() - age_seconds)
         is_open = self.state() == "open"
-        delivery.circuit_breaker_open = is_open or self._is_protected(delivery) or self._is_spared(delivery)
+        job_of(delivery).breaker_was_open = is_open or self._is_protected(delivery) or self._is_spared(delivery)
 
     def note_failure(self, delivery: Delivery, *, has_success_since: bool = False) -> None:
         """Remember the first failure of a message. Later calls for that message have no effect."""
@@ -214,7 +215,7 @@ class CircuitBreaker:
         if error is None:
             # A long job may have made its calls before the outage. If its success closed the breaker, the released
             # messages would use up their retries, since they cannot open it again.
-            predates_opening = self._state == "open" and not delivery.circuit_breaker_open
+            predates_opening = self._state == "open" and not job_of(delivery).breaker_was_open
             if (delivery.acked or not delivery.settling) and not predates_opening:
                 self._close(ends_sparing=not self._predates_failures(delivery))
             return False
@@ -231,12 +232,12 @@ class CircuitBreaker:
                 self._open(error)
         # Also check whether the breaker was open when the job began. A job that began during the outage may time out
         # after another job has closed the breaker, and must still not count as a failure.
-        if is_rejected or not (self.state() == "open" or delivery.circuit_breaker_open):
+        if is_rejected or not (self.state() == "open" or job_of(delivery).breaker_was_open):
             return False
         if self._is_spared(delivery):
             self._log_spared(error)
             # The usual delay grows with the deliveries, which an earlier outage may have driven up.
-            delivery._release_seconds_max = max(round(self._suspected_seconds(delivery)), 1)
+            job_of(delivery).release_seconds_max = max(round(self._suspected_seconds(delivery)), 1)
             return True
         self._released[delivery.id] = self._successes
         if len(self._released) > RELEASED_MAX:

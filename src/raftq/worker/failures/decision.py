@@ -9,10 +9,12 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Literal, NamedTuple, Protocol, TypeAlias
 
+from raftq.client.consuming.delivery import Delivery
 from raftq.client.errors import is_rejection
 from raftq.client.operations.queues import dead_letters_to
 from raftq.client.pauses import asks_for_group_pause, requested_pause_seconds
 from raftq.worker.failures.retry_later import retry_request
+from raftq.worker.job_state import job_of
 from raftq.worker.processes.messages import Verdict
 
 #: Maximum retry delay for a handler with `backoff_seconds`.
@@ -56,29 +58,29 @@ class Retries(NamedTuple):
     #: The handler's `backoff_seconds`, if that is a function. It returns None if the program's function has failed.
     backoff_rule: Callable[[int, BaseException], float | None] | None = None
 
-    def rejects(self, error: BaseException, attempt: FailedAttempt) -> bool:
+    def rejects(self, error: BaseException, delivery: Delivery) -> bool:
         """Return whether a job's exception ends its message at once. A timeout may surface as any exception."""
-        if self.rule is None or attempt._has_timed_out:
+        if self.rule is None or job_of(delivery).has_timed_out:
             return is_rejection(error)
         return self.rule.rejects(error)
 
-    def judge(self, error: BaseException, attempt: FailedAttempt) -> Verdict | None:
+    def judge(self, error: BaseException, delivery: Delivery) -> Verdict | None:
         """Apply the program's own rules to the original exception, in a handler process."""
         if self.rule is None and self.backoff_rule is None:
             return None
 
-        is_rejected = self.rejects(error, attempt)
-        is_retried = not (is_rejected or self.are_used_up(attempt.failures) or requested_pause_seconds(error))
-        return Verdict(is_rejected, self.chosen_delay_seconds(error, attempt) if is_retried else None)
+        is_rejected = self.rejects(error, delivery)
+        is_retried = not (is_rejected or self.are_used_up(delivery.failures) or requested_pause_seconds(error))
+        return Verdict(is_rejected, self.chosen_delay_seconds(error, delivery) if is_retried else None)
 
-    def chosen_delay_seconds(self, error: BaseException, attempt: FailedAttempt) -> float | None:
+    def chosen_delay_seconds(self, error: BaseException, delivery: Delivery) -> float | None:
         """Return the delay that the program has chosen for this failure, if any."""
         request = retry_request(error)
         if request is not None and request.delay_seconds is not None:
             return request.delay_seconds
         if (verdict := Verdict.of(error)) is not None:
             return verdict.delay_seconds
-        return None if self.backoff_rule is None else self.backoff_rule(attempt.failures + 1, error)
+        return None if self.backoff_rule is None else self.backoff_rule(delivery.failures + 1, error)
 
     def are_used_up(self, failures: int) -> bool:
         """Return whether the attempt that follows this many failures is the last."""
@@ -90,15 +92,6 @@ class Retries(NamedTuple):
         if self.backoff_seconds is not None:
             return min(self.backoff_seconds * factor, BACKOFF_SECONDS_MAX)
         return min(DEFAULT_BACKOFF_SECONDS * factor, DEFAULT_BACKOFF_SECONDS_MAX) * (1 - JITTER * jitter)
-
-
-class FailedAttempt(Protocol):
-    """The part of a `Delivery` that the decision reads. The counts are from the start of the job."""
-
-    deliveries: int
-    failures: int
-    _release_seconds_max: float
-    _has_timed_out: bool
 
 
 class Decision(NamedTuple):
@@ -115,7 +108,7 @@ _ACK = Decision("ack")
 
 def decide(
     error: BaseException | None,
-    attempt: FailedAttempt,
+    delivery: Delivery,
     retries: Retries,
     settings: Mapping[str, Any] | None = None,
     *,
@@ -134,19 +127,19 @@ def decide(
         return _ACK
     if pause_seconds := requested_pause_seconds(error):
         return Decision("release", pause_seconds=pause_seconds, pause_group=asks_for_group_pause(error))
-    is_rejected = retries.rejects(error, attempt)
+    is_rejected = retries.rejects(error, delivery)
     if is_outage and not is_rejected and retry_request(error) is None:
-        return Decision("release", release_seconds(attempt))
+        return Decision("release", release_seconds(delivery))
     is_kept = settings is None or dead_letters_to(settings) is not None
-    if is_kept and (is_rejected or retries.are_used_up(attempt.failures)):
+    if is_kept and (is_rejected or retries.are_used_up(delivery.failures)):
         return Decision("dead letter")
-    if (chosen_seconds := retries.chosen_delay_seconds(error, attempt)) is not None:
+    if (chosen_seconds := retries.chosen_delay_seconds(error, delivery)) is not None:
         return Decision("retry", chosen_seconds)
     if retries.backoff_seconds is None and settings and settings.get("backoff"):
         return Decision("retry")
-    return Decision("retry", retries.delay_seconds(attempt.failures, jitter))
+    return Decision("retry", retries.delay_seconds(delivery.failures, jitter))
 
 
-def release_seconds(attempt: FailedAttempt) -> float:
+def release_seconds(delivery: Delivery) -> float:
     """Return the delay for a message whose job has failed during an outage."""
-    return min(2.0 ** min(attempt.deliveries - 1, 64), RELEASE_SECONDS_MAX, attempt._release_seconds_max)
+    return min(2.0 ** min(delivery.deliveries - 1, 64), RELEASE_SECONDS_MAX, job_of(delivery).release_seconds_max)

@@ -16,6 +16,7 @@ from raftq.client.encoding.tracebacks import RemoteCause, from_first_own_frame
 from raftq.client.errors import LeaseLost, RaftqError, failure_text
 from raftq.client.log import Log
 from raftq.worker.delivery import Rejected
+from raftq.worker.job_state import job_of
 from raftq.worker.processes.messages import JobCrashed
 
 #: Maximum number of log lines per kind of failure within PERIOD_SECONDS.
@@ -54,8 +55,8 @@ class FailureLog:
             return
         has_trace = (is_new or not is_retried) and not isinstance(error, Rejected | JobCrashed)
         trace = error if has_trace else None
-        if delivery._job_name is not None:
-            name = f"task {delivery._job_name}" if delivery._is_task else delivery._job_name
+        if (job_name := job_of(delivery).name) is not None:
+            name = f"task {job_name}" if delivery._is_task else job_name
             attempt = f"{name}, {attempt}"
         _log.log(level, "%s failed: %s (%s)", label(delivery), failure_text(error), attempt, exc_info=_exc_info(trace))
 

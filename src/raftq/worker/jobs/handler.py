@@ -27,6 +27,7 @@ from raftq.worker.calls.per_job_context import NO_CONTEXT
 from raftq.worker.delivery import HandlerDelivery
 from raftq.worker.failures.decision import Retries
 from raftq.worker.failures.retry_later import raise_if_returned
+from raftq.worker.job_state import job_of
 from raftq.worker.jobs.handler_context import HandlerContext
 from raftq.worker.options import HandlerOptions
 from raftq.worker.processes.messages import JobResult
@@ -311,13 +312,14 @@ class Handler:
 
     def _run_tracked(self, call: Callable[[], Any], delivery: HandlerDelivery) -> Any:
         self.running_calls.add(token := object())
-        delivery._thread_id = threading.get_ident()
+        job = job_of(delivery)
+        job.thread_id = threading.get_ident()
         try:
             result = call()
             raise_if_returned(result)  # here already, so that Flask's teardown gets the error
             return result
         finally:
-            delivery._thread_id = None
+            job.thread_id = None
             self.running_calls.discard(token)
 
 

@@ -31,6 +31,7 @@ from raftq.worker.failures.circuit_breaker import CircuitBreaker, deferral_secon
 from raftq.worker.failures.decision import DeliveryOutcome, Retries
 from raftq.worker.failures.failure_log import label
 from raftq.worker.failures.retry_later import is_real_failure
+from raftq.worker.job_state import job_of
 from raftq.worker.jobs.handler import Handler
 from raftq.worker.jobs.handler_context import HandlerContext, Middleware
 from raftq.worker.jobs.job_log import log_finished
@@ -105,7 +106,7 @@ class JobAttempt:
         delivery = self._delivery
         context = self._context
         self._retries, self._work = await handler.options(delivery, context)
-        delivery._job_name = self._work.name
+        job_of(delivery).name = self._work.name
 
         breaker = self._circuit_breaker()
         if breaker is not None:
@@ -200,7 +201,7 @@ class JobAttempt:
         run_seconds = failed_frames.job_time() - self._started_at
         if outcome.error is not None:
             is_overdue = work.timeout_seconds is not None and run_seconds >= work.timeout_seconds
-            delivery._has_timed_out = wait_end == "timed out" or is_overdue
+            job_of(delivery).has_timed_out = wait_end == "timed out" or is_overdue
             return Outcome(error=self._cause_of_failure(outcome.error, wait_end))
 
         handler.run_times[work.name].add_success(run_seconds)
@@ -366,7 +367,7 @@ class JobAttempt:
         has_ended = False
         result = None
         not_started: BaseException | None = None
-        delivery._checked_arguments = None  # a middleware may change the body
+        job_of(delivery).checked_arguments = None  # a middleware may change the body
 
         async def call() -> None:
             nonlocal has_ended, result, not_started

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.log import Log
+from raftq.worker.job_state import job_of
 
 _log = Log("raftq.worker.jobs")
 
@@ -19,7 +20,7 @@ def log_finished(deliveries: Iterable[Delivery], run_seconds: float) -> None:
         is_done = delivery.acked or not delivery.settling
         _log.debug(
             "%s %s in %.3f s (%s, attempt %d)",
-            delivery._job_name,
+            job_of(delivery).name,
             "finished" if is_done else "settled its message itself",
             run_seconds,
             delivery._subject,

@@ -36,6 +36,7 @@ from raftq.worker.failures.decision import Decision, DeliveryOutcome, Retries, d
 from raftq.worker.failures.failure_log import label
 from raftq.worker.failures.poison import failure_limit
 from raftq.worker.failures.settings_cache import SettingsCache
+from raftq.worker.job_state import job_of
 from raftq.worker.jobs.handler_context import HandlerContext
 from raftq.worker.jobs.result_writer import ResultWriter
 from raftq.worker.threads.thread_pool import (
@@ -182,7 +183,7 @@ class Settler:
         settings = self._handler.settings.latest
         wrapped.is_last_attempt = failure_would_end(delivery, retries, settings, self._handler.dead_letter_queue)
         wrapped.set_default_nack_reason(self._default_nack_reason)
-        wrapped.set_traceback_finder(self._handler.traceback)
+        job_of(wrapped).find_traceback = self._handler.traceback
         is_last = retries.are_used_up(delivery.failures)
         if is_last or delivery.failures + 1 >= queue_setup.FAILURES_MAX:
             wrapped.intercept_nack(partial(self._on_late_nack, delivery, context, retries, is_last))
@@ -353,7 +354,7 @@ def failure_would_end(
     settings: the queue's settings, or empty if they are unknown.
     dead_letter_queue: the handler's option, which the worker restores if the queue lacks one.
     """
-    if delivery.circuit_breaker_open:
+    if job_of(delivery).breaker_was_open:
         return False
     if delivery.failures + 1 >= failure_limit(settings):
         return True

@@ -44,6 +44,7 @@ from raftq.worker import failed_frames, log_fields, os_signals
 from raftq.worker.arguments.kind_routing import HandlerList, select_handler
 from raftq.worker.calls import hanging_jobs, per_job_context, unawaited_coroutines
 from raftq.worker.delivery import CompletedAwaitable, HandlerDelivery
+from raftq.worker.job_state import JobState, job_of
 from raftq.worker.logs import log_capture
 from raftq.worker.processes import leftover_programs, running_queries, worker_import
 from raftq.worker.processes.messages import (
@@ -268,7 +269,7 @@ def _job_timeout(work: WorkSpec, delivery: RemoteDelivery, worker: _WorkerPipe) 
         is_overdue = True
         if not done.is_set() and not worker.lock.is_used:
             done.set()
-            delivery._has_timed_out = True
+            job_of(delivery).has_timed_out = True
             database = running_queries.cancel(frame)
             raise work.timeout_error()
 
@@ -311,7 +312,7 @@ def _warn_of_caught_timeout(work: WorkSpec) -> None:
 def _call_handler(handler: ChildHandler, job: Job, deliveries: list[RemoteDelivery], worker: _WorkerPipe) -> Any:
     delivery = deliveries[0]
     for each in deliveries:
-        each.set_traceback_finder(handler.traceback)
+        job_of(each).find_traceback = handler.traceback
     log_capture.current_sink.set(_LineForwarder(delivery, worker) if handler.keeps_log else None)
     if handler.keeps_log:
         is_copied_by_worker = any(isinstance(each, _LogForwarder) for each in logging.root.handlers)
@@ -462,6 +463,8 @@ class RemoteDelivery(HandlerDelivery):
 
     def __init__(self, attributes: Mapping[str, Any], worker: _WorkerPipe, position: int = 0) -> None:
         self.__dict__.update(attributes)
+        self._job = JobState()
+        self._job.breaker_was_open, self._job.was_signal_read = attributes["_job"]
         self._position = position
         self._is_revoked = False
         self._outer_error = None

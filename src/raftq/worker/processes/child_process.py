@@ -25,6 +25,7 @@ from raftq.client.lease_guard.guard import shared_file
 from raftq.client.log import Log
 from raftq.worker.calls.shared_timer import SharedTimer
 from raftq.worker.delivery import HandlerDelivery
+from raftq.worker.job_state import job_of
 from raftq.worker.logs.log_capture import current_sink, own_sink
 from raftq.worker.processes import child, running_queries, shared_state
 from raftq.worker.processes.cleanup import Cleanup
@@ -137,7 +138,7 @@ class ChildProcess:
                 raise
 
         first = deliveries[0]
-        first._read_process_stack = self._read_stack
+        job_of(first).read_process_stack = self._read_stack
         waiting = self._start_thread(self._work, unsent, deliveries)
         try:
             await asyncio.wait([waiting])
@@ -145,7 +146,7 @@ class ChildProcess:
             await self._end_job(waiting, work, deliveries)
             raise
         finally:
-            first._read_process_stack = None
+            job_of(first).read_process_stack = None
 
         try:
             return waiting.result()
@@ -386,10 +387,11 @@ class _PipeWatcher:
 
 
 def _attributes(delivery: HandlerDelivery) -> Mapping[str, Any]:
-    return {
+    job = job_of(delivery)
+    return {"_job": (job.breaker_was_open, job.was_signal_read)} | {
         name: value
         for name, value in vars(delivery).items()
-        if (name[0] != "_" and name != "place") or name in ("_failed", "_was_signal_read")
+        if (name[0] != "_" and name != "place") or name == "_failed"
     }
 
 

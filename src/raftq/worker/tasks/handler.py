@@ -18,6 +18,7 @@ from raftq.worker.arguments.kind_routing import UnknownKind
 from raftq.worker.arguments.parameters import Parameters, interpretations
 from raftq.worker.delivery import HandlerDelivery
 from raftq.worker.failures.decision import Retries
+from raftq.worker.job_state import job_of
 from raftq.worker.jobs.handler import Handler
 from raftq.worker.jobs.handler_context import HandlerContext
 from raftq.worker.options import HandlerOptions
@@ -82,7 +83,7 @@ class TaskHandler(Handler):
         return self._signature.decode(body, str(attributes.get(CONVERTED, "")).split())
 
     def check_fit(self, delivery: Delivery) -> None:
-        delivery._checked_arguments = self._decode_delivery(delivery)
+        job_of(delivery).checked_arguments = self._decode_delivery(delivery)
 
     def check_return(self, delivery: HandlerDelivery, result: Any, /) -> None:
         super().check_return(delivery, result)
@@ -95,8 +96,9 @@ class TaskHandler(Handler):
         return self._signature.result_type
 
     def _arguments(self, delivery: HandlerDelivery) -> list[Any]:
-        arguments = delivery._checked_arguments
-        delivery._checked_arguments = None  # the function may change them, so no second call gets them
+        job = job_of(delivery)
+        arguments = job.checked_arguments
+        job.checked_arguments = None  # the function may change them, so no second call gets them
         if arguments is None:
             arguments = self._decode_delivery(delivery)
         return [self._signature.call_of(arguments)]
