@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import contextmanager
 from random import Random
 
 import pytest
@@ -23,6 +24,15 @@ async def report(celery, index, verb):
 async def start(celery, index):
     await report(celery, index, "start")
     await celery.settle(index, "early ack")
+
+
+@contextmanager
+def outage(client, monkeypatch):
+    began_ms = client._custom_transport._now_ms()
+    monkeypatch.setattr(MemoryNode, "_now_ms", lambda _: began_ms)  # without a leader, lease time stands still
+    with monkeypatch.context() as patch:
+        patch.setattr(MemoryNode, "send", refuse)
+        yield
 
 
 async def leased(client):
@@ -82,10 +92,7 @@ async def test_an_outage_neither_repeats_nor_fails_a_started_task(client, monkey
         for index in 0, 1:
             await start(celery, index)
 
-        began_ms = client._custom_transport._now_ms()
-        monkeypatch.setattr(MemoryNode, "_now_ms", lambda _: began_ms)  # without a leader, lease time stands still
-        with monkeypatch.context() as outage:
-            outage.setattr(MemoryNode, "send", refuse)
+        with outage(client, monkeypatch):
             await report(celery, 0, "ack")
             await asyncio.sleep(2 * LEASE_SECONDS)
         await asyncio.sleep(LEASE_SECONDS)
@@ -93,6 +100,43 @@ async def test_an_outage_neither_repeats_nor_fails_a_started_task(client, monkey
 
         await report(celery, 1, "ack")
     assert (celery.names, (await client.stats("jobs"))["totals"]["acked"]) == ("ab", 2)
+
+
+@pytest.mark.parametrize("acks_late", [False, True])
+@pytest.mark.parametrize("seed", range(5))
+@with_memory_node
+async def test_prefetched_tasks_that_run_during_a_long_outage_are_not_repeated(client, monkeypatch, acks_late, seed):
+    random = Random(seed)
+    await send(client, "abc")
+    async with consuming(client) as celery:
+        with outage(client, monkeypatch):
+            for index in range(3):
+                await asyncio.sleep(random.uniform(0.5, 2) * LEASE_SECONDS)
+                if not acks_late:
+                    await start(celery, index)
+                await asyncio.sleep(random.choice([0, LEASE_SECONDS]))
+                await (celery.settle(index) if acks_late else report(celery, index, "ack"))
+            await asyncio.sleep(LEASE_SECONDS)
+        await asyncio.sleep(LEASE_SECONDS)
+
+    assert (celery.names, (await client.stats("jobs"))["totals"]["acked"]) == ("abc", 3)
+
+
+@with_memory_node
+async def test_a_prefetched_task_whose_worker_was_cut_off_from_a_working_cluster_runs_once(client, monkeypatch):
+    await send(client, "a")
+    async with consuming(client) as celery:
+        with monkeypatch.context() as partition:
+            partition.setattr(MemoryNode, "send", refuse)
+            await asyncio.sleep(2 * LEASE_SECONDS)
+        await asyncio.sleep(LEASE_SECONDS)
+
+        await start(celery, 0)
+        await asyncio.sleep(2 * LEASE_SECONDS)
+        assert list(await tasks(client, "leased")) == ["a"]
+
+        await report(celery, 0, "ack")
+    assert (celery.names, (await client.stats("jobs"))["totals"]["acked"]) == ("a", 1)
 
 
 @pytest.mark.parametrize("version", [versions.SINGLE_STARTS - 1])

@@ -28,7 +28,6 @@ class StartedTasks:
     def add(self, receipt: str, delivery: Delivery) -> None:
         if not delivery._is_lost:  # nothing extends a lost lease, so the running task would become a dead letter
             self.running[receipt] = delivery
-            self._client.leases.unstoppable.add(delivery)
 
     async def record(self, receipts: Sequence[str], keeps_dead_letters: Callable[[str], Awaitable[bool]]) -> None:
         """Tell the cluster of these starts. A task that ends within the usual delay of an ack needs only that ack."""
@@ -46,5 +45,4 @@ class StartedTasks:
                 return
 
         if self.running.pop(receipt, None) is not None:
-            leases.unstoppable.discard(delivery)
             await self._ack(delivery)
