@@ -12,7 +12,7 @@ from uuid import uuid4
 
 from openai import OpenAI, RateLimitError
 
-from raftq import PauseQueue, Rejected, Worker, checkpoint, current_delivery
+from raftq import PauseQueue, Rejected, SyncDelivery, Worker, checkpoint, current_delivery
 
 STORE = Path("agent-values")  # in production, a bucket that all programs can reach
 QUERY = {"type": "object", "properties": {"query": {"type": "string"}}}
@@ -41,6 +41,14 @@ def llm() -> Iterator[OpenAI]:
         yield client
 
 
+def count_refusal(delivery: SyncDelivery, call: int) -> int:
+    """Return how often the provider has refused this call, in all attempts of the job."""
+    refused_call, refusals = delivery.progress or (call, 0)
+    count: int = refusals + 1 if refused_call == call else 1
+    delivery.report([call, count])
+    return count
+
+
 def ask(messages: list[Any]) -> dict[str, Any]:
     model = os.environ.get("MODEL", "gpt-4o-mini")
     try:
@@ -48,7 +56,7 @@ def ask(messages: list[Any]) -> dict[str, Any]:
     except RateLimitError as error:
         retry_after = error.response.headers.get("Retry-After")
         delivery = current_delivery()
-        if retry_after and delivery and delivery.deliveries <= 5:
+        if retry_after and delivery and count_refusal(delivery, call=len(messages)) <= 5:
             raise PauseQueue(retry_after) from error
         raise  # this request may never pass, so only its own job waits
     return completion.choices[0].message.to_dict()

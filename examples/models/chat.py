@@ -38,9 +38,12 @@ async def generate(prompt: str, pieces: list[str]) -> None:
     async with stream:
         async for chunk in stream:
             pieces.extend(choice.delta.content or "" for choice in chunk.choices)
+            if any(choice.finish_reason for choice in chunk.choices):
+                return
+    raise ConnectionError("the provider's stream has ended before the answer")
 
 
-@worker.task(queue="chats", concurrency=50, prefetch=0, retries=2, result_seconds=600)
+@worker.task(queue="chats", concurrency=50, prefetch=0, retries=2, lease_seconds=10, result_seconds=600)
 async def answer(prompt: str) -> str:
     delivery = current_async_delivery()
     assert delivery

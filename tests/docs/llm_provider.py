@@ -4,15 +4,18 @@ import json
 import queue
 import select
 import threading
+from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 _HEAD = {"id": "1", "created": 1, "model": "stand-in"}
+CUT = object()
 
 
 class Provider(ThreadingHTTPServer):
     """A test sets `respond`, which gets a request's messages, and returns a message, or a status and headers.
 
-    A stream sends what the test puts into `pieces`. None ends the stream, and an exception breaks it.
+    A stream sends what the test puts into `pieces`. None ends the answer, an exception breaks it, and `CUT` ends
+    the stream without an error or a `finish_reason`.
     """
 
     def __init__(self):
@@ -59,15 +62,21 @@ class _Handler(BaseHTTPRequestHandler):
             except queue.Empty:
                 continue
 
+            if piece is CUT:
+                return
             if piece is None:
-                self._send("[DONE]")
+                self._send_chunk({"delta": {}, "finish_reason": "stop"})
+                with suppress(ConnectionError):  # the client may leave at the `finish_reason`
+                    self._send("[DONE]")
                 return
             if isinstance(piece, Exception):
                 self._send(json.dumps({"error": {"message": str(piece)}}))
                 return
-            choice = {"index": 0, "delta": {"content": piece}}
-            self._send(json.dumps({**_HEAD, "object": "chat.completion.chunk", "choices": [choice]}))
+            self._send_chunk({"delta": {"content": piece}})
         self.server.client_has_left.set()
+
+    def _send_chunk(self, choice):
+        self._send(json.dumps({**_HEAD, "object": "chat.completion.chunk", "choices": [{"index": 0, **choice}]}))
 
     def _send(self, data):
         self.wfile.write(f"data: {data}\n\n".encode())

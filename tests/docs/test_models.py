@@ -15,12 +15,13 @@ from raftq.common.free_ports import free_port
 from raftq.node.local.polling import wait_until
 from tests.cluster.up import Running
 from tests.docs.blocks import ROOT, of
-from tests.docs.llm_provider import Provider
+from tests.docs.llm_provider import CUT, Provider
 from tests.docs.programs import module_name
 from tests.support.missing import skip_or_fail
 
 BLOCKS = of(ROOT / "docs/writing-jobs/models.md")
 PROGRAMS = {module_name(block.text): block.text for block in BLOCKS if block.language == "python"}
+SEARCH = {"name": "search", "arguments": "{}"}
 
 
 @pytest.mark.parametrize("name", ["embeddings", "chat", "agent"])
@@ -140,6 +141,14 @@ def test_a_chat_shows_its_text_while_it_is_written_and_can_be_cancelled(provider
     assert printed.endswith('data: {"state": "acked", "text": "The end"}\n\n')
 
 
+@pytest.mark.extended
+def test_a_chat_retries_an_answer_that_was_cut_off(provider, start):
+    for piece in "Once upon", CUT, "Once upon", " a time.", None:
+        provider.pieces.put(piece)
+    start_worker(start, "chat")
+    assert evaluate("chat", "answer.enqueue('A story').result(wait_seconds=90)") == "Once upon a time."
+
+
 def step_of(messages):
     return sum(message["role"] == "assistant" for message in messages)
 
@@ -161,7 +170,7 @@ def test_an_agent_repeats_no_paid_call_after_an_error_a_pause_and_a_deployment(p
         answered.append(step)
         if step == 12:
             return {"content": "answer " * 10_000}
-        call = {"id": f"call-{step}", "type": "function", "function": {"name": "search", "arguments": "{}"}}
+        call = {"id": f"call-{step}", "type": "function", "function": SEARCH}
         return {"content": "thought " * 300, "tool_calls": [call]}
 
     provider.respond = respond
@@ -174,6 +183,37 @@ def test_an_agent_repeats_no_paid_call_after_an_error_a_pause_and_a_deployment(p
     assert evaluate("agent", f"research.job({job!r}).result(wait_seconds=90)") == "answer " * 10_000
     assert answered == list(range(13))
     assert [message["role"] for message in provider.requests[-1]] == ["user", *["assistant", "tool"] * 12]
+
+
+@pytest.mark.extended
+def test_an_agent_that_advances_uses_no_retry_however_often_it_pauses(provider, start):
+    refusals = [step for step in range(4) for _ in range(3)]
+
+    def respond(messages):
+        step = step_of(messages)
+        if step in refusals:
+            refusals.remove(step)
+            return 429, {"Retry-After": "0.1"}
+        call = {"id": f"call-{step}", "type": "function", "function": SEARCH}
+        return {"content": "done"} if step == 3 else {"tool_calls": [call]}
+
+    provider.respond = respond
+    start_worker(start, "agent")
+    ended = "[*research.enqueue('Why?').watch()][-1]"
+    assert evaluate("agent", f"[(job := {ended}).state, job.failures]") == ["acked", 0]
+    assert refusals == []
+
+
+@pytest.mark.extended
+def test_only_a_program_with_the_agents_codec_reads_its_errors(provider, start, client):
+    provider.respond = lambda _: {"tool_calls": [{"id": "call", "type": "function", "function": SEARCH}]}
+    start_worker(start, "agent")
+    reason = evaluate("agent", "[*research.enqueue('Why?').watch()][-1].reason")
+    assert "no answer in 50 steps" in reason
+
+    why = subprocess.run([sys.executable, "-m", "raftq", "why"], capture_output=True, text=True, check=False).stdout
+    assert "agents.dead" in why
+    assert "no answer in 50 steps" not in why
 
 
 @pytest.mark.extended
