@@ -163,11 +163,20 @@ def _usage_hint(error: click.UsageError) -> str:
     option = getattr(error, "option_name", None)
     if option in _ALTERNATIVES:
         return f" {_ALTERNATIVES[option]}"
-    if error.ctx is None or all(parameter.name != "body" for parameter in error.ctx.command.params):
-        return ""
     if getattr(getattr(error, "param", None), "name", None) == "body":
         return " To read it from standard input, write -"
-    return "" if option is None else " Put -- before a text that begins with -"
+    if option is None or error.ctx is None:
+        return ""
+
+    parameters = error.ctx.command.params
+    if any(parameter.name == "body" for parameter in parameters):
+        return " Put -- before a text that begins with -"
+
+    is_short = not option.startswith("--")
+    takes_names = any(parameter.param_type_name == "argument" for parameter in parameters)
+    if is_short and takes_names:
+        return " Put -- after the options, and before a name that begins with -"
+    return ""
 
 
 def collapse_whitespace(text: str) -> str:

@@ -140,6 +140,19 @@ async def test_errors_are_one_line_and_an_exit_code(raftq: Raftq, arguments: str
     assert line in ended.error
 
 
+async def test_an_unknown_short_option_advises_two_dashes_before_a_name(raftq: Raftq) -> None:
+    advice = "Put -- after the options, and before a name"
+    refused = await raftq("queues", "create", "-mail")
+    assert refused.code == Exit.USAGE
+    assert advice in refused.error
+    assert (await raftq("queues", "create", "--json", "--", "-mail")).code == 0
+
+    for arguments in "queues create --mail", "queues -mail", "top -mail":
+        refused = await raftq(*arguments.split())
+        assert refused.code == Exit.USAGE
+        assert advice not in refused.error
+
+
 async def test_messages_has_all_commands_for_messages(raftq: Raftq) -> None:
     await raftq("messages", "enqueue", "jobs", "a", "b", "c", "d")
     leased = (await raftq("messages", "lease", "jobs", "--max", "4", "--json")).json["messages"]
