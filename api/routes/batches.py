@@ -190,7 +190,8 @@ async def results(ctx: RequestContext) -> Response:
     batch = await _require_batch(ctx)
     if batch.state != "done":
         path = f"/v1/batches/{identifiers.queue_name(batch.key)}"
-        detail = f"The batch is {batch.state}, not done: wait with GET {path}?wait=10."
+        advice = "it has no results" if batch.state == "failed" else f"wait with GET {path}?wait=10"
+        detail = f"The batch is {batch.state}, not done: {advice}."
         raise problems.Problem("conflict", detail, reason="not_done")
     view = ctx.node.replica.stale()
     if not view.keeps_results(batch.number, ctx.node.replica.wall_ms()):

@@ -204,6 +204,15 @@ async def test_a_batch_keeps_its_results_and_its_name_for_up_to_30_days(client: 
     assert (await create(client)).status == 201
 
 
+async def test_nobody_is_advised_to_wait_for_the_results_of_a_failed_batch(client: Client) -> None:
+    await create(client, open_seconds=60)
+    assert "wait with GET" in (await client("GET", f"{BATCH}/results")).json["detail"]
+
+    client.replica.later(60)
+    reply = await client("GET", f"{BATCH}/results")
+    assert reply.json["detail"] == "The batch is failed, not done: it has no results."
+
+
 async def test_the_name_of_a_failed_batch_is_free_after_a_day(client: Client) -> None:
     await create(client, open_seconds=60, result_seconds=30 * 86_400)
     client.replica.later(60)
