@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 from raftq import AsyncClient, Patience, Unavailable
 from raftq.client.connection import request_retries
 from raftq.client.connection.http.transport import NotSent
+from raftq.client.connection.nodes import failure_detector
 from raftq.client.connection.request_retries import SLOW_SECONDS
 from tests.client.connection.failure_detector_helpers import HELLO, NODES, A, Nodes, virtual
 from tests.docs.blocks import ROOT, of
@@ -44,6 +45,7 @@ def nodes(monkeypatch):
     """Three nodes, of which A has the default address."""
     monkeypatch.setattr(request_retries, "DEFAULT_URL", A)
     monkeypatch.setattr(request_retries, "random", random.Random(0))
+    monkeypatch.setattr(failure_detector, "random", random.Random(0))
     return Nodes()
 
 
