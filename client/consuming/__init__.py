@@ -1,4 +1,5 @@
 """Receives messages: leases them ahead, renews their leases, and settles them.
 
-Start with `consumer.py`, which yields the objects of `delivery.py`. `leases.py` renews and settles their leases.
+Start with `consumer.py`, which yields the objects of `delivery.py`. Each has a `Lease` (`lease.py`) with all its state.
+`leases.py` renews the leases of a client, and sends their settlements.
 """

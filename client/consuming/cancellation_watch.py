@@ -9,8 +9,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextvars import Context
-from typing import Generic, Protocol, TypeVar
 
+from raftq.client.consuming.lease import Lease
 from raftq.client.errors import RaftqError, Refused
 from raftq.client.models import CancellationList
 
@@ -28,29 +28,10 @@ _NO_NOTICES = CancellationList(ids=[], cursor=0)
 Poll = Callable[[str, int, float], Awaitable[CancellationList]]
 
 
-class WatchedLease(Protocol):
-    """The part of a delivery that `CancellationWatch` uses."""
-
-    queue: str
-    id: str
-    lease_seconds: float
-    #: The earliest event loop time at which the lease may expire.
-    until: float
-    _is_cancelled: bool
-
-    @property
-    def settling(self) -> bool: ...
-
-
-_Lease = TypeVar("_Lease", bound=WatchedLease)
-
-
-class CancellationWatch(Generic[_Lease]):
+class CancellationWatch:
     """held: the client's leases, which change. extend: extends leases, and tells those that were cancelled."""
 
-    def __init__(
-        self, poll: Poll, held: Iterable[_Lease], extend: Callable[[Sequence[_Lease]], Awaitable[None]]
-    ) -> None:
+    def __init__(self, poll: Poll, held: Iterable[Lease], extend: Callable[[Sequence[Lease]], Awaitable[None]]) -> None:
         self._poll = poll
         self._held = held
         self._extend = extend
@@ -77,17 +58,17 @@ class CancellationWatch(Generic[_Lease]):
     def _tick(self, loop: asyncio.AbstractEventLoop) -> None:
         self._timer = None
         self._tasks = {queue: task for queue, task in self._tasks.items() if not task.done()}
-        holders = self._open_leases()
-        if holders:
+        leases = self._open_leases()
+        if leases:
             self.start(loop)
 
         fresh_since = loop.time() - FRESH_SECONDS
-        for holder in holders:
-            if holder.queue not in self._tasks and holder.until - holder.lease_seconds < fresh_since:
-                self._tasks[holder.queue] = loop.create_task(self._watch(holder.queue))
+        for lease in leases:
+            if lease.queue not in self._tasks and lease.until - lease.seconds < fresh_since:
+                self._tasks[lease.queue] = loop.create_task(self._watch(lease.queue))
 
-    def _open_leases(self) -> list[_Lease]:
-        return [holder for holder in list(self._held) if not holder.settling and not holder._is_cancelled]
+    def _open_leases(self) -> list[Lease]:
+        return [lease for lease in list(self._held) if not lease.is_settling and not lease.is_cancelled]
 
     async def _watch(self, queue: str) -> None:
         earlier = self._notices.get(queue, _NO_NOTICES)
@@ -103,5 +84,9 @@ class CancellationWatch(Generic[_Lease]):
 
     async def _confirm(self, queue: str, notices: CancellationList) -> None:
         ids = set(notices.ids)
-        if ids and (holders := [each for each in self._open_leases() if each.queue == queue and each.id in ids]):
-            await self._extend(holders)
+        if not ids:
+            return
+
+        named = [lease for lease in self._open_leases() if lease.queue == queue and lease.message_id in ids]
+        if named:
+            await self._extend(named)

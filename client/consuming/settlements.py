@@ -27,6 +27,8 @@ _NO_RESULT = msgspec.msgpack.encode(None)
 _IN_DOUBT = "it may have happened or not: its first request was cancelled"
 #: How long nodes remember the request id of a lease, ack, nack, release, reject or extend, to deduplicate retries.
 REQUEST_SECONDS = 120.0
+#: Pause before a settlement that no node has accepted is sent again.
+REPEAT_PAUSE_SECONDS = 0.5
 
 Verb = Literal["ack", "nack", "release", "reject", "extend"]
 #: Sends one bulk request. Arguments: queue, verb, receipts, options, and the keyword argument `request_seconds`.

@@ -29,7 +29,6 @@ INTERNAL = {
         "release_prefetched",
         "close_soon",
     },
-    "Delivery": {"take", "lose", "work_in", "ack_with_others", "acked", "acked_without_result"},
     "Patience": {"delays"},
     "RaftqBackend": {"supports_defer", "supports_async_task", "supports_priority"},
     "RecordedMessage": {"delivery"},

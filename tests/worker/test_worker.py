@@ -22,6 +22,7 @@ from raftq.client.client import AsyncClient
 from raftq.client.connection.http.transport import Exchange, NotSent, Response
 from raftq.client.connection.worker_identity import process_name
 from raftq.client.consuming.delivery import Delivery
+from raftq.client.consuming.lease import Lease
 from raftq.client.encoding import tracing
 from raftq.client.errors import Rejected, Unauthorized
 from raftq.client.models import Attribute, NewMessage
@@ -544,14 +545,14 @@ async def test_the_next_message_begins_while_the_ack_of_the_last_one_is_on_its_w
         Worker(client, concurrency=1),
         asyncio.Event(),
         list[int](),
-        Delivery._ack_in_background,
+        Lease.ack_in_background,
     )
 
-    async def late(delivery: Delivery) -> None:
+    async def late(lease: Lease) -> None:
         await answered.wait()
-        await ack(delivery)
+        await ack(lease)
 
-    monkeypatch.setattr(Delivery, "_ack_in_background", late)
+    monkeypatch.setattr(Lease, "ack_in_background", late)
     worker.handler(QUEUE)(lambda delivery: begun.append(delivery.body))
     await enqueued(client, 0, 1, 2)
     async with at_work(worker):

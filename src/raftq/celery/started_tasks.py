@@ -11,7 +11,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 
 from raftq.client.client import AsyncClient
-from raftq.client.consuming.delivery import LINGER_SECONDS, Delivery
+from raftq.client.consuming.delivery import Delivery, lease_of
+from raftq.client.consuming.lease import LINGER_SECONDS
 from raftq.client.errors import RaftqError
 from raftq.requests import STARTED_ONCE
 
@@ -26,7 +27,8 @@ class StartedTasks:
         self.running: dict[str, Delivery] = {}
 
     def add(self, receipt: str, delivery: Delivery) -> None:
-        if not delivery._is_lost:  # nothing extends a lost lease, so the running task would become a dead letter
+        # Nothing extends a lost lease, so the running task would become a dead letter.
+        if not lease_of(delivery).is_lost:
             self.running[receipt] = delivery
 
     async def record(self, receipts: Sequence[str], keeps_dead_letters: Callable[[str], Awaitable[bool]]) -> None:
@@ -39,9 +41,10 @@ class StartedTasks:
         self, receipt: str, delivery: Delivery, keeps_dead_letters: Callable[[str], Awaitable[bool]]
     ) -> None:
         leases = self._client.leases
-        options = {"lease_seconds": delivery.lease_seconds, "expiry_reason": STARTED_ONCE}
+        lease = lease_of(delivery)
+        options = {"lease_seconds": lease.seconds, "expiry_reason": STARTED_ONCE}
         with suppress(RaftqError):
-            if await keeps_dead_letters(delivery.queue) and await leases.settle(delivery, "extend", options) == "done":
+            if await keeps_dead_letters(delivery.queue) and await leases.settle(lease, "extend", options) == "done":
                 return
 
         if self.running.pop(receipt, None) is not None:

@@ -16,7 +16,7 @@ from typing import Any, Final, Protocol
 
 from raftq.client.client import AsyncClient
 from raftq.client.consuming.consumer import Consumer
-from raftq.client.consuming.delivery import Delivery
+from raftq.client.consuming.delivery import Delivery, lease_of
 from raftq.client.errors import RaftqError
 from raftq.client.integrations import imported
 from raftq.client.log import Log
@@ -131,7 +131,7 @@ class Suspects:
             await self._isolation.handle(task, lease_again)
         except RaftqError as error:
             _log.warning("cannot return a task to %s, so it waits until its lease expires: %s", task.source, error)
-            self.client.leases.release([task.delivery])
+            self.client.leases.release([lease_of(task.delivery)])
 
     async def _lease_again(self, queue: str, start: Start) -> None:
         """Run the queue's next task alone, which is the suspect unless another worker has taken it."""
@@ -145,7 +145,7 @@ class Suspects:
                 await self._handle(_Task(self, delivery, partial(start, is_alone=True)), None)
             except BaseException:
                 if self.is_unclaimed(delivery):
-                    self.client.leases.release([delivery])
+                    self.client.leases.release([lease_of(delivery)])
                 raise
 
     def is_unclaimed(self, delivery: Delivery) -> bool:
@@ -162,11 +162,11 @@ class Suspects:
     async def until_lone_attempt_ends(self, delivery: Delivery) -> None:
         try:
             async with asyncio.timeout(ALONE_SECONDS):
-                while delivery._lease_key in self._held:
+                while lease_of(delivery).key in self._held:
                     self._wake()
                     self._has_settled.clear()
                     await self._has_settled.wait()
-            if delivery._lease_key in self._running:  # it cannot run again, and may be waiting for a subtask
+            if lease_of(delivery).key in self._running:  # it cannot run again, and may be waiting for a subtask
                 self._isolation.resume_early()
         except TimeoutError:
             _log.warning(

@@ -33,7 +33,7 @@ from raftq.django.tasks_api import (
     task_finished,
     task_started,
 )
-from raftq.worker.delivery import Rejected
+from raftq.worker.delivery import HandlerDelivery, Rejected
 from raftq.worker.failures.circuit_breaker import LastAttemptFailed
 from raftq.worker.failures.decision import decide
 from raftq.worker.job_state import job_of
@@ -46,7 +46,7 @@ attempt_outcomes: ContextVar[list[Outcome]] = ContextVar("attempt_outcomes")
 _log = Log("raftq.worker")
 
 
-def run_task_once(backend: RaftqBackend, queue: str, delivery: Delivery, job: Job) -> Done | None:
+def run_task_once(backend: RaftqBackend, queue: str, delivery: HandlerDelivery, job: Job) -> Done | None:
     """Run one attempt of the task, and return the result to store with the ack.
 
     If the last attempt fails, raise Rejected with the text of `failure_reason`. An attempt that began while the task's
@@ -79,7 +79,7 @@ def run_task_once(backend: RaftqBackend, queue: str, delivery: Delivery, job: Jo
             _finish(backend, result, status=TaskResultStatus.FAILED, errors=[task_error(error)])
         raise rejected from error
     # A task that has learned of its cancellation is not acked, and the worker sends its signal.
-    if not delivery._is_lost and _is_first(Outcome(stored)):
+    if not delivery.is_lease_lost and _is_first(Outcome(stored)):
         _finish(backend, result, status=SUCCESSFUL, _return_value=value)
     return stored
 

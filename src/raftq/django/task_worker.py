@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
@@ -27,6 +27,7 @@ from raftq.django.tasks_api import task_backends
 from raftq.outbox import metrics
 from raftq.outbox.relay_thread import CLIENT_TIMEOUTS, Relay, stop_relays
 from raftq.worker.declaring.bindings import QueueBinding
+from raftq.worker.delivery import HandlerDelivery
 from raftq.worker.processes.messages import HandlerKey
 from raftq.worker.processes.worker_import import ChildProgram
 from raftq.worker.threads.thread_pool import call_in_own_thread
@@ -183,7 +184,7 @@ class TaskWorker(Worker):
             self._handled.add(queue)
 
             def run_task(delivery: Delivery, job: Job, *, queue: str = queue, own: RaftqBackend = backend) -> Any:
-                return run_task_once(own, queue, delivery, job)
+                return run_task_once(own, queue, cast("HandlerDelivery", delivery), job)
 
             vars(run_task)["backend"] = backend  # for TaskHandler
             options = backend.settings.handler_options()._replace(dead_letter_queue=queue_name(f"{queue}.dead"))

@@ -11,7 +11,7 @@ import msgspec
 
 from raftq.client.connection.event_loop_binding import can_await
 from raftq.client.consuming.delivery import Delivery
-from raftq.client.consuming.leases import Leases
+from raftq.client.consuming.lease import Lease, LeaseKeeper
 from raftq.client.encoding.body_encoding import encode
 from raftq.client.encoding.codec import PayloadCodec
 from raftq.client.encoding.recipients import check_namespaces, named_namespaces
@@ -22,6 +22,7 @@ from raftq.testing.simulated_checkpoints import call_as_job
 from raftq.worker.arguments.parameters import BULK_MARK, Parameters
 from raftq.worker.bulk.signature import BulkParameters
 from raftq.worker.delivery import HandlerDelivery
+from raftq.worker.job_state import attach_job
 from raftq.worker.task_function import TaskFunction
 from raftq.worker.worker_loop import WorkerLoop
 
@@ -88,11 +89,14 @@ class RecordedMessage(MessageFields, kw_only=True, forbid_unknown_fields=True):
         own = {name: getattr(self, name) for name in ("id", "attributes", "group", "priority", "batch", "wait_for")}
         fields = {**own, "deliveries": 1, "progress": progress, **fields}
         message = LeasedMessage(**fields, body=deepcopy(self.body), receipt="", fence=1)
-        return HandlerDelivery(Delivery(message, cast("Leases", leases), self.queue or "", 0.0, 0.0), _InlineLoop())
+        lease = Lease(message, cast("LeaseKeeper", leases), self.queue or "", 0.0, 0.0)
+        delivery = Delivery(message, lease)
+        attach_job(delivery)
+        return HandlerDelivery(delivery, _InlineLoop())
 
 
 class RecordedLease:
-    """A fake of the client's lease manager (`Leases`), for one delivery in a test.
+    """A fake `LeaseKeeper`, for one delivery in a test.
 
     It records transactions and progress reports. A plain ack, nack, release or reject raises RuntimeError.
 
@@ -136,11 +140,11 @@ class RecordedLease:
         self.settlement = "ack", {"result": ack["ack"].get("results", [None])[0]}
         return done
 
-    async def extend(self, _deliveries: Sequence[Delivery], progress: bytes | None = None) -> None:
+    async def extend(self, _leases: Sequence[Lease], progress: bytes | None = None) -> None:
         if progress is not None:
             self.progress = msgspec.msgpack.decode(progress)
 
-    def drop(self, _delivery: Delivery) -> None: ...
+    def drop(self, _lease: Lease) -> None: ...
 
     def __getattr__(self, name: str) -> NoReturn:
         raise RuntimeError(

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from raftq.client.consuming.delivery import Delivery
+from raftq.client.consuming.delivery import Delivery, lease_of
 from raftq.client.errors import LeaseLost
 from raftq.client.models import split_progress
 from raftq.worker.job_state import job_of
@@ -22,7 +22,7 @@ class Interrupted(BaseException):
 
 def interrupt(delivery: Delivery) -> Interrupted:
     """End the attempt, and return the exception to raise. If the handler catches it, further checkpoints fail."""
-    delivery.lose(_REASON)
+    lease_of(delivery).lose(_REASON)
     return Interrupted(_REASON)
 
 
@@ -50,6 +50,6 @@ def _job(delivery: Delivery) -> Iterator[None]:
         with delivery_context(delivery):
             yield
     except (Interrupted, BaseExceptionGroup) as error:  # a TaskGroup wraps the interruption
-        if not delivery._is_lost:
+        if not lease_of(delivery).is_lost:
             raise
         raise LeaseLost(_REASON) from error

@@ -15,6 +15,7 @@ from typing import Any, Literal, get_args
 
 from msgspec import structs
 
+from raftq.client.consuming.delivery import lease_of
 from raftq.client.models import Attribute, DeadLetter
 from raftq.requests import DROPPED_RESULT_REASON, FAILURE_ATTRIBUTE, When
 from raftq.testing.message_index import MessageIndex
@@ -321,7 +322,7 @@ class SimulatedCluster:
         if job in self.leases:
             job.is_cancelled = True
             if (delivery := self.leases[job].delivery) is not None:
-                delivery._is_cancelled = True
+                lease_of(delivery).on_cancelled(self.now_seconds)
             return []
         if job.message.id not in self._final_states:
             self.mark_dead(job, "cancelled")

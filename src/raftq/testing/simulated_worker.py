@@ -21,7 +21,8 @@ from typing import Any, NamedTuple, cast
 
 import msgspec
 
-from raftq.client.consuming.delivery import Delivery
+from raftq.client.consuming.delivery import Delivery, lease_of
+from raftq.client.consuming.lease import Lease
 from raftq.client.encoding import tracing
 from raftq.client.encoding.codec import PayloadCodec
 from raftq.client.errors import LeaseLost, Refused, failure_text
@@ -76,7 +77,7 @@ class _Lease(RecordedLease):
             raise Refused(409, {"title": "conflict", "detail": "The batch is failed, not done.", "reason": "not_done"})
         return await super().results(batch)
 
-    async def settle(self, _delivery: Delivery, verb: str, options: Mapping[str, Any], _linger_seconds: float) -> str:
+    async def settle(self, _lease: Lease, verb: str, options: Mapping[str, Any], _linger_seconds: float) -> str:
         if self.settlement is not None:
             return "gone"
         result = options.get("result")
@@ -89,15 +90,16 @@ class _InterruptingLease(_Lease):
 
     is_interrupted = False
 
-    async def extend(self, deliveries: Sequence[Delivery], progress: bytes | None = None) -> None:
+    async def extend(self, leases: Sequence[Lease], progress: bytes | None = None) -> None:
         if self.is_interrupted:
             return
         before = self.progress
-        await super().extend(deliveries, progress)
-        if simulated_checkpoints.is_interruption_due(deliveries[0], before, self.progress):
+        await super().extend(leases, progress)
+        assert self.delivery is not None
+        if simulated_checkpoints.is_interruption_due(self.delivery, before, self.progress):
             self.is_interrupted = True
             self.settlement = ("release", {"delay_seconds": None})
-            raise simulated_checkpoints.interrupt(deliveries[0])
+            raise simulated_checkpoints.interrupt(self.delivery)
 
     async def transact(self, operations: Sequence[Any]) -> Transacted:
         if self.is_interrupted:
@@ -313,7 +315,7 @@ class SimulatedWorker:
             expires_at_ms=self._jobs.expires_at_ms(job),
         )
         job_of(delivery).find_traceback = handler.traceback
-        delivery._shield()  # the simulation interrupts no handler
+        lease_of(delivery).shield()  # the simulation interrupts no handler
         lease.delivery = delivery
         return _LeasedJob(job, lease, delivery)
 
@@ -336,7 +338,7 @@ class SimulatedWorker:
             outcome = yield from self._call(handler, call, trace, partial(handler.write_result, delivery))
             if outcome.error is None and not handler.takes_lists:
                 outcome = _checked_return(handler, delivery, outcome)
-        if delivery._is_lost:  # interrupted or cancelled, which is neither a success nor a failure
+        if lease_of(delivery).is_lost:  # interrupted or cancelled, which is neither a success nor a failure
             self._conclude(handler, [(leased, Outcome(), False)], recorded_before)
             return
         [is_outage] = self._record_outcomes(handler, breaker, [leased], [outcome])
@@ -444,7 +446,8 @@ class SimulatedWorker:
         deepest = 0
         dumps: Dumps = {}
         for (job, lease, delivery), (result, failure), is_outage in results:
-            is_acked = lease.settlement[0] == "ack" if lease.settlement else failure is None and not delivery._is_lost
+            has_succeeded = failure is None and not lease_of(delivery).is_lost
+            is_acked = lease.settlement[0] == "ack" if lease.settlement else has_succeeded
             if job.is_cancelled and not is_acked:  # the message is removed when its lease ends
                 lease.settlement = "nack", {}
                 continue

@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
 import msgspec
 
 from raftq.client.consuming.current_delivery import current_delivery, in_bulk_call
-from raftq.client.consuming.delivery import Delivery
 from raftq.client.consuming.progress_record import NO_RESULT
 from raftq.client.encoding.codec import CodecFailure
 from raftq.client.errors import Refused, is_invalid_for_node, one_line
@@ -25,7 +24,7 @@ from raftq.client.log import Log
 from raftq.client.values.hand_over import PLAIN_BYTES_MAX
 from raftq.client.values.writing import DumpingOnce
 from raftq.requests import PROGRESS_BYTES_MAX
-from raftq.worker.delivery import HandlerDelivery, Rejected
+from raftq.worker.delivery import HandlerDelivery, Rejected, begin_checkpoint, save_checkpoint
 from raftq.worker.job_state import job_of
 from raftq.worker.threads.thread_pool import LAZY, has_type, name_of
 
@@ -257,7 +256,7 @@ class _Checkpoint:
         job = job_of(self._delivery)
         failed = job.failed_checkpoints
         job.failed_checkpoints = []
-        return self._delivery.call_method(Delivery._begin_checkpoint, (self._name, failed), {})
+        return self._delivery.call_method(begin_checkpoint, (self._name, failed), {})
 
     def encode(self, result: Any) -> bytes:
         if self._type is None:
@@ -279,7 +278,7 @@ class _Checkpoint:
             raise ValueError(f"reading its result raised {one_line(error)}") from error
 
     def save(self, data: bytes) -> Any:
-        return self._delivery.call_method(Delivery._save_checkpoint, (self._name, data), {})
+        return self._delivery.call_method(save_checkpoint, (self._name, data), {})
 
     def needs_await(self) -> TypeError:
         form = "checkpoint" if self._needs_result else "checkpoint_call"

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Generator
 from typing import Any, NoReturn
 
 from raftq.client.consuming.current_delivery import current_delivery as _current_delivery
-from raftq.client.consuming.delivery import Delivery
+from raftq.client.consuming.delivery import Delivery, lease_of
 from raftq.client.encoding.tracebacks import traceback_of
 from raftq.client.errors import LeaseLost, failure_text
 from raftq.client.errors import Rejected as Rejected
@@ -60,7 +60,7 @@ def _in_any_thread(method: Callable[..., Coroutine[Any, Any, Any]]) -> Any:
     @functools.wraps(method)
     def call(self: HandlerDelivery, *arguments: Any, **options: Any) -> Any:
         self.was_called = True
-        result = self.call_method(method, arguments, self._with_handled_error(method.__name__, options))
+        result = self.call_method(method, arguments, self.with_handled_error(method.__name__, options))
         return CompletedAwaitable() if result is None else result
 
     return call
@@ -105,10 +105,19 @@ class HandlerDelivery(Delivery):
     @property
     def cancelled(self) -> bool:
         """What a revoked call learns does not concern the message's next call."""
-        return self._is_cancelled if self._is_revoked else super().cancelled
+        return self._lease.is_cancelled if self._is_revoked else super().cancelled
+
+    @property
+    def is_lease_lost(self) -> bool:
+        """For raftq's own code that also runs in a handler process. Unlike `lost`, this tells the job nothing."""
+        return self._lease.is_lost
 
     signal = _noting_reads("signal")
     timed_out = _noting_reads("timed_out")
+
+    def mark_interrupted(self) -> None:
+        """Called when the worker cancels the call. The end of the call's own `async with` then settles nothing."""
+        self._is_interrupted = True
 
     def revoke(self) -> None:
         """Take the message away from a call that has failed or was interrupted, unless the call has settled it.
@@ -116,12 +125,12 @@ class HandlerDelivery(Delivery):
         The call's threads and tasks may still be running, so the worker does this before its own nack or release.
         """
         self._is_revoked = not self.settling
-        self.intercept_nack(None)
+        self._lease.intercept_nack(None)
 
-    def _check_revocation(self) -> None:
+    def check_revocation(self) -> None:
         if self._is_revoked:
             why = "the worker has taken it back, because its job has timed out, failed or was stopped"
-            raise LeaseLost(self._lost or f"{self._subject}: {why}")
+            raise LeaseLost(self._lease.lost_reason or f"{self._lease.subject}: {why}")
 
     @staticmethod
     def of(delivery: Delivery | None) -> HandlerDelivery | None:
@@ -143,16 +152,13 @@ class HandlerDelivery(Delivery):
         assert loop is not None
         return loop
 
-    def __del__(self) -> None:
-        """Do nothing: the wrapped delivery already warns if the message was not settled."""
-
     def call_method(self, method: Callable[..., Any], arguments: tuple[Any, ...], options: dict[str, Any]) -> Any:
         """Call a method of the wrapped delivery.
 
         In the event loop, return its coroutine; in another thread, wait for its result.
         """
-        if method is not Delivery._save_checkpoint:  # the retry can skip a step that was finished just in time
-            self._check_revocation()
+        if method is not save_checkpoint:  # the retry can skip a step that was finished just in time
+            self.check_revocation()
         if method.__name__ in _CONFIRMATIONS:
             coroutine = self._confirm(functools.partial(method, self._wrapped, *arguments, **options))
             coroutine.__qualname__ = method.__qualname__  # for the error about a missing `await`
@@ -161,7 +167,7 @@ class HandlerDelivery(Delivery):
         _note_failure(self._wrapped, method.__name__, options)
         return coroutine if self._loop.is_current_thread else self._loop.run(coroutine)
 
-    def _with_handled_error(self, method: str, options: dict[str, Any]) -> dict[str, Any]:
+    def with_handled_error(self, method: str, options: dict[str, Any]) -> dict[str, Any]:
         """Give a nack or reject without a reason the exception that its caller is handling, as if it were raised."""
         error = sys.exception()
         lacks_reason = method in _RECORD_ERRORS and options.get("reason") is None
@@ -176,7 +182,7 @@ class HandlerDelivery(Delivery):
 
     async def _confirm(self, request: Callable[[], Awaitable[None]]) -> None:
         await request()
-        self._check_revocation()
+        self.check_revocation()
 
     ack = _in_any_thread(Delivery.ack)
     nack = _in_any_thread(Delivery.nack)
@@ -198,21 +204,32 @@ class HandlerDelivery(Delivery):
 
         Called by the worker, in any thread, when the handler function has returned.
         """
-        if self.place is not None:
-            self._leases.finish(self._wrapped)
-
-    def intercept_nack(self, interceptor: Callable[[str | None, str | None], Awaitable[bool]] | None) -> None:
-        """Called by the worker. The next `nack` first passes its reason and traceback to `interceptor`, which returns
-        True if it has settled the message instead.
-        """
-        self._nack_interceptor = interceptor
-
-    def set_default_nack_reason(self, reason: str) -> None:
-        """Called by the worker."""
-        self._default_nack_reason = reason
+        lease = self._lease
+        if lease.guard_slot is not None:
+            lease.keeper.finish(lease)
 
     def for_threads(self) -> SyncDelivery:
-        return _ThreadDelivery(self)
+        return _ThreadDelivery(self, self._wrapped, self._loop)
+
+
+async def begin_checkpoint(delivery: Delivery, name: str, failed: list[str]) -> bytes | None:
+    lease = lease_of(delivery)
+    lease.accept_cancellation()  # not at a save, which may follow the job's last work
+    lease.check_held()
+    return await lease.progress_record().begin(lease, name, failed)
+
+
+async def save_checkpoint(delivery: Delivery, name: str, result: bytes) -> None:
+    lease = lease_of(delivery)
+    await lease.progress_record().save(lease, name, result)
+
+
+_CHECKPOINT_CALLS: dict[str, Callable[..., Any]] = {each.__name__: each for each in (begin_checkpoint, save_checkpoint)}
+
+
+def method_named(name: str) -> Callable[..., Any]:
+    """Return the function for `HandlerDelivery.call_method` whose name a handler process has sent."""
+    return _CHECKPOINT_CALLS.get(name) or getattr(Delivery, name)
 
 
 def _note_failure(delivery: Delivery, method: str, options: dict[str, Any]) -> None:
@@ -226,19 +243,19 @@ def _for_handler(method: Callable[..., Any]) -> Any:
 
     @functools.wraps(method)
     def call(self: _ThreadDelivery, *arguments: Any, **options: Any) -> Any:
-        self._handler_delivery._check_revocation()
+        self._handler_delivery.check_revocation()
         _note_failure(self._wrapped, method.__name__, options)
-        result = method(self, *arguments, **self._handler_delivery._with_handled_error(method.__name__, options))
+        result = method(self, *arguments, **self._handler_delivery.with_handled_error(method.__name__, options))
         if method.__name__ in _CONFIRMATIONS:
-            self._handler_delivery._check_revocation()
+            self._handler_delivery.check_revocation()
         return result
 
     return call
 
 
 class _ThreadDelivery(SyncDelivery):
-    def __init__(self, delivery: HandlerDelivery) -> None:
-        super().__init__(delivery._wrapped, delivery._loop)
+    def __init__(self, delivery: HandlerDelivery, wrapped: Delivery, loop: WorkerLoop) -> None:
+        super().__init__(wrapped, loop)
         self._handler_delivery = delivery
 
     @property
@@ -270,7 +287,7 @@ class _ThreadDelivery(SyncDelivery):
 
 def failure_of(delivery: Delivery, error: BaseException | None) -> BaseException | str | None:
     """Return how a job has failed, for its span. error: what the handler has raised."""
-    return error if error is not None or delivery.acked else job_of(delivery).own_failure
+    return error if error is not None or lease_of(delivery).is_acked else job_of(delivery).own_failure
 
 
 def current_delivery() -> SyncDelivery | None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable
+from operator import attrgetter
 from typing import Any
 
 from raftq.client.consuming.delivery import Delivery
@@ -46,9 +47,10 @@ class JobState:
         self.failed_checkpoints: list[str] = []
 
 
-def job_of(delivery: Delivery) -> JobState:
-    """Return the state of the delivery's job. The first call creates it, before any thread has the delivery."""
-    job: JobState | None = delivery._job
-    if job is None:
-        job = delivery._job = JobState()
-    return job
+def attach_job(delivery: Delivery) -> None:
+    """Called once, when the worker gets the delivery."""
+    delivery._job = JobState()
+
+
+#: Returns the state of a delivery's job.
+job_of: Callable[[Delivery], JobState] = attrgetter("_job")

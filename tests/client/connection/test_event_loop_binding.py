@@ -14,6 +14,7 @@ from raftq.client.client import AsyncClient
 from raftq.client.connection.http.transport import NotSent
 from raftq.client.connection.request_retries import Patience
 from raftq.client.consuming import leases
+from raftq.client.consuming.delivery import lease_of
 from raftq.client.errors import RaftqError, Unavailable
 from raftq.client.models import NewMessage
 from raftq.client.sync import Client
@@ -39,8 +40,8 @@ async def test_a_client_works_in_one_event_loop_after_another(node, monkeypatch)
         await jobs.enqueue(body)
         async for delivery in jobs.consume():
             async with delivery:
-                begun_until = delivery.until
-                while delivery.until == begun_until:  # until its lease is extended
+                begun_until = lease_of(delivery).until
+                while lease_of(delivery).until == begun_until:  # until its lease is extended
                     await asyncio.sleep(0.001)
             return delivery.body
         return None

@@ -12,6 +12,7 @@ from raftq.client.connection import environment
 from raftq.client.connection.http.traffic import LEASE_BYTES_HEADER, LeaseBudget
 from raftq.client.connection.http.transport import Lost
 from raftq.client.connection.nodes.cluster_identity import ClusterIdentity
+from raftq.client.consuming.delivery import lease_of
 from raftq.worker.declaring import schedules
 from tests.client.fake_nodes import IMPATIENT
 from tests.client.memory_node import URL, MemoryNode
@@ -52,7 +53,7 @@ async def held():
         delivery = await anext(consumer)
         successor = await address.start_cluster()
         [twin] = await address.admin.lease("jobs", lease_seconds=600)
-        assert twin.receipt == delivery.own_receipt
+        assert twin.receipt == lease_of(delivery).receipt
 
         yield address, successor, client, delivery
 
@@ -153,7 +154,7 @@ async def test_the_lease_guard_names_the_cluster_and_forgets_the_leases_of_a_for
     await client.stats("jobs")
 
     assert client._caller.access(None).headers["Rq-Cluster"] == "22222222"
-    assert not client.leases.is_pending(delivery)
+    assert not client.leases.is_pending(lease_of(delivery))
 
 
 async def test_equal_receipts_of_two_clusters_give_celery_two_delivery_tags():
@@ -167,7 +168,7 @@ async def test_equal_receipts_of_two_clusters_give_celery_two_delivery_tags():
         old, new = deliveries
 
         assert old.receipt == new.receipt
-        assert old._lease_key != new._lease_key
+        assert lease_of(old).key != lease_of(new).key
 
 
 @pytest.mark.parametrize("strangers", [1, 2, 3, 4])

@@ -14,7 +14,7 @@ from raftq.client.connection.request_retries import Patience
 from raftq.client.consuming import consumer as consumer_module
 from raftq.client.consuming import leases
 from raftq.client.consuming.consumer import Consumer
-from raftq.client.consuming.delivery import Delivery
+from raftq.client.consuming.delivery import Delivery, lease_of
 from raftq.client.errors import LeaseLost, NotFound, OutcomeUnknown, Refused, Unavailable
 from raftq.client.models import LeasedMessage, NewMessage
 from raftq.client.transactions import Enqueue
@@ -321,7 +321,7 @@ async def test_a_block_is_cancelled_when_an_operator_ends_its_lease(node: Node, 
 def looked_at(client: AsyncClient, delivery: Delivery, lasts_seconds: float = 15.0) -> None:
     """Check the leases in the next pass of the event loop, when `lasts_seconds` are left of this one."""
     loop = asyncio.get_running_loop()
-    delivery.until = loop.time() + lasts_seconds
+    lease_of(delivery).until = loop.time() + lasts_seconds
     loop.call_soon(client.leases._check)
 
 
@@ -378,8 +378,8 @@ async def test_leases_are_extended_for_all_deliveries_and_prefetched_messages(no
     for _ in range(3):
         node.replica.later(20)
         looked_at(client, delivery)
-        before = delivery.until
-        await until(lambda before=before: delivery.until > before)
+        before = lease_of(delivery).until
+        await until(lambda before=before: lease_of(delivery).until > before)
     await delivery.ack()
     assert [(await anext(consumer)).deliveries for _ in range(2)] == [1, 1]
 
@@ -435,7 +435,7 @@ async def test_a_lost_lease_does_not_hide_that_the_task_was_cancelled(node: Node
             try:
                 await asyncio.Event().wait()
             finally:
-                delivery.lose("test")
+                lease_of(delivery).lose("test")
 
     task = asyncio.create_task(work())
     await begun.wait()
@@ -503,10 +503,10 @@ async def test_a_deleted_queue_costs_no_lease_of_another_one(client: AsyncClient
     lost = await anext(consumer)
     await client.delete_queue("gone")
     for order in ([kept, lost], [lost, kept]):
-        kept.until = 0.0
+        lease_of(kept).until = 0.0
         with pytest.raises(NotFound):
-            await client.leases.extend(order)
-        assert kept.until > 0
+            await client.leases.extend(list(map(lease_of, order)))
+        assert lease_of(kept).until > 0
 
 
 async def test_a_message_in_hand_is_released_when_the_client_closes(node: Node, client: AsyncClient) -> None:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 
 from raftq import OutcomeUnknown
+from raftq.client.consuming.delivery import encode_result, lease_of
+from raftq.client.consuming.lease import LINGER_SECONDS
 from tests.worker.helpers import QUEUE, enqueued
 from tests.worker.memory_worker import with_memory_node
 
@@ -31,5 +33,6 @@ async def test_acks_with_and_without_a_result_share_a_request(client):
     await enqueued(client, 0, 1, 2)
     async with client.queue(QUEUE).consume() as consumer:
         deliveries = [await anext(consumer) for _ in range(3)]
-        await asyncio.gather(*(each.ack_with_others(result=each.body or None) for each in deliveries))
+        acks = [lease_of(each).ack(encode_result(each, each.body or None), LINGER_SECONDS) for each in deliveries]
+        await asyncio.gather(*acks)
     assert [job.result for job in await client.jobs(QUEUE, [each.id for each in deliveries])] == [None, 1, 2]

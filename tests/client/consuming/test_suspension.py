@@ -12,6 +12,7 @@ import pytest
 
 from raftq import LeaseLost, Worker
 from raftq.client.consuming import leases, suspension
+from raftq.client.consuming.delivery import lease_of
 from tests.client.memory_node import MemoryNode
 from tests.worker.helpers import QUEUE, enqueued
 from tests.worker.memory_worker import drain, with_memory_node
@@ -103,4 +104,4 @@ async def test_a_lease_counts_from_its_request_however_late_the_response_is(
     monkeypatch.setattr(MemoryNode, "send", respond_late)
     async with client.queue(QUEUE).consume(prefetch=0) as consumer, await anext(consumer) as delivery:
         await delivery.extend() if verb == "extend" else None
-        assert delivery.until == pytest.approx(sent_at[0] + 30 - suspension_seconds)
+        assert lease_of(delivery).until == pytest.approx(sent_at[0] + 30 - suspension_seconds)

@@ -16,6 +16,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 from raftq import AsyncClient, Delivery, NewMessage, NextMessage, NotFound, Refused, SyncDelivery, Worker
+from raftq.client.consuming.delivery import lease_of
 from raftq.client.encoding import tracing
 from raftq.client.encoding.body_encoding import ATTRIBUTES_MAX
 from raftq.client.models import Attribute
@@ -129,7 +130,7 @@ async def test_a_span_shows_a_lost_lease(client, exporter, noticed_by):
         await client.reject("jobs", [delivery.receipt])
         if noticed_by == "the extension":
             # As in a worker, the extension has a task of its own: only from there does it cancel the job.
-            await asyncio.gather(delivery._leases.extend([delivery._wrapped]), asyncio.Event().wait())
+            await asyncio.gather(lease_of(delivery).extend(), asyncio.Event().wait())
 
     await client.queue("jobs").enqueue(1)
     await worker.run(signals=False, until_empty=True)

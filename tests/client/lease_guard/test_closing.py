@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from raftq import AsyncClient, Client, LeaseLost, NewMessage
+from raftq.client.consuming.delivery import lease_of
 from raftq.client.lease_guard import guard
 from tests.client.fake_nodes import IMPATIENT
 from tests.support.waiting import until
@@ -108,7 +109,7 @@ async def test_a_thread_may_still_write_to_the_shared_memory_while_the_client_cl
     closing = AsyncClient(node.url)
     leases = closing.leases
     delivery = await anext(closing.queue("jobs").consume())
-    slot = delivery.place
+    slot = lease_of(delivery).guard_slot
     loop = asyncio.get_running_loop()
     set_limit = guard.SharedLeases.set_limit
 
@@ -117,7 +118,7 @@ async def test_a_thread_may_still_write_to_the_shared_memory_while_the_client_cl
         set_limit(*arguments)
 
     monkeypatch.setattr(guard.SharedLeases, "set_limit", close_first)
-    await asyncio.to_thread(leases.finish, delivery)
+    await asyncio.to_thread(leases.finish, lease_of(delivery))
     await asyncio.to_thread(leases.abandon, slot)
 
     assert (await client.stats("jobs"))["ready"] == 1

@@ -24,8 +24,9 @@ from hypothesis import strategies as st
 
 from raftq.client.client import AsyncClient
 from raftq.client.consuming import settlements
-from raftq.client.consuming.delivery import Delivery
-from raftq.client.consuming.leases import PREFETCHED_LEASES_MAX, Leases, WorkSpec
+from raftq.client.consuming.delivery import lease_of
+from raftq.client.consuming.lease import Lease, WorkSpec
+from raftq.client.consuming.leases import PREFETCHED_LEASES_MAX, Leases
 from raftq.client.lease_guard import guard as guard_module
 from raftq.client.lease_guard.guard import ClusterAccess, LeaseGuard, SharedLeases, shared_file
 from raftq.client.lease_guard.process import (
@@ -218,8 +219,8 @@ async def test_work_that_blocks_the_program_keeps_its_lease(raftq_server: Server
         async with await anext(jobs.consume(lease_seconds=20)) as message:
             guard = client.leases._guard
             assert guard is not None
-            assert message.place is not None
-            while not guard.leases.extended_until(message.place):
+            assert lease_of(message).guard_slot is not None
+            while not guard.leases.extended_until(lease_of(message).guard_slot):
                 time.sleep(0.1)  # noqa: ASYNC251 - blocks the client
         totals = (await jobs.stats())["totals"]
     assert (totals["delivered"], totals["acked"], totals["expired"]) == (1, 1, 0)
@@ -259,7 +260,7 @@ def test_the_guard_ends_with_the_event_loop() -> None:
         leases = Leases(AsyncMock(), AsyncMock(), AsyncMock(), lambda: guard)  # type: ignore[arg-type, return-value]
         for lease_seconds in (30.0, 20.0):  # the shorter one replaces the task that looks after the first
             until = asyncio.get_running_loop().time() + lease_seconds
-            held.append(Delivery(message, leases, "jobs", lease_seconds, until))
+            held.append(Lease(message, leases, "jobs", lease_seconds, until))
             leases.hold(held[-1:])
             await asyncio.sleep(0)
         assert not guard.is_closed
@@ -276,10 +277,10 @@ async def test_a_message_whose_lease_the_guard_extended_is_kept_and_its_handler_
     consumer = client.queue("jobs").consume()
     consumer.serve(WorkSpec("crunch"))
     async with await anext(consumer) as delivery:
-        delivery.until = 0.0  # as after a long block
+        lease_of(delivery).until = 0.0  # as after a long block
         client.leases._check()
         assert not delivery.lost
-        assert delivery.until > asyncio.get_running_loop().time()
+        assert lease_of(delivery).until > asyncio.get_running_loop().time()
     [warning] = caplog.messages
     assert warning.startswith("crunch blocked this process for 45.0 s")
     assert (await client.stats("jobs"))["totals"]["acked"] == 1
@@ -292,7 +293,7 @@ async def test_a_block_is_logged_with_its_length_although_a_heartbeat_precedes_t
     consumer = client.queue("jobs").consume()
     consumer.serve(WorkSpec("crunch"))
     async with await anext(consumer) as delivery:
-        delivery.until, client.leases._blocked_seconds = 0.0, 15.0
+        lease_of(delivery).until, client.leases._blocked_seconds = 0.0, 15.0
         client.leases._check()
     assert "crunch blocked this process for 15.0 s" in caplog.text
 
@@ -325,9 +326,9 @@ async def test_the_limit_of_a_prefetched_message_ends_when_its_job_starts(
     consumer = client.queue("jobs").consume(prefetch=0)
     consumer.serve(WorkSpec("crunch", timeout_seconds))
     async with consumer, await anext(consumer) as delivery:
-        later = monotonic() + (PREFETCHED_LEASES_MAX + 5) * delivery.lease_seconds
+        later = monotonic() + (PREFETCHED_LEASES_MAX + 5) * lease_of(delivery).seconds
         receipts = [lease.receipt for lease in overdue_leases(of_guard, later)]
-        assert (delivery.own_receipt in receipts) == is_extended
+        assert (lease_of(delivery).receipt in receipts) == is_extended
 
 
 @pytest.mark.parametrize("log_format", ["text", "json"])

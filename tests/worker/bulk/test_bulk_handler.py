@@ -12,6 +12,7 @@ import pytest
 
 from raftq import AsyncClient, Delivery, JobFailed, NewMessage, PauseQueue, Worker
 from raftq.client.consuming.current_delivery import current_delivery, in_bulk_call
+from raftq.client.consuming.delivery import lease_of
 from raftq.worker.bulk import queue_run
 from tests.client.fake_nodes import Node
 from tests.support.waiting import until
@@ -325,10 +326,10 @@ async def test_only_the_loss_of_all_leases_interrupts_a_call(node: Node, client:
     await enqueued(client, 1, 2)
     async with at_work(worker):
         await until(lambda: held)
-        held[0].lose("it was cancelled")
+        lease_of(held[0]).lose("it was cancelled")
         await until(lambda: worker.counts.ended[QUEUE, "lost"])
         assert not cancelled.is_set()
-        held[1].lose("it was cancelled")
+        lease_of(held[1]).lose("it was cancelled")
         await cancelled.wait()
 
 

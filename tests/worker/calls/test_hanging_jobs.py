@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from raftq.client import log
-from raftq.client.consuming.leases import WorkSpec
+from raftq.client.consuming.lease import WorkSpec
 from raftq.client.consuming.progress_record import ProgressRecord
 from raftq.worker.calls import hanging_jobs
 from raftq.worker.calls.hanging_jobs import HangWatch, RunTimes
@@ -35,7 +35,8 @@ def test_a_long_job_is_logged_once_if_it_is_unusual_and_shows_no_progress(
     earlier, timeout, progress_until, logged_at, caplog, monkeypatch
 ):
     monkeypatch.setattr(log, "REPEAT_SECONDS", 0)
-    delivery = SimpleNamespace(_subject="job 1 of jobs", _record=None, _job=JobState())
+    lease = SimpleNamespace(subject="job 1 of jobs", record=None)
+    delivery = SimpleNamespace(_lease=lease, _job=JobState())
     times = RunTimes()
     for seconds in earlier:
         times.add_success(seconds)
@@ -43,7 +44,7 @@ def test_a_long_job_is_logged_once_if_it_is_unusual_and_shows_no_progress(
     async def export():
         for second in range(0, 2000, 20):
             if second < progress_until:
-                delivery._record = ProgressRecord(None, second)
+                lease.record = ProgressRecord(None, second)
             await asyncio.sleep(20)
 
     async def watch():

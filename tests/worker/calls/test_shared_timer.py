@@ -7,6 +7,7 @@ from contextlib import suppress
 import pytest
 
 from raftq import Worker, current_async_delivery
+from raftq.client.consuming.delivery import lease_of
 from raftq.worker.calls import shared_timer
 from tests.worker.memory_worker import drain, with_memory_node
 
@@ -38,7 +39,7 @@ async def test_a_job_that_outlives_its_lost_lease_is_cancelled_at_the_next_check
     async def clean_up_slowly():
         began = loop.time()
         if current_async_delivery().deliveries == 1:
-            loop.call_later(lost_after, current_async_delivery()._wrapped.lose, "it was cancelled")
+            loop.call_later(lost_after, lease_of(current_async_delivery()).lose, "it was cancelled")
             with suppress(asyncio.CancelledError):
                 await asyncio.sleep(100)
             try:

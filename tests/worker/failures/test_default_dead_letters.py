@@ -7,6 +7,7 @@ import random
 import pytest
 
 from raftq import AsyncClient, Delivery, LeaseLost, QueueSettings, Rejected, Worker
+from raftq.client.consuming.delivery import lease_of
 from raftq.queues import retries, versions
 from raftq.replication.commands import SetVersion
 from tests.client.memory_node import URL, MemoryNode
@@ -73,7 +74,7 @@ async def test_retries_end_a_job_that_crashes_its_worker(client):
 
     @worker.handler(QUEUE, lease_seconds=1)
     async def job(delivery: Delivery) -> None:
-        delivery.lose("its lease expires, as after a crash")
+        lease_of(delivery).lose("its lease expires, as after a crash")
         raise LeaseLost("crashed")
 
     await enqueued(client, 1)

@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 from raftq import Busy, Delivery, LeaseLost, Refused, Unavailable, Worker
+from raftq.client.consuming.delivery import lease_of
 from raftq.requests import DIED_ALONE
 from raftq.worker.failures.settings_cache import SettingsCache
 from tests.client.memory_node import MemoryNode
@@ -36,7 +37,7 @@ async def test_a_poison_message_runs_retries_plus_two_times_and_keeps_its_progre
     async def resize(delivery: Delivery) -> None:
         seen.append(delivery.progress)
         await delivery.report(len(seen))
-        delivery.lose("its lease expires, as after a crash")
+        lease_of(delivery).lose("its lease expires, as after a crash")
         raise LeaseLost("crashed")
 
     await enqueued(client, 1)
@@ -97,8 +98,8 @@ async def test_a_bulk_handler_finds_a_poison_message_among_dead_letters_that_kee
     async def resize(bodies: list[int], deliveries: list[Delivery]) -> None:
         if 0 in bodies:
             crashes.append(bodies)
-            for delivery in list(client.leases._held):
-                delivery.lose("its lease expires, as after a crash")
+            for lease in list(client.leases._held):
+                lease.lose("its lease expires, as after a crash")
             raise LeaseLost("crashed")
 
     await client.define_queue("first", {"dead_letter_queue": QUEUE, "max_failures": 1})

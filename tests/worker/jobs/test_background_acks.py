@@ -22,7 +22,7 @@ async def test_only_the_ack_of_an_ordinary_job_may_wait(node, client, monkeypatc
             await delivery.nack(delay_seconds=0)
 
     if situation == "lease ends":
-        monkeypatch.setattr("raftq.client.consuming.delivery.BACKGROUND_LEASE_SECONDS_MIN", math.inf)
+        monkeypatch.setattr("raftq.client.consuming.lease.BACKGROUND_LEASE_SECONDS_MIN", math.inf)
     await client.queue("jobs").enqueue(1)
     await worker.run(until_empty=True)
     assert (node.replica.stale().queue("default/jobs").acked, node.replica.lingered) == (1, situation == "plain")

@@ -9,6 +9,7 @@ import pytest
 
 from raftq import Client, Delivery, Enqueue, LeaseLost, NewMessage, NextMessage, Worker, checkpoint, current_delivery
 from raftq.client.consuming import cancellation_watch, leases
+from raftq.client.consuming.delivery import lease_of
 from raftq.client.consuming.leases import CANCELLED_SECONDS_MAX
 from raftq.testing import Recorder
 from tests.support.waiting import until
@@ -45,7 +46,7 @@ async def send(client, *groups):
 async def cancel(client, message_id, holder=None):
     """Return when the client that holds the lease knows of the cancellation."""
     await client.cancel_message("jobs", message_id)
-    await until(lambda: any(held._is_cancelled for held in (holder or client.leases)._held))
+    await until(lambda: any(held.is_cancelled for held in (holder or client.leases)._held))
 
 
 async def end_of(client, message_id):
@@ -123,7 +124,7 @@ async def test_the_thread_of_a_consumer_can_ack_unless_it_has_learned_of_its_can
     def consume():
         outcome = pytest.raises(LeaseLost) if look else nullcontext()
         with Client(node.url) as own, own.queue("jobs").consume() as messages, outcome, next(messages) as delivery:
-            holders.append(delivery._wrapped._leases)
+            holders.append(lease_of(delivery._wrapped).keeper)
             may_end.wait(60)
             look_at(delivery, look)
             if end == "ack":

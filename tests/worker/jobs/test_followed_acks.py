@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftq import AsyncClient, NewMessage, NextMessage, Worker
-from raftq.client.consuming.delivery import FEW_LEASES, LINGER_SECONDS
+from raftq.client.consuming.lease import FEW_LEASES, LINGER_SECONDS
 from raftq.client.consuming.settlements import _ActionCoalescer
 from tests.client.memory_node import URL, MemoryNode
 from tests.worker import virtual_time

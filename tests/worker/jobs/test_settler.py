@@ -12,6 +12,8 @@ import pytest
 
 from raftq import Delivery, NewMessage, NextMessage, PauseQueue, Refused, Rejected, Worker
 from raftq.client.connection.http.transport import NotSent
+from raftq.client.consuming.delivery import lease_of
+from raftq.client.consuming.lease import Lease
 from raftq.queues import versions
 from raftq.worker.failures.settings_cache import SettingsCache
 from tests.client.memory_node import MemoryNode
@@ -76,7 +78,7 @@ async def test_an_unused_message_is_released_after_an_outage(client, monkeypatch
         delivery = await anext(consumer)
     with monkeypatch.context() as patch:
         patch.setattr(MemoryNode, "send", refuse)
-        await asyncio.wait(client.leases.release([delivery]))
+        await asyncio.wait(client.leases.release([lease_of(delivery)]))
     await asyncio.sleep(10)
     assert (await client.stats(QUEUE))["ready"] == 1
 
@@ -239,10 +241,10 @@ async def test_a_result_that_comes_after_the_ack_is_reported(client, caplog, ack
 async def test_a_needed_result_waits_for_disk_space_and_is_never_dropped(
     client, monkeypatch, caplog, status, is_needed, outcome, follow_ups, levels
 ):
-    async def refuse_results(delivery, result=None, real=Delivery._ack_followed):
+    async def refuse_results(lease, result=None, real=Lease.ack_followed):
         if result is not None and now() < 5:
             raise Refused(status, {"detail": "no room"})
-        await real(delivery, result)
+        await real(lease, result)
 
     worker = Worker(client, dead_letter_queue="dead")
 
@@ -250,7 +252,7 @@ async def test_a_needed_result_waits_for_disk_space_and_is_never_dropped(
     async def double(number: int) -> int:
         return 2 * number
 
-    monkeypatch.setattr(Delivery, "_ack_followed", refuse_results)
+    monkeypatch.setattr(Lease, "ack_followed", refuse_results)
     await client.define_queue("next")
     await client.enqueue(QUEUE, [NewMessage(body=21, then=[NextMessage(queue="next", takes_result=True)] * is_needed)])
     await drain(worker)

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from raftq.client.consuming.leases import WorkSpec
+from raftq.client.consuming.lease import WorkSpec
 from raftq.worker.job_state import JobState, job_of
 from raftq.worker.processes import child
 

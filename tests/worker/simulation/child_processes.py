@@ -6,6 +6,7 @@ import asyncio
 from contextlib import closing
 from contextvars import ContextVar
 
+from raftq.client.consuming.delivery import lease_of
 from raftq.worker.processes.messages import (
     JobCrashed,
     JobNotStarted,
@@ -62,7 +63,7 @@ class SimulatedChild:
             raise JobNotStarted
         [handler] = next(binding.handlers for binding in self._worker._bindings if binding.key == key)
         deliveries = delivery if isinstance(delivery, list) else [delivery]
-        self._receipts = [each.own_receipt for each in deliveries]
+        self._receipts = [lease_of(each).receipt for each in deliveries]
         try:
             return await self._until_death(self._call(handler, delivery, work), deliveries)
         except TimeoutError:

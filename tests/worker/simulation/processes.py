@@ -193,7 +193,7 @@ def deterministic(scheduler):
         # An abandoned task is never freed, and would keep the whole run in memory.
         "raftq.worker.threads.thread_pool._abandon": lambda task, _name: task.cancel(),
         "raftq.worker.bulk.queue_run.Random": lambda: random.Random(random.random()),
-        "raftq.client.consuming.delivery.Delivery.__hash__": lambda self: hash(self.own_receipt),
+        "raftq.client.consuming.lease.Lease.__hash__": lambda self: hash(self.receipt),
         "raftq.client.consuming.consumer.Consumer.__hash__": hash_in_order,
         "asyncio.Timeout.__hash__": hash_in_order,
         "asyncio.Task": type("Task", (asyncio.Task,), {"__hash__": hash_in_order}),

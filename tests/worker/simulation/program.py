@@ -26,6 +26,7 @@ from raftq import (
     acheckpoint,
     current_async_delivery,
 )
+from raftq.client.consuming.delivery import lease_of
 from raftq.worker.logs.log_capture import own_sink
 from raftq.worker.processes.messages import NotStarted
 from tests.worker.simulation import flask_app, plan
@@ -285,7 +286,7 @@ class Handler:
         seconds = {"hangs": 1e6, "probe": PROBE_SECONDS, "slow": slow_seconds}
         longest = max(message.long_seconds for message, _ in jobs)
         await asyncio.sleep(max(longest, *(seconds.get(kind, queue.call_seconds) for kind in kinds | {"good"})))
-        world.check(queue.size or not jobs[0][1]._is_lost, "runs-without-lease", jobs[0][0])
+        world.check(queue.size or not lease_of(jobs[0][1]).is_lost, "runs-without-lease", jobs[0][0])
         if not current_child.get():
             world.safety.check_notices(jobs)
         if "poison" in kinds:

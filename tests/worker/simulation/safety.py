@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from msgspec import json
 from msgspec.msgpack import decode
 
+from raftq.client.consuming.delivery import lease_of
 from raftq.requests import DIED_ALONE
 from tests.client.fake_nodes import carried_acks
 from tests.worker.simulation import plan
@@ -127,7 +128,9 @@ class Safety:
         message.started_at = world.now
         del self._releases[message.number]
         check(
-            not delivery._is_lost and delivery.receipt == next(reversed(message.leases)), "runs-without-lease", message
+            not lease_of(delivery).is_lost and delivery.receipt == next(reversed(message.leases)),
+            "runs-without-lease",
+            message,
         )
         check(delivery.receipt not in self._proven or message.may_be_removed, "runs-proven-poison", message)
         if not self._features & {*plan.DELAYS_RESPONSES, "delete"}:
@@ -167,7 +170,7 @@ class Safety:
         """Called at the end of a call's work. The worker knows of each cancellation that is over a second old."""
         for message, delivery in jobs if not self._features & {*plan.DELAYS_RESPONSES, "delete"} else ():
             is_old = self._world.now > (message.cancelled_at or math.inf) + CANCELLED_SECONDS
-            self._check(delivery._is_cancelled or not is_old, "cancellation-unnoticed", message)
+            self._check(lease_of(delivery).is_cancelled or not is_old, "cancellation-unnoticed", message)
 
     def on_verdict(self, message, delivery, has_failed):
         self.verdicts[delivery.receipt] = "failed" if has_failed else "succeeded"
@@ -261,7 +264,7 @@ class Safety:
         )
 
     def _on_lease_end(self, process, receipt):
-        if process in self._unsettled and self._unsettled[process][0].own_receipt == receipt:
+        if process in self._unsettled and lease_of(self._unsettled[process][0]).receipt == receipt:
             del self._unsettled[process]
 
     def _on_settlement(self, process, queue, receipt, verb):

@@ -78,7 +78,7 @@ PLANTED_BUGS = {
     "a job that has learned of its cancellation is acked": (
         "acked-without-success",
         "0 20 --features cancel,uninterruptible,slow",
-        "client.consuming.delivery.Delivery._accept_cancellation = lambda _: None",
+        "client.consuming.lease.Lease.accept_cancellation = lambda _: None",
     ),
     "leases ignore a cancelled batch": (
         "cancelled-part-leased",

@@ -13,7 +13,8 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from raftq.client.consuming.current_delivery import bulk_call
-from raftq.client.consuming.delivery import Delivery
+from raftq.client.consuming.delivery import Delivery, lease_of
+from raftq.client.consuming.lease import Lease
 from raftq.client.encoding import tracing
 from raftq.client.errors import LeaseLost
 from raftq.client.validation import check_count, check_seconds
@@ -134,28 +135,30 @@ class BulkHandler(Handler):
             except BaseException as error:
                 results.append(CallResult(error=own_error(error)))
 
-        for delivery in deliveries:
-            delivery._shield()
+        leases = list(map(lease_of, deliveries))
+        for lease in leases:
+            lease.shield()
         is_interruptible = in_process or self.is_interruptible
 
         task = loop.create_task(call(), name=self.name)
         self.track_task(task)  # the messages may lose their leases while the call still runs
         until = job_time() + (self.work.timeout_seconds or math.inf) + (CLEAN_UP_SECONDS if in_process else 0.0)
-        check_seconds = min(LEASE_CHECK_SECONDS, deliveries[0].lease_seconds / 20)
+        check_seconds = min(LEASE_CHECK_SECONDS, leases[0].seconds / 20)
         started_at = job_time()
         run_times = self.run_times[self.name]
         watch = HangWatch(run_times, self.work, task, wrapped)
         interrupted_calls = None
         try:
-            while not task.done() and job_time() < until and _is_needed(deliveries, is_interruptible):
+            while not task.done() and job_time() < until and _is_needed(leases, is_interruptible):
                 await wait(task, min(check_seconds, until - job_time()))
-            if not task.done() and not in_process and any(delivery._is_cancelled for delivery in deliveries):
+            if not task.done() and not in_process and any(lease.is_cancelled for lease in leases):
                 interrupted_calls = InterruptedCalls()
         finally:
             watch.close()
             is_interrupted = not task.done()
-            for delivery in wrapped:
-                delivery._is_interrupted = is_interrupted
+            if is_interrupted:
+                for delivery in wrapped:
+                    delivery.mark_interrupted()
             try:
                 await cancel_and_wait(task, self.name, always=in_process)
                 if interrupted_calls is not None:
@@ -169,7 +172,7 @@ class BulkHandler(Handler):
             await asyncio.sleep(0)  # a task that the function has started may be about to settle a message
         has_timed_out = job_time() - started_at >= (self.work.timeout_seconds or math.inf)
         for delivery in wrapped:
-            delivery.intercept_nack(None)
+            lease_of(delivery).intercept_nack(None)
             job_of(delivery).has_timed_out = has_timed_out
         if result.error is None:
             run_seconds = job_time() - started_at
@@ -242,7 +245,7 @@ class BulkHandler(Handler):
         self, _call: Callable[[], Awaitable[Outcome]], delivery: Delivery, context: HandlerContext, _retries: Retries, /
     ) -> Outcome:
         """Pass the single message of a `JobAttempt` to the function as a list."""
-        delivery.take(self.work)
+        lease_of(delivery).take(self.work)
         result = await self.attempt([delivery], context)
         return result.outcomes[0] if result.outcomes else Outcome(error=result.error)
 
@@ -250,9 +253,9 @@ class BulkHandler(Handler):
         return self._jitter
 
 
-def _is_needed(deliveries: Sequence[Delivery], is_interruptible: bool) -> bool:
+def _is_needed(leases: Sequence[Lease], is_interruptible: bool) -> bool:
     """Return whether a call must go on. A thread cannot be stopped, so it keeps even its cancelled messages."""
-    return any(each._is_shielded and not (is_interruptible and each._is_cancelled) for each in deliveries)
+    return any(lease.is_shielded and not (is_interruptible and lease.is_cancelled) for lease in leases)
 
 
 def _take_back_unfinished(deliveries: Sequence[HandlerDelivery], result: CallResult) -> None:
@@ -261,8 +264,8 @@ def _take_back_unfinished(deliveries: Sequence[HandlerDelivery], result: CallRes
         has_failed = result.error is not None or result.outcomes[index].error is not None
         if has_failed:
             delivery.revoke()
-        if has_failed or delivery._is_lost:
-            delivery._unshield()
+        if has_failed or lease_of(delivery).is_lost:
+            lease_of(delivery).unshield()
 
 
 def check_bulk_options(size: int, wait_seconds: float) -> None:

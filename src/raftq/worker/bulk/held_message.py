@@ -6,11 +6,12 @@ import asyncio
 import pickle
 from collections.abc import Awaitable, Callable
 
-from raftq.client.consuming.delivery import Delivery
+from raftq.client.consuming.delivery import Delivery, lease_of
 from raftq.client.errors import RaftqError
 from raftq.worker import log_fields
 from raftq.worker.failures.decision import DeliveryOutcome
 from raftq.worker.failures.failure_log import log_failed_settlement
+from raftq.worker.job_state import attach_job
 from raftq.worker.metrics import DeliveryCounts
 
 #: Settles a message, and returns the outcome for the metrics.
@@ -24,7 +25,9 @@ class HeldMessage:
     """
 
     def __init__(self, delivery: Delivery, counts: DeliveryCounts, loop: asyncio.AbstractEventLoop) -> None:
+        attach_job(delivery)
         self.delivery = delivery
+        self.lease = lease_of(delivery)
         self.failures = delivery.failures
         self.group = delivery.group
         body = delivery.body
@@ -37,7 +40,7 @@ class HeldMessage:
 
     def is_open(self) -> bool:
         """Return whether the message still needs a call."""
-        return not (self._is_decided.done() or self.delivery.settling or self.delivery._is_lost)
+        return not (self._is_decided.done() or self.lease.is_settling or self.lease.is_lost)
 
     def restore_body(self) -> None:
         """Undo what an earlier call or a validator has changed in the body, which could make a good message fail."""
@@ -57,7 +60,7 @@ class HeldMessage:
                 async with delivery:
                     await self._is_decided
                     assert self._settlement is not None
-                    if not delivery._is_lost:
+                    if not self.lease.is_lost:
                         count.outcome = await self._settlement()
             except RaftqError as error:
                 count.outcome = log_failed_settlement(delivery, error)

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from raftq.client.consuming.consumer import Consumer
 from raftq.client.consuming.delivery import Delivery
-from raftq.client.consuming.leases import WorkSpec
+from raftq.client.consuming.lease import WorkSpec
 from raftq.client.errors import RaftqError, failure_text
 from raftq.client.log import Log, RateLimitedLog
 from raftq.client.pauses import asks_for_group_pause, requested_pause_seconds
@@ -275,14 +275,14 @@ class BulkQueueRun:
         idle_seconds = None
         while self._may_call() and (call := splitter.next_call()):
             now = asyncio.get_running_loop().time()
-            if any(consumer._may_be_obsolete(message.delivery, now) for message in call):
+            if any(message.lease.may_be_obsolete(now) for message in call):
                 await consumer._drop_obsolete([message.delivery for message in (*call, *splitter.remaining())])
                 if not (call := [message for message in call if message.is_open()]):
                     continue
             if self._handler.work.timeout_seconds is not None:
                 # If the call blocks this process, the leases of the waiting messages must end at its timeout too.
                 for message in (*call, *splitter.remaining()):
-                    message.delivery.take(self._handler.work)
+                    message.lease.take(self._handler.work)
             pauses = await self._call(call, splitter)
             if pauses is None:
                 self._free_failed_call()

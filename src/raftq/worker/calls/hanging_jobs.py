@@ -13,7 +13,8 @@ from itertools import dropwhile
 from types import FrameType
 from typing import Any
 
-from raftq.client.consuming.leases import WorkSpec
+from raftq.client.consuming.delivery import lease_of
+from raftq.client.consuming.lease import WorkSpec
 from raftq.client.encoding.tracebacks import frames_of
 from raftq.client.log import Log, RateLimitedLog
 from raftq.worker.delivery import HandlerDelivery
@@ -74,8 +75,8 @@ class HangWatch:
 
     def _check(self) -> None:
         now = self._loop.time()
-        records = filter(None, (delivery._record for delivery in self._deliveries))
-        progress: list[object] = [(record._reported, len(record._checkpoints)) for record in records]
+        records = filter(None, (lease_of(delivery).record for delivery in self._deliveries))
+        progress = [record.summary() for record in records]
         if progress != self._progress:
             self._progress = progress
             self._progressed_at = now
@@ -94,7 +95,7 @@ class HangWatch:
         if not self._task.done():
             self._times.log.warning(
                 f"{self._work.name} seems to hang. Its stack, with the innermost call last:\n{stack}",
-                f"The {delivery._subject} has run for {seconds:.0f} s, and is not interrupted. "
+                f"The {lease_of(delivery).subject} has run for {seconds:.0f} s, and is not interrupted. "
                 "To limit a job, set timeout_seconds. To show that a long job is healthy, call delivery.report()",
             )
 

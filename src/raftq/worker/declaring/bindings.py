@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
 from raftq.client.client import AsyncClient
-from raftq.client.consuming.leases import WorkSpec
+from raftq.client.consuming.lease import WorkSpec
 from raftq.worker.arguments.kind_routing import HandlerList
 from raftq.worker.jobs.handler import Handler
 

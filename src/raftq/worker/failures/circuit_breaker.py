@@ -26,7 +26,7 @@ from typing import Any, Literal
 from weakref import WeakKeyDictionary
 
 from raftq.client.client import AsyncClient
-from raftq.client.consuming.delivery import Delivery
+from raftq.client.consuming.delivery import Delivery, lease_of
 from raftq.client.errors import RaftqError, Refused, failure_text
 from raftq.client.log import Log
 from raftq.client.pauses import requested_pause_seconds
@@ -216,13 +216,14 @@ class CircuitBreaker:
             # A long job may have made its calls before the outage. If its success closed the breaker, the released
             # messages would use up their retries, since they cannot open it again.
             predates_opening = self._state == "open" and not job_of(delivery).breaker_was_open
-            if (delivery.acked or not delivery.settling) and not predates_opening:
+            if (lease_of(delivery).is_acked or not delivery.settling) and not predates_opening:
                 self._close(ends_sparing=not self._predates_failures(delivery))
             return False
         if requested_pause_seconds(error) or retry_request(error) is not None:
             return False
         is_rejected = retries.rejects(error, delivery)
-        if delivery.settling or delivery._is_lost or (is_rejected and not isinstance(error, LastAttemptFailed)):
+        is_permanent = is_rejected and not isinstance(error, LastAttemptFailed)
+        if delivery.settling or lease_of(delivery).is_lost or is_permanent:
             return False
         self._has_last_job_failed = True
         self.note_failure(delivery)

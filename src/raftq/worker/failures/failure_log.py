@@ -11,7 +11,7 @@ import logging
 from dataclasses import dataclass
 from types import TracebackType
 
-from raftq.client.consuming.delivery import Delivery
+from raftq.client.consuming.delivery import Delivery, lease_of
 from raftq.client.encoding.tracebacks import RemoteCause, from_first_own_frame
 from raftq.client.errors import LeaseLost, RaftqError, failure_text
 from raftq.client.log import Log
@@ -56,7 +56,7 @@ class FailureLog:
         has_trace = (is_new or not is_retried) and not isinstance(error, Rejected | JobCrashed)
         trace = error if has_trace else None
         if (job_name := job_of(delivery).name) is not None:
-            name = f"task {job_name}" if delivery._is_task else job_name
+            name = f"task {job_name}" if lease_of(delivery).is_job else job_name
             attempt = f"{name}, {attempt}"
         _log.log(level, "%s failed: %s (%s)", label(delivery), failure_text(error), attempt, exc_info=_exc_info(trace))
 
@@ -124,9 +124,10 @@ def _log_omitted(kind: _FailureKey, period: _Period) -> None:
 
 def label(delivery: Delivery) -> str:
     """Return a description of the delivery for log messages."""
-    if delivery._is_task:
-        return delivery._subject
-    return f"{delivery._subject}, delivery {delivery.deliveries}"
+    lease = lease_of(delivery)
+    if lease.is_job:
+        return lease.subject
+    return f"{lease.subject}, delivery {delivery.deliveries}"
 
 
 def _raise_location(error: BaseException) -> str:
@@ -143,5 +144,5 @@ def log_failed_settlement(delivery: Delivery, error: RaftqError) -> str:
     if isinstance(error, LeaseLost):
         _log.warning("%s", error)
         return "lost"
-    _log.warning("%s may come again: %s", delivery._subject, error)
+    _log.warning("%s may come again: %s", lease_of(delivery).subject, error)
     return "unknown"

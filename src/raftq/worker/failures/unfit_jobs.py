@@ -16,7 +16,7 @@ from contextlib import suppress
 import msgspec
 from msgspec import structs
 
-from raftq.client.consuming.delivery import Delivery
+from raftq.client.consuming.delivery import Delivery, lease_of
 from raftq.client.encoding.codec import CodecFailure
 from raftq.client.encoding.kinds import KIND
 from raftq.client.errors import RaftqError
@@ -43,13 +43,14 @@ async def next_delay_seconds(delivery: Delivery, release: str | None = None, rea
     failures = wait.failures + is_over  # this worker's own failure must not begin a new wait
     delay_seconds = min(DELAY_SECONDS_MIN * 2.0 ** min(releases, 64), DELAY_SECONDS_MAX)
     refused_by = dict.fromkeys(name for name in (release, *wait.refused_by) if name)
+    has_codec = lease_of(delivery).keeper.coding.is_used
     wait = structs.replace(
         wait,
         failures=failures,
         last_delivery=delivery.deliveries,
         refused_by=tuple(refused_by)[:REFUSALS_MAX],
         delay_ms=0 if is_over else round(delay_seconds * 1000),
-        reason="" if delivery._leases.coding.is_used else without_secrets(reason)[:UNFIT_REASON_CHARACTERS_MAX],
+        reason="" if has_codec else without_secrets(reason)[:UNFIT_REASON_CHARACTERS_MAX],
     )
     is_stored = await _store(delivery, wait)
     if not is_stored and not releases:
@@ -60,15 +61,16 @@ async def next_delay_seconds(delivery: Delivery, release: str | None = None, rea
 
 async def end_wait(delivery: Delivery) -> None:
     """Called for a job that fits, so that a later rollback gives it a new hour."""
-    record = delivery._record
+    lease = lease_of(delivery)
+    record = lease.record
     if record is not None and record.unfit_wait is not None:
         with suppress(RaftqError, CodecFailure, ValueError):
-            await record.remove_unfit_wait(delivery)
+            await record.remove_unfit_wait(lease)
 
 
 def _current_wait(delivery: Delivery, now_ms: int) -> UnfitWait:
     with suppress(msgspec.ValidationError):
-        wait = msgspec.convert(delivery._progress_record().unfit_wait, UnfitWait)
+        wait = msgspec.convert(lease_of(delivery).progress_record().unfit_wait, UnfitWait)
         if wait.id == delivery.id and wait.failures == delivery.failures and wait.last_delivery < delivery.deliveries:
             return wait
 
@@ -78,8 +80,9 @@ def _current_wait(delivery: Delivery, now_ms: int) -> UnfitWait:
 
 async def _store(delivery: Delivery, wait: UnfitWait) -> bool:
     """Return False if that has failed, as when checkpoints leave no room or a disk is full."""
+    lease = lease_of(delivery)
     try:
-        await delivery._progress_record().save_unfit_wait(delivery, wait)
+        await lease.progress_record().save_unfit_wait(lease, wait)
     except (RaftqError, CodecFailure, ValueError):
         return False
     return True

@@ -13,8 +13,8 @@ from functools import cached_property, partial
 from types import CoroutineType, NoneType
 from typing import TYPE_CHECKING, Any
 
-from raftq.client.consuming.delivery import Delivery, UnstorableValue
-from raftq.client.consuming.leases import WorkSpec
+from raftq.client.consuming.delivery import Delivery, UnstorableValue, lease_of
+from raftq.client.consuming.lease import Lease, WorkSpec
 from raftq.client.encoding import kinds
 from raftq.client.encoding.tracebacks import traceback_of
 from raftq.client.errors import LeaseLost
@@ -250,7 +250,7 @@ class Handler:
 
     def swallowed_cancellation(self, deliveries: Sequence[Delivery]) -> asyncio.CancelledError:
         """Return the error that replaces the return of an interrupted call, whose work may be unfinished."""
-        if not all(delivery._is_lost or delivery.settling for delivery in deliveries):
+        if not all(lease_of(delivery).is_lost or delivery.settling for delivery in deliveries):
             _log.warning_once(
                 f"{self.name} has caught its cancellation and returned, so its work counts as unfinished: end "
                 "`except asyncio.CancelledError:` with `raise`, or ack the message there if the work is done"
@@ -267,10 +267,11 @@ class Handler:
         scope = partial(self._call_in_thread, delivery, context, work)
         arguments = self._arguments(delivery)
         is_async = self._is_coroutine_function
+        lease = lease_of(delivery)
         if not self.is_interruptible:
-            if delivery._is_cancelled:  # a middleware calls again
-                _stop_if_cancelled(delivery)
-            delivery._shield()
+            if lease.is_cancelled:  # a middleware calls again
+                _stop_if_cancelled(lease)
+            lease.shield()
 
         try:
             result = await context.threads.call(
@@ -278,11 +279,11 @@ class Handler:
             )
         except BaseException:
             if not self.is_interruptible:
-                _stop_if_cancelled(delivery)
+                _stop_if_cancelled(lease)
             raise
 
-        if delivery._is_cancelled and delivery._is_lost:  # the function knows, so it may have skipped work
-            _stop_if_cancelled(delivery)
+        if lease.is_cancelled and lease.is_lost:  # the function knows, so it may have skipped work
+            _stop_if_cancelled(lease)
         self.check_return(delivery, result)
         return None if result is None else self.write_result(delivery, result)
 
@@ -329,23 +330,24 @@ def raise_if_all_gave_up(deliveries: Sequence[Delivery]) -> None:
     Raises LeaseLost if the function has learned of the cancellation of each message, so that none will be acked.
     """
     for delivery in deliveries:
-        if not (delivery._is_cancelled and delivery._is_lost) or delivery.settling:
+        lease = lease_of(delivery)
+        if not (lease.is_cancelled and lease.is_lost) or lease.is_settling:
             return
-    raise LeaseLost(deliveries[0]._lost)
+    raise LeaseLost(lease_of(deliveries[0]).lost_reason)
 
 
-def _stop_if_cancelled(delivery: Delivery) -> None:
+def _stop_if_cancelled(lease: Lease) -> None:
     """Called for a call that has not done its work.
 
     Raises CancelledError if its message was cancelled, so that no middleware commits, and no failure is logged.
     """
-    delivery._unshield()
-    if delivery._is_cancelled and not delivery.settling:
+    lease.unshield()
+    if lease.is_cancelled and not lease.is_settling:
         raise asyncio.CancelledError
 
 
 async def _unshield(delivery: Delivery) -> None:
-    delivery._unshield()
+    lease_of(delivery).unshield()
 
 
 def _has_yield(function: Callable[..., Any]) -> bool:

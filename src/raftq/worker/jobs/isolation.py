@@ -14,7 +14,7 @@ from typing import Any, Literal, NamedTuple, Protocol
 
 from raftq.client.client import AsyncClient
 from raftq.client.consuming.consumer import Consumer
-from raftq.client.consuming.delivery import Delivery
+from raftq.client.consuming.delivery import Delivery, lease_of
 from raftq.client.errors import Busy, RaftqError, Refused, is_foreign
 from raftq.client.log import Log
 from raftq.worker.failures import circuit_breaker, poison
@@ -276,7 +276,7 @@ class Isolation:
         # Beside another call, a crash proves nothing. The next worker has no such call, and records its attempt.
         is_alone = turn.is_alone and not self._has_running_calls()
         verdict = await record_lone_attempt(delivery, job.client) if is_alone else "run"
-        if verdict == "release" or delivery._expires_at <= self._loop.time():
+        if verdict == "release" or lease_of(delivery).expires_at <= self._loop.time():
             await delivery.release()
             return "released"
         time_limit = asyncio.create_task(self._limit_lone_attempt(job, turn))
@@ -289,16 +289,16 @@ class Isolation:
         await asyncio.sleep(ALONE_SECONDS)
         delivery = job.delivery
         reason = f"it ran for over {ALONE_SECONDS / 3600:g} hours, and then beside other jobs"
-        options = {"lease_seconds": delivery.lease_seconds, "expiry_reason": reason}
+        options = {"lease_seconds": lease_of(delivery).seconds, "expiry_reason": reason}
         with suppress(RaftqError):  # replace the record of the lone attempt, so that no other job's crash counts as its
-            await job.client.leases.settle(delivery, "extend", options)
+            await job.client.leases.settle(lease_of(delivery), "extend", options)
         if turn.ended_at == math.inf:
             _log.warning("%s is no longer handled alone, since it may be waiting for another job", label(delivery))
             self.resume_early()
 
     def _after_lone_job(self, job: Work, turn: _Turn) -> None:
         # If the attempt counts no failure, as behind an open circuit breaker, the next ones run normally.
-        if not job.delivery._is_lost:
+        if not lease_of(job.delivery).is_lost:
             self._remember(job, "none")
         self._end(turn)
 
@@ -323,7 +323,7 @@ class Isolation:
             self._stopping.is_set()  # checked first, because the client of a stopped worker may be closed
             or seconds >= OWN_CLUSTER_SECONDS
             or turn.delivery is None
-            or not client.leases.is_pending(turn.delivery)
+            or not client.leases.is_pending(lease_of(turn.delivery))
         )
         if self._turn is turn and (is_over or seconds >= OTHER_CLUSTERS_SECONDS):
             self._turn = None
@@ -341,9 +341,10 @@ class Isolation:
 
 async def record_lone_attempt(delivery: Delivery, client: AsyncClient) -> Literal["run", "release"]:
     """Record in the cluster that the message is about to run alone. Return what to do with the message."""
-    options = {"lease_seconds": delivery.lease_seconds, "expiry_reason": poison.expiry_reason(delivery.queue)}
+    lease = lease_of(delivery)
+    options = {"lease_seconds": lease.seconds, "expiry_reason": poison.expiry_reason(delivery.queue)}
     try:
-        return "run" if await client.leases.settle(delivery, "extend", options) == "done" else "release"
+        return "run" if await client.leases.settle(lease, "extend", options) == "done" else "release"
     except Busy:
         return "release"
     except Refused as refusal:

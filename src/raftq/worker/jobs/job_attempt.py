@@ -15,8 +15,8 @@ from functools import partial
 from typing import Any, Literal
 
 from raftq.client.consuming.current_delivery import current_delivery
-from raftq.client.consuming.delivery import Delivery
-from raftq.client.consuming.leases import WorkSpec
+from raftq.client.consuming.delivery import Delivery, lease_of
+from raftq.client.consuming.lease import WorkSpec
 from raftq.client.encoding import tracing
 from raftq.client.errors import LeaseLost, is_rejection
 from raftq.client.log import Log
@@ -64,6 +64,7 @@ class JobAttempt:
     ) -> None:
         self._handler = handler
         self._delivery = delivery
+        self._lease = lease_of(delivery)
         self._context = context
         self._on_work_done = on_work_done
 
@@ -174,10 +175,10 @@ class JobAttempt:
         # The function and the middlewares get their own view of the delivery, which is revoked if the attempt fails.
         handler_delivery = HandlerDelivery(delivery, context.loop)
         if work is not handler.work:  # the lease was taken with the handler's default name and timeout
-            delivery.take(work)
+            self._lease.take(work)
         handler.settler.before_call(handler_delivery, delivery, self._retries, context)
 
-        delivery._before_interruption = self._before_interruption
+        self._lease.call_before_interruption(self._before_interruption)
         task = loop.create_task(self._task_main(handler_delivery, short_wait), name=handler.name)
         self._started_at = failed_frames.job_time()
         wait_end = await self._wait(task, handler_delivery, short_wait)
@@ -190,10 +191,10 @@ class JobAttempt:
             if self._interrupted_calls is not None and self._shutdown is None:
                 await self._interrupted_calls.wait([delivery], self._started_at + self._timeout_seconds)
         finally:
-            delivery._before_interruption = None
+            self._lease.call_before_interruption(None)
 
             # Take the message back even if the worker cancels the interruption, since the function may still run.
-            delivery.work_in(asyncio.current_task(loop))
+            self._lease.scope.work_in(asyncio.current_task(loop))
             outcome = self._outcome or Outcome(error=asyncio.CancelledError())
             if outcome.error is not None:
                 handler_delivery.revoke()
@@ -216,13 +217,12 @@ class JobAttempt:
 
     def _may_wait_long(self) -> bool:
         """Called at the end of the short wait. Return whether neither the timeout nor a check of the lease is near."""
-        delivery = self._delivery
         now = failed_frames.job_time()
         seconds_left = self._started_at + self._timeout_seconds - now  # a blocked loop ends the short wait late
-        if min(seconds_left, delivery.lease_seconds) <= LONG_WAIT_SECONDS or delivery._is_lost:
+        if min(seconds_left, self._lease.seconds) <= LONG_WAIT_SECONDS or self._lease.is_lost:
             return False
 
-        self._next_check_at = now + delivery.lease_seconds
+        self._next_check_at = now + self._lease.seconds
         return True
 
     @property
@@ -233,13 +233,12 @@ class JobAttempt:
         self, task: asyncio.Task[None], handler_delivery: HandlerDelivery, short_wait: asyncio.Future[None]
     ) -> _WaitEnd:
         """Wait for the function's task, and return why the wait has ended. This never cancels the task."""
-        delivery = self._delivery
         work = self._work
         timeout_seconds = self._timeout_seconds
 
         try:
             # Most jobs end within the shared wait, and need neither a timer of their own nor a `HangWatch`.
-            if timeout_seconds > SHORT_WAIT_SECONDS and not delivery._is_lost:
+            if timeout_seconds > SHORT_WAIT_SECONDS and not self._lease.is_lost:
                 await short_wait
             if task.done():
                 return "done"
@@ -253,12 +252,12 @@ class JobAttempt:
                 if self._next_check_at is not None:
                     await wait(task, min(deadline, self._next_check_at) - failed_frames.job_time())
                 while not task.done():
-                    if delivery._is_lost and not self._is_stopping_by_itself():
+                    if self._lease.is_lost and not self._is_stopping_by_itself():
                         return "lease lost"
                     seconds_left = deadline - failed_frames.job_time()
                     if seconds_left <= 0:
                         return "timed out"
-                    await wait(task, min(seconds_left, delivery.lease_seconds))
+                    await wait(task, min(seconds_left, self._lease.seconds))
             return "done"
         except asyncio.CancelledError as shutdown:
             self._shutdown = shutdown
@@ -266,8 +265,8 @@ class JobAttempt:
 
     def _is_stopping_by_itself(self) -> bool:
         """Return whether a cancelled job still runs in its thread, or may still be cleaning up."""
-        delivery = self._delivery
-        return delivery._is_shielded or asyncio.get_running_loop().time() < delivery._cancelled_at + CLEAN_UP_SECONDS
+        lease = self._lease
+        return lease.is_shielded or asyncio.get_running_loop().time() < lease.cancelled_at + CLEAN_UP_SECONDS
 
     async def _wait_for_teardown(self, task: asyncio.Task[None]) -> None:
         """Give a teardown the time of a cleanup. It may commit the job's work, which an interruption would repeat."""
@@ -279,7 +278,7 @@ class JobAttempt:
     async def _interrupt(self, task: asyncio.Task[None], handler_delivery: HandlerDelivery) -> None:
         """Cancel the function's task, and give it time to clean up."""
         self._is_interrupted = True
-        handler_delivery._is_interrupted = True
+        handler_delivery.mark_interrupted()
         self._handler.track_task(task)
 
         # Never abandon a job in a child process. Cancelling it kills that process, so the wait always ends.
@@ -303,7 +302,7 @@ class JobAttempt:
 
         if not was_cancelled:
             return error
-        if delivery._is_lost:  # the lease may also have been lost after the wait, while the function cleaned up
+        if self._lease.is_lost:  # the lease may also have been lost after the wait, while the function cleaned up
             return LeaseLost("the work was cancelled")
         if wait_end == "timed out":
             timeout_error = self._work.timeout_error()
@@ -314,7 +313,7 @@ class JobAttempt:
     async def _task_main(self, handler_delivery: HandlerDelivery, short_wait: asyncio.Future[None]) -> None:
         """The body of the function's task: make the call, store its outcome, and end `short_wait`."""
         delivery = self._delivery
-        delivery.work_in(asyncio.current_task(short_wait.get_loop()))
+        self._lease.scope.work_in(asyncio.current_task(short_wait.get_loop()))
         current_delivery.set(handler_delivery)
         django_connections.begin_job()
 
@@ -322,12 +321,12 @@ class JobAttempt:
         django_transactions.end_job()
 
         # A function that has swallowed its cancellation may have skipped work, so its return must not ack the message.
-        was_cancelled = self._is_interrupted or delivery._is_lost
+        was_cancelled = self._is_interrupted or self._lease.is_lost
         if was_cancelled and outcome.error is None and not delivery.settling:
             outcome = Outcome(error=self._handler.swallowed_cancellation([delivery]))
 
         self._outcome = outcome
-        delivery._is_shielded = outcome.error is None  # a cancellation must not take the ack from finished work
+        self._lease.on_work_end(has_succeeded=outcome.error is None)
         if self._work.timeout_seconds is not None:
             handler_delivery.finish()
         self._context.timer.wake(short_wait)

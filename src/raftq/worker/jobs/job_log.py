@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable
 
-from raftq.client.consuming.delivery import Delivery
+from raftq.client.consuming.delivery import Delivery, lease_of
 from raftq.client.log import Log
 from raftq.worker.job_state import job_of
 
@@ -17,12 +17,12 @@ def log_finished(deliveries: Iterable[Delivery], run_seconds: float) -> None:
         return
 
     for delivery in deliveries:
-        is_done = delivery.acked or not delivery.settling
+        is_done = lease_of(delivery).is_acked or not delivery.settling
         _log.debug(
             "%s %s in %.3f s (%s, attempt %d)",
             job_of(delivery).name,
             "finished" if is_done else "settled its message itself",
             run_seconds,
-            delivery._subject,
+            lease_of(delivery).subject,
             delivery.failures + 1,
         )

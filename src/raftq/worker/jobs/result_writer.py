@@ -13,7 +13,7 @@ from contextlib import suppress
 from inspect import Parameter
 from typing import Any, NamedTuple
 
-from raftq.client.consuming.delivery import Delivery
+from raftq.client.consuming.delivery import Delivery, lease_of
 from raftq.client.values.check import Receiver, check_result, refuse_base64, refuse_defaults
 from raftq.client.values.columns import has_pending_row
 from raftq.client.values.hand_over import IMMUTABLE, hand_over
@@ -76,7 +76,7 @@ class ResultWriter:
         if delivery.needs_result:
             receiver = "next step" if delivery.batch is None else "batch"
 
-        bytes_max = delivery._result_bytes_max
+        bytes_max = lease_of(delivery).keeper.coding.result_bytes_max
         with DumpingOnce(dumps):
             handed = hand_over(result, bytes_max)
             declared = self._declared()

@@ -11,8 +11,8 @@ from functools import partial
 from typing import Any, Protocol
 
 from raftq.client.client import AsyncClient
-from raftq.client.consuming.delivery import Delivery
-from raftq.client.consuming.leases import WorkSpec
+from raftq.client.consuming.delivery import Delivery, encode_result, lease_of
+from raftq.client.consuming.lease import WorkSpec
 from raftq.client.encoding.codec import CodecFailure
 from raftq.client.errors import (
     BatchCancelled,
@@ -120,7 +120,8 @@ class Settler:
                 return "released"
             return await self.fail(delivery, error, context, retries)
         if delivery.settling:
-            if self._handler.wants_result(delivery) and result is not None and delivery.acked_without_result:
+            has_wanted_result = self._handler.wants_result(delivery) and result is not None
+            if has_wanted_result and lease_of(delivery).acked_without_result:
                 _log.error(
                     "%s was acked before its handler returned, so its result is None instead of the returned value: "
                     "pass result= to delivery.ack() or delivery.transact()",
@@ -133,7 +134,7 @@ class Settler:
         self, delivery: Delivery, error: BaseException, context: HandlerContext, retries: Retries | None = None
     ) -> DeliveryOutcome:
         """Handle a failed job: retry the message, or dead-letter it after its last retry."""
-        if isinstance(error, LeaseLost) and delivery._is_lost:
+        if isinstance(error, LeaseLost) and lease_of(delivery).is_lost:
             raise error  # not a failure: the job was stopped, for example because the message was cancelled
         if delivery.settling:
             context.failures.log(delivery, error, "after its settlement", is_retried=False)
@@ -182,11 +183,11 @@ class Settler:
         """Tell the function whether this is its last attempt. Its own nack then rejects the message."""
         settings = self._handler.settings.latest
         wrapped.is_last_attempt = failure_would_end(delivery, retries, settings, self._handler.dead_letter_queue)
-        wrapped.set_default_nack_reason(self._default_nack_reason)
+        lease_of(delivery).set_default_nack_reason(self._default_nack_reason)
         job_of(wrapped).find_traceback = self._handler.traceback
         is_last = retries.are_used_up(delivery.failures)
         if is_last or delivery.failures + 1 >= queue_setup.FAILURES_MAX:
-            wrapped.intercept_nack(partial(self._on_late_nack, delivery, context, retries, is_last))
+            lease_of(delivery).intercept_nack(partial(self._on_late_nack, delivery, context, retries, is_last))
 
     async def _ack(
         self, delivery: Delivery, result: Any, context: HandlerContext, dumps: Dumps | None
@@ -197,6 +198,7 @@ class Settler:
         needs it, the ack says that it was dropped, since the work is done. A proxy's refusal rejects no message.
         """
         handler = self._handler
+        lease = lease_of(delivery)
         if handler.wants_result(delivery):
             try:
                 await _ack_with_result(delivery, handler.results.to_send(delivery, result, dumps))
@@ -211,17 +213,17 @@ class Settler:
                     return await self.fail(delivery, rejected, context)
                 _log.error("%s is done, but its result cannot be kept: %s", label(delivery), error)
                 if result is not None and not handler.returns_nothing:
-                    await delivery._ack_dropped_result()
+                    await lease.ack_dropped_result()
                     return "acked"
 
         # After a failure, the job may have run alone, and then the worker's other jobs wait for the ack.
         is_awaited = delivery.failures or context.is_stopping()
-        if delivery._has_next_steps or delivery.batch is not None:
-            await delivery._ack_followed()
+        if lease.has_next_steps or delivery.batch is not None:
+            await lease.ack_followed()
         elif is_awaited:
-            await delivery.ack_with_others()
+            await lease.ack_with_others()
         else:
-            await delivery._ack_in_background()
+            await lease.ack_in_background()
         return "acked"
 
     async def _retry_or_reject(
@@ -243,7 +245,7 @@ class Settler:
             except (Unavailable, Refused) as failure:
                 # A nack would exceed the retries, and its reason would replace the record of a lone attempt.
                 if isinstance(failure, Unavailable) or is_foreign(failure):
-                    delivery._release_after_block()
+                    lease_of(delivery).release_after_block()
                 raise
         else:
             settings = await handler.settings.cached(context.client, delivery.queue)
@@ -364,7 +366,7 @@ def failure_would_end(
 async def _reject(
     delivery: Delivery, reason: str, traceback: str | None, settings: Mapping[str, Any], log_level: int
 ) -> None:
-    await delivery._reject(reason, traceback)
+    await lease_of(delivery).reject(reason, traceback)
     _log.log(log_level, "%s was dead-lettered to %s", label(delivery), dead_letters_to(settings))
 
 
@@ -378,7 +380,7 @@ async def _ack_with_result(delivery: Delivery, result: Any) -> None:
     deadline = asyncio.get_running_loop().time() + RESULT_RETRY_SECONDS
     while True:
         try:
-            return await delivery._ack_followed(result)
+            return await lease_of(delivery).ack_followed(encode_result(delivery, result))
         except (Refused, CodecFailure) as error:
             if isinstance(error, CodecFailure) or is_foreign(error):
                 if asyncio.get_running_loop().time() >= deadline:

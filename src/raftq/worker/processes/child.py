@@ -19,7 +19,7 @@ import tempfile
 import threading
 import time
 import weakref
-from collections.abc import Callable, Collection, Coroutine, Iterator, Mapping
+from collections.abc import Callable, Collection, Coroutine, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from contextvars import copy_context
@@ -34,7 +34,7 @@ import msgspec
 
 from raftq.client.blocking.sync_base import LoopThread
 from raftq.client.consuming.current_delivery import bulk_call
-from raftq.client.consuming.leases import WorkSpec
+from raftq.client.consuming.lease import WorkSpec
 from raftq.client.encoding import tracing
 from raftq.client.encoding.codec import for_another_process
 from raftq.client.log import Log
@@ -44,11 +44,12 @@ from raftq.worker import failed_frames, log_fields, os_signals
 from raftq.worker.arguments.kind_routing import HandlerList, select_handler
 from raftq.worker.calls import hanging_jobs, per_job_context, unawaited_coroutines
 from raftq.worker.delivery import CompletedAwaitable, HandlerDelivery
-from raftq.worker.job_state import JobState, job_of
+from raftq.worker.job_state import attach_job, job_of
 from raftq.worker.logs import log_capture
 from raftq.worker.processes import leftover_programs, running_queries, worker_import
 from raftq.worker.processes.messages import (
     DeliveryCall,
+    DeliveryCopy,
     DeliveryResult,
     ForwardedLogRecord,
     HandlerKey,
@@ -458,22 +459,39 @@ _STORED_VALUES = ("result", "progress")
 class RemoteDelivery(HandlerDelivery):
     """A proxy for the delivery in the worker process.
 
-    Each method call is sent through the pipe, and blocks until the worker has run it.
+    It has no lease. Each method call is sent through the pipe, and blocks until the worker has run it.
     """
 
-    def __init__(self, attributes: Mapping[str, Any], worker: _WorkerPipe, position: int = 0) -> None:
-        self.__dict__.update(attributes)
-        self._job = JobState()
-        self._job.breaker_was_open, self._job.was_signal_read = attributes["_job"]
+    def __init__(self, copied: DeliveryCopy, worker: _WorkerPipe, position: int = 0) -> None:
+        attach_job(self)
+        job = job_of(self)
+        attributes, self._receipt, self._failed, job.breaker_was_open, job.was_signal_read = copied
+        vars(self).update(attributes)
         self._position = position
-        self._is_revoked = False
         self._outer_error = None
-        self._lost = None
-        self.place = None
         self._settling = False
         self.was_called = False
         #: The pipe to the worker. None once the handler has returned.
         self._worker: _WorkerPipe | None = worker
+
+    @property
+    def receipt(self) -> str:
+        return self._receipt
+
+    @property
+    def settling(self) -> bool:
+        return self._settling
+
+    @property
+    def lost(self) -> bool:
+        """Always False: after a loss or a cancellation, the worker kills this process."""
+        return False
+
+    cancelled = is_lease_lost = lost
+
+    @property
+    def has_ended(self) -> bool:
+        return self._worker is None
 
     def end(self) -> None:
         assert self._worker is not None
@@ -564,14 +582,15 @@ class _LineForwarder:
         #: The pipe's lock delays the job's TimeoutError, which the tap would otherwise catch.
         self.guard = worker.lock
         self._delivery = delivery
+        self._worker = worker
 
     @property
     def is_running(self) -> bool:
-        return self._delivery._worker is not None
+        return not self._delivery.has_ended
 
     def add(self, line: str) -> None:
-        if (worker := self._delivery._worker) is not None:
-            worker.send(KeptLine(log_capture.shortened(line)))
+        if self.is_running:
+            self._worker.send(KeptLine(log_capture.shortened(line)))
 
 
 def _handled_by(name: str) -> str | None:

@@ -12,25 +12,26 @@ import logging
 import multiprocessing
 import os
 import signal
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
 from multiprocessing import resource_tracker
 from time import monotonic
 from typing import Any
 
-from raftq.client.consuming.delivery import Delivery
-from raftq.client.consuming.leases import WorkSpec
+from raftq.client.consuming.delivery import lease_of
+from raftq.client.consuming.lease import WorkSpec
 from raftq.client.encoding import tracing
 from raftq.client.lease_guard.guard import shared_file
 from raftq.client.log import Log
 from raftq.worker.calls.shared_timer import SharedTimer
-from raftq.worker.delivery import HandlerDelivery
+from raftq.worker.delivery import HandlerDelivery, method_named
 from raftq.worker.job_state import job_of
 from raftq.worker.logs.log_capture import current_sink, own_sink
 from raftq.worker.processes import child, running_queries, shared_state
 from raftq.worker.processes.cleanup import Cleanup
 from raftq.worker.processes.messages import (
     DeliveryCall,
+    DeliveryCopy,
     DeliveryResult,
     ForwardedLogRecord,
     HandlerKey,
@@ -124,8 +125,8 @@ class ChildProcess:
 
         Raises the handler's exception, JobCrashed, or JobNotStarted if the process died before it got the job.
         """
-        attributes = list(map(_attributes, delivery)) if isinstance(delivery, list) else _attributes(delivery)
-        unsent: bytes | memoryview = encode(Job(key, attributes, tracing.outgoing_attributes(), work).flatten())
+        copied = list(map(_copy_of, delivery)) if isinstance(delivery, list) else _copy_of(delivery)
+        unsent: bytes | memoryview = encode(Job(key, copied, tracing.outgoing_attributes(), work).flatten())
         self._state.has_job = False
         deliveries = delivery if isinstance(delivery, list) else [delivery]
         # A job with a timeout always gets a thread, which reports the job's end even while the event loop is blocked.
@@ -198,7 +199,7 @@ class ChildProcess:
         """Kill the process of a cancelled job, and wait until it has exited."""
         try:
             await self._cleanup.before_kill(work.name, deliveries, waiting, self._interrupt)
-            if not waiting.done() and any(delivery._is_cancelled for delivery in deliveries):
+            if not waiting.done() and any(lease_of(delivery).is_cancelled for delivery in deliveries):
                 await self._cancel_query(waiting)
         finally:
             self.kill()
@@ -386,13 +387,10 @@ class _PipeWatcher:
         self._waiter.set_result(None)
 
 
-def _attributes(delivery: HandlerDelivery) -> Mapping[str, Any]:
+def _copy_of(delivery: HandlerDelivery) -> DeliveryCopy:
+    attributes = {name: value for name, value in vars(delivery).items() if name[0] != "_"}
     job = job_of(delivery)
-    return {"_job": (job.breaker_was_open, job.was_signal_read)} | {
-        name: value
-        for name, value in vars(delivery).items()
-        if (name[0] != "_" and name != "place") or name == "_failed"
-    }
+    return attributes, lease_of(delivery).receipt, delivery.failed, job.breaker_was_open, job.was_signal_read
 
 
 def _log_if_record(message: Any) -> bool:
@@ -419,7 +417,7 @@ def _call_delivery_method(call: DeliveryCall, delivery: HandlerDelivery) -> Deli
     """Execute a delivery method, such as `ack`, on behalf of a handler in a child process."""
     delivery.was_called = True
     try:
-        value = delivery.call_method(getattr(Delivery, call.method), call.arguments, call.options)
+        value = delivery.call_method(method_named(call.method), call.arguments, call.options)
     except Exception as error:
         return DeliveryResult(None, RemoteError.of(error), delivery.settling)
     return DeliveryResult(value, None, delivery.settling)

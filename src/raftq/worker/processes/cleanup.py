@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from raftq.client.consuming.delivery import lease_of
 from raftq.client.log import Log, RateLimitedLog
 from raftq.worker.delivery import HandlerDelivery
 from raftq.worker.processes.messages import JobCrashed
@@ -86,5 +87,5 @@ def _has_crashed(call: asyncio.Future[Any]) -> bool:
 
 
 def _has_lost_lease(deliveries: Sequence[HandlerDelivery]) -> bool:
-    """A revoked delivery calls itself lost, so this asks the delivery that it wraps."""
-    return any(delivery._wrapped._is_lost for delivery in deliveries)
+    """A revoked delivery calls itself lost, so this asks its lease."""
+    return any(lease_of(delivery).is_lost for delivery in deliveries)

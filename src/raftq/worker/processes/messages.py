@@ -9,13 +9,17 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from raftq.client.consuming.leases import WorkSpec
+from raftq.client.consuming.lease import WorkSpec
+from raftq.client.models import FailedJob
 
 if TYPE_CHECKING:
     from raftq.worker.processes.remote_errors import RemoteError
 
 #: Identifies a handler: its queue, and the group keys that it consumes.
 HandlerKey = tuple[str, tuple[str, ...]]
+#: All that a child process knows of a delivery: its public attributes, with those of the program's own, its `receipt`
+#: and `failed`, and `breaker_was_open` and `was_signal_read` of its job. A plain tuple pickles faster than a class.
+DeliveryCopy = tuple[Mapping[str, Any], str, FailedJob | None, bool, bool]
 _VERDICT = "_raftq_verdict"
 
 
@@ -23,8 +27,8 @@ class Job(NamedTuple):
     """Sent to a child process: run a handler with this delivery."""
 
     key: HandlerKey
-    #: The public Python attributes of the `Delivery` object. A bulk handler gets a list of such mappings.
-    delivery: Mapping[str, Any] | list[Mapping[str, Any]]
+    #: A bulk handler gets a list.
+    delivery: DeliveryCopy | list[DeliveryCopy]
     #: The job's trace context, in the form of message attributes.
     trace: Mapping[str, str]
     work: WorkSpec

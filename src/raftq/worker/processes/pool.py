@@ -17,7 +17,7 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any, NamedTuple
 
-from raftq.client.consuming.leases import WorkSpec
+from raftq.client.consuming.lease import WorkSpec
 from raftq.client.log import Log
 from raftq.worker.concurrency_limit import ConcurrencyLimit
 from raftq.worker.delivery import HandlerDelivery

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
+from raftq.client.consuming.delivery import Delivery
 from raftq.client.integrations import imported
 from raftq.worker.arguments.kind_routing import HandlerList, KindHandler
 from raftq.worker.delivery import HandlerDelivery
@@ -35,7 +36,7 @@ class ChildHandler(KindHandler, Protocol):
 
     def failure_result(self, delivery: HandlerDelivery, error: BaseException) -> JobResult: ...
 
-    def traceback(self, delivery: HandlerDelivery, error: BaseException) -> str | None: ...
+    def traceback(self, delivery: Delivery, error: BaseException) -> str | None: ...
 
 
 class ChildBulkHandler(ChildHandler, Protocol):

@@ -15,7 +15,7 @@ from typing import Any
 
 from raftq.client.client import AsyncClient
 from raftq.client.consuming.consumer import Consumer
-from raftq.client.consuming.delivery import Delivery
+from raftq.client.consuming.delivery import Delivery, lease_of
 from raftq.client.errors import NotFound, RaftqError, Refused, Unavailable, is_foreign
 from raftq.client.log import Log, RateLimitedLog
 from raftq.client.stats import Stats
@@ -35,6 +35,7 @@ from raftq.worker.failures.circuit_breaker import CircuitBreakers, stop_timers_d
 from raftq.worker.failures.decision import DeliveryOutcome
 from raftq.worker.failures.failure_log import FailureLog, log_failed_settlement
 from raftq.worker.failures.pause_log import PauseLog
+from raftq.worker.job_state import attach_job
 from raftq.worker.jobs.handler import Handler
 from raftq.worker.jobs.handler_context import HandlerContext, Middleware
 from raftq.worker.jobs.isolation import Isolation, Job
@@ -410,7 +411,7 @@ class WorkerRun:
 
     async def _serve_in_bulk(self, binding: QueueBinding, queue_tasks: _QueueTasks) -> None:
         async def check_settings(delivery: Delivery) -> None:
-            queue_number = (delivery._cluster, delivery.id.partition("-")[0])
+            queue_number = (lease_of(delivery).cluster, delivery.id.partition("-")[0])
             if queue_number not in queue_tasks.checked_numbers:
                 await self._check_settings(binding, queue_tasks, queue_number)
             if schedules.MARK in delivery.attributes:
@@ -487,6 +488,7 @@ class WorkerRun:
 
         A failed settlement is logged, and not raised.
         """
+        attach_job(delivery)
         with (
             log_fields.delivery_context(delivery),
             per_job_context.error_scope(),
@@ -494,7 +496,8 @@ class WorkerRun:
         ):
             try:
                 async with delivery:
-                    queue_number = (delivery._cluster, delivery.id.partition("-")[0])
+                    lease = lease_of(delivery)
+                    queue_number = (lease.cluster, delivery.id.partition("-")[0])
                     if queue_number not in queue_tasks.checked_numbers:
                         await self._check_settings(binding, queue_tasks, queue_number)
                     if schedules.MARK in delivery.attributes:
@@ -505,9 +508,9 @@ class WorkerRun:
                         await consumer._release_unstarted(delivery)
                         await self._spare_rate(binding, queue_tasks.limit, consumer)
                         return
-                    if consumer._may_be_obsolete(delivery, self._loop.time()):
+                    if lease.may_be_obsolete(self._loop.time()):
                         await consumer._drop_obsolete([delivery])
-                        if delivery._is_lost:
+                        if lease.is_lost:
                             return  # the end of the block raises LeaseLost
                     if self.stopping.is_set() or self._isolation.blocks(self._client_of(binding)):
                         await delivery.release()
@@ -553,7 +556,8 @@ class WorkerRun:
         """
         context = self._context_of(binding)
         handler = binding.handlers[0]  # it settles the messages that have no handler
-        delivery._is_task = handler.runs_tasks  # tasks never share a queue with handlers
+        if handler.runs_tasks:  # tasks never share a queue with handlers
+            lease_of(delivery).mark_as_job()
         try:
             handler = kind_routing.select_handler(binding.queue, binding.handlers, delivery)
             handler.check_fit(delivery)
@@ -586,6 +590,7 @@ class WorkerRun:
                     if not self.stopping.is_set():
                         delivery = await anext(consumer, None)
         if delivery is not None:
+            attach_job(delivery)
             with log_fields.delivery_context(delivery), self._counts.delivery(binding.queue) as count:
                 try:
                     async with delivery:

@@ -9,7 +9,7 @@ from functools import wraps
 from typing import Any
 
 from raftq.client.consuming.delivery import Delivery
-from raftq.client.consuming.leases import WorkSpec
+from raftq.client.consuming.lease import WorkSpec
 from raftq.client.encoding.kinds import MARK
 from raftq.client.values.value_type import ValueType
 from raftq.requests import EXTERNAL_ID

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
-from raftq.client.consuming.delivery import Delivery
+from raftq.client.consuming.delivery import Delivery, lease_of
 from raftq.worker.failed_frames import job_time
 from raftq.worker.threads.executor_threads import abandoned_calls
 
@@ -27,6 +27,6 @@ class InterruptedCalls:
         """Called when the job's task has ended. Wait at most until the `job_time`, and while any lease is held."""
         calls = abandoned_calls().keys() - self._earlier
         while not all(call.done() for call in calls):
-            if job_time() >= until or not any(delivery._leases.is_held(delivery) for delivery in deliveries):
+            if job_time() >= until or not any(lease.keeper.is_held(lease) for lease in map(lease_of, deliveries)):
                 return
             await asyncio.sleep(CHECK_SECONDS)

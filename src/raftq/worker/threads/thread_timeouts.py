@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from raftq.client.client import AsyncClient
-from raftq.client.consuming.leases import WorkSpec
+from raftq.client.consuming.lease import WorkSpec
 from raftq.client.errors import RaftqError
 from raftq.client.log import Log
 
