@@ -70,6 +70,18 @@ def async_enqueue(next_unit: NextUnit) -> None:
     asyncio.run(produce())
 
 
+def task_aenqueue(next_unit: NextUnit) -> None:
+    @Worker().task(name="empty")
+    def empty(number: int, language: str) -> None:
+        """No worker runs it."""
+
+    async def produce() -> None:
+        while next_unit():
+            await empty.aenqueue(7, "en")
+
+    asyncio.run(produce())
+
+
 def _work(worker: Worker, task: TaskFunction[..., Any], *arguments: object) -> None:
     task.enqueue_many([task.message(*arguments)] * BACKLOG_JOBS, atomic=False)
     asyncio.run(worker.run())
@@ -150,6 +162,7 @@ def result_with_unions(next_unit: NextUnit) -> None:
 CLIENT_LOADS: Final = (
     ClientLoad("Python producer, enqueue", "client", enqueue, 20, 200),
     ClientLoad("Python producer, async enqueue", "client", async_enqueue, 20, 200),
+    ClientLoad("Python producer, aenqueue of a task", "client", task_aenqueue, 20, 200),
     ClientLoad("Python worker, empty job", "worker", empty_job, 300, 1000),
     ClientLoad("Python worker, empty async job", "worker", empty_async_job, 300, 1000),
     ClientLoad("Python worker, message of a bulk handler", "worker", bulk_message, 300, 1000),
