@@ -27,6 +27,7 @@ from raftq.client.validation import queue_name
 from raftq.client.values.writing import encode_for_any_reader, to_json_value
 from raftq.requests import ID_BYTES_MAX
 from raftq.worker.enqueuing.enqueue_target import EnqueueTarget
+from raftq.worker.enqueuing.method_objects import RefusedMethod, target_of
 
 _encode = json.JSONEncoder(ensure_ascii=False, allow_nan=False).encode
 
@@ -53,26 +54,23 @@ def build_message(to: Any, body: Any, options: dict[str, Any]) -> AddressedMessa
             raise TypeError("a message has its own body and options: pass only task.using(...).message(...)")
         return AddressedMessage(queue_name(to.queue), as_new_message(to, to.queue))
 
-    target: Any
-    if isinstance(to, str):
-        target = EnqueueTarget("outbox", queue_name(to), None, ())
-    else:
-        target = _target(to)
-        # For a handler that serves several queues, `enqueue` is a stub bound to ValueError. Call it, so that it raises
-        # its explanation.
-        if target is ValueError:
-            to.enqueue(body)
-        if not isinstance(target, EnqueueTarget):
-            raise TypeError(
-                f"outbox.enqueue() takes a handler of a Worker, or the name of a queue, not {to!r}. "
-                "For a task, pass task.message(...)"
-            )
-    [message] = target.prepare_enqueue((body,), options).messages()
+    [message] = _target(to).submission((body,), options).messages
     return AddressedMessage(message.queue, as_new_message(message, message.queue))
 
 
-def _target(handler: Any) -> Any:
-    return next(iter(getattr(getattr(handler, "enqueue", None), "args", ())), None)
+def _target(to: Any) -> EnqueueTarget:
+    """Raises TypeError or ValueError."""
+    if isinstance(to, str):
+        return EnqueueTarget("outbox", queue_name(to), None, ())
+    if (target := target_of(to)) is not None:
+        return target
+
+    if isinstance(getattr(to, "enqueue", None), RefusedMethod):
+        to.enqueue()  # it explains that the handler has several queues
+    raise TypeError(
+        f"outbox.enqueue() takes a handler of a Worker, or the name of a queue, not {to!r}. "
+        "For a task, pass task.message(...)"
+    )
 
 
 def to_json(message: NewMessage) -> str:

@@ -5,22 +5,21 @@ from __future__ import annotations
 import asyncio
 import inspect
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from datetime import datetime
 from functools import WRAPPER_ASSIGNMENTS, partial, update_wrapper
 from typing import TYPE_CHECKING, Any, Generic, Literal, NoReturn, ParamSpec, Protocol, TypedDict, TypeVar, Unpack
 from uuid import UUID
 
 from raftq.client.client import AsyncClient
-from raftq.client.encoding.body_encoding import as_new_message
 from raftq.client.encoding.kinds import KIND
 from raftq.client.errors import NotFound, is_missing
-from raftq.client.models import Attribute, BatchName, CopiedBody, EnqueuedMessage, NextMessage, Then
+from raftq.client.models import Attribute, BatchName, EnqueuedMessage, NextMessage, Then
 from raftq.client.operations.signals import SignalOutcome
 from raftq.client.validation import check_message_id
 from raftq.requests import DedupUntil, When
 from raftq.worker.enqueuing.await_guard import guarded_method
-from raftq.worker.handler_function import Options
+from raftq.worker.enqueuing.django_outbox import UnsentMessage
 from raftq.worker.task_job import TaskJob, UnsentJob
 
 if TYPE_CHECKING:  # only programs with tasks need it
@@ -75,14 +74,19 @@ class TaskCaller(Generic[P, R_co]):
         self._options = options
 
     @property
+    def _definition(self) -> TaskDefinition:
+        """Only the task stores its definition, so that a caller can be pickled."""
+        return self._task._own_definition
+
+    @property
     def name(self) -> str:
         """The name by which a worker finds the task."""
-        return self._task._definition.name
+        return self._definition.name
 
     @property
     def queue(self) -> str:
         """The queue to which the calls go."""
-        return self._task._definition.queue_of(self._options)
+        return self._definition.queue_of(self._options)
 
     def using(self, **options: Unpack[CallOptions]) -> TaskCaller[P, R_co]:
         """Return the task with message options that override the decorator's defaults. None removes an option.
@@ -97,7 +101,7 @@ class TaskCaller(Generic[P, R_co]):
 
             welcome.using(delay_seconds=60, dedup_id=7).enqueue(7)
         """
-        return TaskCaller(self._task, self._task._definition.with_options(self._options, options))
+        return TaskCaller(self._task, self._definition.with_options(self._options, options))
 
     def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> TaskJob[R_co]:
         """Enqueue a call with these `args` and `kwargs`. When this returns, a majority of the nodes has it on disk.
@@ -110,18 +114,16 @@ class TaskCaller(Generic[P, R_co]):
         Raises:
             TypeError: The function would not get these arguments. Nothing was sent.
         """
-        message = self._message(args, kwargs)
-        if self._task._definition.store_in_transaction(self._options, [message]):
-            return self._unsent_job(message)
-        return self._job(message, self._send_blocking("enqueue", _enqueuing(message)))
+        submission = self._definition.submission(self._options, args, kwargs)
+        [result] = self._definition.client.submit(submission)
+        return self._job(submission.messages[0], result)
 
     @guarded_method
     async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> TaskJob[R_co]:
         """Like `enqueue`, with the same `args` and `kwargs`, for async code."""
-        message = self._message(args, kwargs)
-        if await self._task._definition.astore_in_transaction(self._options, [message]):
-            return self._unsent_job(message)
-        return self._job(message, await self._send(_enqueuing(message)))
+        submission = self._definition.submission(self._options, args, kwargs)
+        [result] = await self._definition.client.asubmit(submission)
+        return self._job(submission.messages[0], result)
 
     def enqueue_many(self, messages: Iterable[NextMessage], *, atomic: bool = True) -> list[TaskJob[R_co]]:
         """Enqueue many calls in one request: all or none.
@@ -134,22 +136,16 @@ class TaskCaller(Generic[P, R_co]):
 
             welcome.enqueue_many(welcome.message(user) for user in users)
         """
-        calls = self._own_messages(messages)
-        if not calls or self._task._definition.store_in_transaction(self._options, calls):
-            return list(map(self._unsent_job, calls))
-
-        stored = self._send_blocking("enqueue_many", _enqueuing_many(calls, atomic)).messages
-        return list(map(self._job, calls, stored))
+        submission = self._definition.bulk_submission(self._options, self._own_messages(messages), atomic)
+        results = self._definition.client.submit(submission)
+        return list(map(self._job, submission.messages, results))
 
     @guarded_method
     async def aenqueue_many(self, messages: Iterable[NextMessage], *, atomic: bool = True) -> list[TaskJob[R_co]]:
         """Like `enqueue_many`, with the same `messages` and `atomic`, for async code."""
-        calls = self._own_messages(messages)
-        if not calls or await self._task._definition.astore_in_transaction(self._options, calls):
-            return list(map(self._unsent_job, calls))
-
-        stored = (await self._send(_enqueuing_many(calls, atomic))).messages
-        return list(map(self._job, calls, stored))
+        submission = self._definition.bulk_submission(self._options, self._own_messages(messages), atomic)
+        results = await self._definition.client.asubmit(submission)
+        return list(map(self._job, submission.messages, results))
 
     def message(self, /, *args: P.args, **kwargs: P.kwargs) -> NextMessage:
         """Return a call with these `args` and `kwargs` without sending it: for `then`, the outbox, a schedule, a
@@ -157,14 +153,11 @@ class TaskCaller(Generic[P, R_co]):
         """
         if "outbox" in self._options:
             raise TypeError("a message has no option `outbox`: write task.using(outbox=False).enqueue_many(messages)")
-        return self._message(args, kwargs)
-
-    def _message(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> NextMessage:
-        return self._task._definition.message(self._options, args, kwargs)
+        return self._definition.message(self._options, args, kwargs)
 
     def with_result(self) -> NextMessage:
         """Return a call for `then`, whose first argument will be the result of the preceding job."""
-        return self._task._definition.message_with_result(self._options)
+        return self._definition.message_with_result(self._options)
 
     def job(self, job_id: str, /) -> TaskJob[R_co]:
         """Return the job with this `job_id`, without a request.
@@ -182,7 +175,7 @@ class TaskCaller(Generic[P, R_co]):
 
         A running job may hold no key any more: see the client's `job_by_key`.
         """
-        client = self._task._definition.client
+        client = self._definition.client
         client.check_blocking_call(self.name, "job_by_key")
         return client.run_blocking(partial(self._find_by_key, dedup_id, replace_key))
 
@@ -197,7 +190,7 @@ class TaskCaller(Generic[P, R_co]):
     async def _find_by_key(
         self, dedup_id: str | int | UUID | None, replace_key: str | int | UUID | None, client: AsyncClient
     ) -> TaskJob[R_co] | None:
-        keys = self._task._definition.with_options({}, {"dedup_id": dedup_id, "replace_key": replace_key})
+        keys = self._definition.with_options({}, {"dedup_id": dedup_id, "replace_key": replace_key})
         try:
             found = await client.job_by_key(self._queue_of_earlier_jobs(), **keys)
         except NotFound as error:
@@ -215,7 +208,7 @@ class TaskCaller(Generic[P, R_co]):
         Raises:
             NotFound: The job is not stored yet, was never sent, or is forgotten. It need not be done.
         """
-        client = self._task._definition.client
+        client = self._definition.client
         client.check_blocking_call(self.name, "job_by_external_id")
         return client.run_blocking(partial(self._find_by_external_id, external_id, wait_seconds))
 
@@ -230,7 +223,7 @@ class TaskCaller(Generic[P, R_co]):
     async def _find_by_external_id(
         self, external_id: str | int | UUID, wait_seconds: float, client: AsyncClient
     ) -> TaskJob[R_co]:
-        text = self._task._definition.with_options({}, {"external_id": external_id}).get("external_id")
+        text = self._definition.with_options({}, {"external_id": external_id}).get("external_id")
         if text is None:
             raise TypeError("external_id must be text, an integer or a UUID, not None")
         if not wait_seconds >= 0:  # also NaN
@@ -249,7 +242,7 @@ class TaskCaller(Generic[P, R_co]):
         """Ask the queue that `using` has named, or else each queue of the task. Raises NotFound."""
         found: list[tuple[int, str, str]] = []
         errors: list[NotFound] = []
-        for queue in [self.queue] if "queue" in self._options else self._task._definition.handlers:
+        for queue in [self.queue] if "queue" in self._options else self._definition.handlers:
             try:
                 job = await client._job_by_external_id(queue, external_id, self.name)
             except NotFound as error:  # also for the queue, which the first enqueue creates
@@ -289,7 +282,7 @@ class TaskCaller(Generic[P, R_co]):
 
     def _queue_of_earlier_jobs(self) -> str:
         """In a wrong queue, a waiting job would pass for a finished one."""
-        if "queue" not in self._options and len(self._task._definition.handlers) > 1:
+        if "queue" not in self._options and len(self._definition.handlers) > 1:
             raise ValueError(f"{self.name} has several queues: name the job's with {self.name}.using(queue=job.queue)")
         return self.queue
 
@@ -305,19 +298,18 @@ class TaskCaller(Generic[P, R_co]):
         return calls
 
     def _send_blocking(self, method: str, operation: Callable[[Any], Any]) -> Any:
-        client = self._task._definition.client
+        client = self._definition.client
         client.check_blocking_call(self.name, method)
         return client._with_client_blocking(operation)
 
     async def _send(self, operation: Callable[[Any], Any]) -> Any:
-        return await self._task._definition.client._with_client(operation)
+        return await self._definition.client._with_client(operation)
 
-    def _job(self, message: NextMessage, stored: EnqueuedMessage) -> TaskJob[Any]:
-        job: TaskJob[Any] = TaskJob(message.queue, stored.id, stored.duplicate)
+    def _job(self, message: NextMessage, result: EnqueuedMessage | UnsentMessage) -> TaskJob[Any]:
+        if isinstance(result, UnsentMessage):
+            return UnsentJob(message.queue)._of(self._task)
+        job: TaskJob[Any] = TaskJob(message.queue, result.id, result.duplicate)
         return job._of(self._task)
-
-    def _unsent_job(self, message: NextMessage) -> TaskJob[Any]:
-        return UnsentJob(message.queue)._of(self._task)
 
     if not TYPE_CHECKING:
 
@@ -341,7 +333,7 @@ class TaskFunction(TaskCaller[P, R_co]):
     def __init__(self, function: Callable[P, R_co], definition: TaskDefinition, defaults: Mapping[str, Any]) -> None:
         super().__init__(self, defaults)
         self._function = function
-        self._definition = definition
+        self._own_definition = definition
         definition.add_result_readers()
 
         # With these attributes, `inspect` and frameworks know that they must await a direct call.
@@ -362,14 +354,3 @@ class TaskFunction(TaskCaller[P, R_co]):
 
 class TaskDecorator(Protocol):
     def __call__(self, function: Callable[P, R], /) -> TaskFunction[P, R]: ...
-
-
-def _enqueuing(message: NextMessage) -> Callable[[Any], Any]:
-    """Return the request as a function of a blocking or an async client. `Queue.enqueue` coalesces single messages."""
-    new = as_new_message(message, message.queue)
-    options = {name: getattr(new, name) for name in Options.__annotations__}
-    return lambda client: client.queue(message.queue).enqueue(CopiedBody(new.body), **options)
-
-
-def _enqueuing_many(messages: Sequence[NextMessage], atomic: bool) -> Callable[[Any], Any]:
-    return lambda client: client.queue(messages[0].queue).enqueue_many(messages, atomic=atomic)

@@ -6,15 +6,18 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple, NoReturn, Protocol
+from typing import Any, NoReturn, Protocol
 
+from raftq.client.encoding.body_encoding import check_sendable
 from raftq.client.integrations import imported
 from raftq.client.log import Log
 from raftq.client.models import NextMessage
 from raftq.worker.delivery import CompletedAwaitable
+from raftq.worker.enqueuing import django_threads
+from raftq.worker.enqueuing.submission import Submission
 
 _SET_UP_OUTBOX = (
     'With PostgreSQL or SQLite, add "raftq.django" to INSTALLED_APPS, migrate, and name the worker in the setting '
@@ -46,16 +49,6 @@ class Project(Protocol):
     def before_run(self, worker: Any) -> None: ...
 
     def check_relay(self, database: str, access: Mapping[str, Any]) -> None: ...
-
-
-class Call(NamedTuple):
-    """One call of `enqueue` or `enqueue_many`."""
-
-    #: The `WorkerClient` of the worker that declares the task or the handler.
-    client: Any
-    #: Returns at least one message. It is called only in a transaction.
-    messages: Callable[[], Sequence[NextMessage]]
-    is_task: bool
 
 
 class UnsentMessage:
@@ -95,31 +88,28 @@ def django_settings() -> Any:
     return conf.settings if conf is not None and conf.settings.configured else None
 
 
-def store(project: Project | None, call: Call) -> bool:
+def store(project: Project | None, client: Any, submission: Submission) -> bool:
     """Return True if the messages are now in the outbox, and False if the caller must send them.
 
+    client: the `WorkerClient` of the worker that declares the task or the handler.
     Raises TransactionManagementError in a transaction that they cannot follow.
     """
     if django_settings() is None:
         return False
 
-    from raftq.worker.enqueuing import django_threads  # only a program with Django needs it
-
-    follow = partial(_follow_or_log, project, call)
+    follow = partial(_follow_or_log, project, client, submission)
     is_stored = django_threads.call_in_transaction(follow, has_outbox=_has_outbox(project))
     if not is_stored:
         _warn_of_autocommit_setting()
     return is_stored
 
 
-async def astore(project: Project | None, call: Call) -> bool:
+async def astore(project: Project | None, client: Any, submission: Submission) -> bool:
     """Like `store`, for async code."""
     if django_settings() is None:
         return False
 
-    from raftq.worker.enqueuing import django_threads
-
-    follow = partial(_follow_or_log, project, call)
+    follow = partial(_follow_or_log, project, client, submission)
     has_app = project is not None
     is_stored = await django_threads.acall_in_transaction(follow, has_app=has_app, has_outbox=_has_outbox(project))
     if not is_stored:
@@ -131,20 +121,20 @@ def _has_outbox(project: Project | None) -> bool:
     return project is not None and project.has_worker()
 
 
-def _follow_or_log(project: Project | None, call: Call, transactions: Sequence[Any]) -> bool:
+def _follow_or_log(project: Project | None, client: Any, submission: Submission, transactions: Sequence[Any]) -> bool:
     """A view may catch the error, and nobody would then learn that its job is missing."""
     try:
-        return _follow(project, call, transactions)
+        return _follow(project, client, submission, transactions)
     except imported("django.db.transaction").TransactionManagementError as refusal:
-        _log.error("nothing was sent to %s: %s", call.messages()[0].queue, str(refusal))
+        _log.error("nothing was sent to %s: %s", submission.queue, str(refusal))
         raise
 
 
-def _follow(project: Project | None, call: Call, transactions: Sequence[Any]) -> bool:
-    from raftq.worker.enqueuing import django_threads
-
-    if project is not None and call.is_task and project.owns(call.client):
-        return project.store(call.messages(), transactions)
+def _follow(project: Project | None, client: Any, submission: Submission, transactions: Sequence[Any]) -> bool:
+    messages = submission.messages
+    is_task = submission.task is not None
+    if project is not None and is_task and project.owns(client):
+        return project.store(messages, transactions)
 
     # Only the program's own `atomic()` counts: a test never commits, and a script without autocommit may not.
     blocks = [each for each in transactions if each.in_atomic_block and not django_threads.is_of_test_case(each)]
@@ -158,12 +148,14 @@ def _follow(project: Project | None, call: Call, transactions: Sequence[Any]) ->
     if not blocks:
         return False
 
+    if not is_task:
+        for message in messages:
+            check_sendable(message, submission.queue)
+
     if project is None or not project.has_worker():
         raise refusal(f"there is no outbox. {_SET_UP_OUTBOX}", blocks[0])
-    if not project.relays_for(call.client):
+    if not project.relays_for(client):
         raise refusal("its worker has another cluster, namespace, token or codec than RAFTQ_WORKER", blocks[0])
-
-    messages = call.messages()
     if any(message.group is not None for message in messages):
         raise refusal(_GROUP_PROBLEM, blocks[0])
     return project.store(messages, blocks)
@@ -177,8 +169,6 @@ def _without_blocks_around_callback(project: Project | None, blocks: list[Any]) 
     """
     if project is not None:
         return [each for each in blocks if not project.surrounds_callback(each)]
-
-    from raftq.worker.enqueuing import django_threads
 
     committed = django_threads.committed_connections()
     return [each for each in blocks if not committed or each in committed]

@@ -9,15 +9,16 @@ from typing import Any, NamedTuple
 
 from msgspec import UNSET, structs
 
-from raftq.client.encoding.body_encoding import as_new_message, encode
+from raftq.client.encoding.body_encoding import encode
 from raftq.client.encoding.codec import LOOKS_ENCODED, is_encoded
 from raftq.client.encoding.recipients import Recipient, addressed, recipient_of
-from raftq.client.models import Attribute, CopiedBody, NewMessage, NextMessage, with_fields
+from raftq.client.models import Attribute, NewMessage, NextMessage, as_copied, with_fields
 from raftq.client.values.hand_over import IMMUTABLE, copy_of_body
 from raftq.client.values.writing import DumpingOnce, encode_for_any_reader, encode_hook
 from raftq.worker.arguments import wait_for_warnings
 from raftq.worker.arguments.kind_routing import with_kind
 from raftq.worker.arguments.parameters import RESULT_MARK, BodyConverter
+from raftq.worker.enqueuing.submission import Submission
 from raftq.worker.handler_function import BulkOptions, EnqueueManyOptions, NextOptions, Options
 
 _ONE_BODY = "put all values into one body, such as a dataclass"
@@ -37,15 +38,6 @@ _OPTION_HINTS = {
 }
 
 
-class PreparedCall(NamedTuple):
-    """A validated call of `enqueue` or `enqueue_many`."""
-
-    #: Sends the messages with a blocking or an async client.
-    send: Callable[[Any], Any]
-    #: Returns the messages, for an outbox. Raises ValueError where `send` would.
-    messages: Callable[[], list[NextMessage]]
-
-
 class EnqueueTarget(NamedTuple):
     name: str
     queue: str
@@ -63,20 +55,17 @@ class EnqueueTarget(NamedTuple):
     #: False if the messages are sent at once, even in a Django transaction.
     uses_outbox: bool = True
 
-    def prepare_enqueue(self, bodies: tuple[Any, ...], options: dict[str, Any]) -> PreparedCall:
-        """Validate the arguments of `enqueue`.
+    def submission(self, bodies: tuple[Any, ...], options: dict[str, Any]) -> Submission:
+        """Build the message for the arguments of `enqueue`.
 
-        Raises TypeError for invalid arguments, and for a body that the worker would reject.
+        Raises TypeError or ValueError for invalid arguments, and TypeError for a body that the worker would reject.
         """
-        body = CopiedBody(self._body("enqueue", bodies, options, Options))
-        options["attributes"] = self._attributes(options.get("attributes"))
-        return PreparedCall(
-            send=lambda client: client.queue(self.queue).enqueue(body, **options),
-            messages=lambda: [NextMessage(queue=self.queue, body=body, **options)],
-        )
+        body = self._body("enqueue", bodies, options, Options)
+        message = self._next_message(body=as_copied(body), **options)
+        return Submission(self.queue, [message], self.uses_outbox)
 
-    def prepare_enqueue_many(self, bodies: Iterable[Any], options: dict[str, Any]) -> PreparedCall | None:
-        """Like `prepare_enqueue`, with one message per body. Return None if there are no bodies."""
+    def bulk_submission(self, bodies: Iterable[Any], options: dict[str, Any]) -> Submission:
+        """Like `submission`, for `enqueue_many`, with one message per body."""
         if isinstance(bodies, str | bytes | Mapping) or not isinstance(bodies, Iterable):
             kind = type(bodies).__name__
             raise TypeError(f"{self.name}.enqueue_many() takes a list of bodies, not {kind}: for one, call enqueue()")
@@ -88,18 +77,7 @@ class EnqueueTarget(NamedTuple):
         # The bodies of a list cannot change in between, so they may share a model that can be dumped only once.
         with DumpingOnce() if isinstance(bodies, list | tuple) else nullcontext():
             messages = [self._copied_message(body, options) for body in bodies]
-        if not messages:
-            return None
-
-        return PreparedCall(
-            send=lambda client: client.queue(self.queue).enqueue_many(messages, atomic=atomic),
-            messages=lambda: self._checked_for_queue(messages),
-        )
-
-    def _checked_for_queue(self, messages: list[NextMessage]) -> list[NextMessage]:
-        for message in messages:
-            as_new_message(message, self.queue)  # refuses a message for another queue
-        return messages
+        return Submission(self.queue, messages, self.uses_outbox, is_bulk=True, atomic=atomic)
 
     def _copied_message(self, body: Any, options: dict[str, Any]) -> NextMessage:
         """Return a message with a copy of the body, since a generator may reuse its object for the next body."""
@@ -114,9 +92,9 @@ class EnqueueTarget(NamedTuple):
         return message
 
     def message(self, /, *bodies: Any, **options: Any) -> NextMessage:
-        """Return a message to be sent later. Raises the same errors as `prepare_enqueue`."""
+        """Return a message to be sent later. Raises the same errors as `submission`."""
         body = self._body("message", bodies, options, NextOptions)
-        return self._next_message(body=CopiedBody(body), **options)
+        return self._next_message(body=as_copied(body), **options)
 
     def with_result(self, **options: Any) -> NextMessage:
         self._check_options("with_result", options, NextOptions)
@@ -214,6 +192,7 @@ def _with_options(message: NextMessage, options: Mapping[str, Any]) -> NextMessa
     fields["attributes"] = addressed(
         {**(options.get("attributes") or {}), **message.attributes}, recipient_of(message.attributes)
     )
+    fields["body"] = as_copied(message.body)
     return NextMessage(**fields)
 
 

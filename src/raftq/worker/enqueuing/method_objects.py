@@ -10,7 +10,7 @@ from functools import cache, partial, update_wrapper
 from inspect import Parameter, Signature, signature
 from operator import getitem
 from types import NoneType
-from typing import Any, Self
+from typing import Any, NoReturn, Self
 
 from raftq.client.client import Queue
 from raftq.worker.enqueuing.enqueue_target import EnqueueTarget
@@ -79,6 +79,18 @@ class HandlerMethod(partial[Any]):
         return f"<method {vars(self)['__qualname__']}>"
 
 
+class RefusedMethod(partial[NoReturn]):
+    """Replaces a method that this handler cannot have. Calling it raises an error that says what to write instead."""
+
+    @classmethod
+    def raising(cls, kind: type[Exception], text: str) -> Self:
+        return cls(_refuse, kind, text)
+
+
+def _refuse(kind: type[Exception], text: str, /, *_arguments: Any, **_options: Any) -> NoReturn:
+    raise kind(text)
+
+
 class _Proxy(partial[Any]):
     """Stands for a callable that accepts no attributes. Like `HandlerMethod`, it is async if that callable is."""
 
@@ -102,7 +114,7 @@ class _Proxy(partial[Any]):
 
 def target_of(function: object) -> EnqueueTarget | None:
     """Return where a decorated function sends its messages, or None if it is no handler of exactly one queue."""
-    method = getattr(function, "message", None)
+    method = getattr(function, "enqueue", None)
     return method.args[0] if isinstance(method, HandlerMethod) else None
 
 

@@ -12,7 +12,7 @@ import os
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping, Sequence, Sized
 from contextlib import asynccontextmanager
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, NoReturn, TypeVar
+from typing import Any, ClassVar, NamedTuple, TypeVar
 
 import msgspec
 
@@ -31,14 +31,13 @@ from raftq.worker.arguments.parameters import Parameters
 from raftq.worker.delivery import CompletedAwaitable
 from raftq.worker.enqueuing import django_outbox
 from raftq.worker.enqueuing.await_guard import calling_frame, guarded
-from raftq.worker.enqueuing.django_outbox import Call, Project, UnsentMessage, UnsentNow
+from raftq.worker.enqueuing.django_outbox import Project, UnsentMessage, UnsentNow
 from raftq.worker.enqueuing.enqueue_target import EnqueueTarget
-from raftq.worker.enqueuing.method_objects import NAMES, HandlerMethod, add_attribute
+from raftq.worker.enqueuing.method_objects import NAMES, HandlerMethod, RefusedMethod, add_attribute
+from raftq.worker.enqueuing.shared_reads import SharedReads
+from raftq.worker.enqueuing.submission import Submission
 from raftq.worker.threads.thread_pool import name_of
 from raftq.worker.worker_loop import WorkerLoop
-
-if TYPE_CHECKING:
-    from raftq.worker.enqueuing.shared_reads import SharedReads
 
 #: Type of the worker's `urls` argument.
 Urls = str | Sequence[str] | AsyncClient | None
@@ -91,10 +90,6 @@ class WorkerClient:
 
     @cached_property
     def _shared_reads(self) -> SharedReads:
-        from raftq.worker.enqueuing.shared_reads import (
-            SharedReads,  # only a program that awaits results needs it
-        )
-
         return SharedReads(self._with_client)
 
     @asynccontextmanager
@@ -150,22 +145,22 @@ class WorkerClient:
             for foreign in FOREIGN_NAMES:
                 if not hasattr(function, foreign):
                     advice = f"{name} has no {foreign}(): write {name}.enqueue(body)"
-                    add_attribute(function, foreign, partial(_refuse, AttributeError, advice))
+                    add_attribute(function, foreign, RefusedMethod.raising(AttributeError, advice))
         elif isinstance(existing, partial):
             several = f"{name} handles several queues: name one, as in Client().queue(name).enqueue(body)"
             for refused in (*NAMES, *RESULT_NAMES):
-                add_attribute(function, refused, partial(_refuse, ValueError, several))
+                add_attribute(function, refused, RefusedMethod.raising(ValueError, several))
             for refused in JOB_NAMES:
                 if isinstance(getattr(function, refused, None), partial):
                     advice = f"{name} handles several queues: use watch() or cancel_message() of a client"
-                    add_attribute(function, refused, partial(_refuse, ValueError, advice))
+                    add_attribute(function, refused, RefusedMethod.raising(ValueError, advice))
 
     def _readers(
         self, name: str, queue: str, read: Callable[[Any], Any] | None, *, is_async: bool
     ) -> dict[str, Callable[..., Any]]:
         if read is None:
             no_results = f"{name} keeps no results: give its handler result_seconds"
-            return dict.fromkeys(RESULT_NAMES, partial(_refuse, ValueError, no_results))
+            return dict.fromkeys(RESULT_NAMES, RefusedMethod.raising(ValueError, no_results))
 
         readers: dict[str, Callable[..., Any]] = {
             "result": self._result if is_async else self._result_in_a_thread,
@@ -181,7 +176,7 @@ class WorkerClient:
         no_results = f"{name} keeps no results, so the end of a job cannot be watched: give its handler result_seconds"
         cancel = partial(self._cancel_in_a_thread, queue)
         return {
-            "watch": partial(_refuse, ValueError, no_results) if read is None else partial(self._watch, queue),
+            "watch": RefusedMethod.raising(ValueError, no_results) if read is None else partial(self._watch, queue),
             "cancel": _AsyncCancel(self._cancel, queue).named(name, "cancel") if is_async else cancel,
             "acancel": _GuardedMethod(self._cancel, queue).named(name, "acancel"),
             "signal": partial(self._signal_in_a_thread, queue),
@@ -245,43 +240,49 @@ class WorkerClient:
             )
         return self._running[0]
 
+    def submit(self, submission: Submission) -> Sequence[EnqueuedMessage | UnsentMessage]:
+        """Store the messages in the outbox of the caller's Django transaction, or else send them.
+
+        Return one result for each message.
+        """
+        if not submission.messages or self.store_in_transaction(submission):
+            return [UnsentMessage() for _ in submission.messages]
+
+        if submission.task is not None:  # a handler refuses to block an event loop before it builds its messages
+            self.check_blocking_call(submission.task, "enqueue_many" if submission.is_bulk else "enqueue")
+        return submission.results_in(self._with_client_blocking(submission.send))
+
+    async def asubmit(self, submission: Submission) -> Sequence[EnqueuedMessage | UnsentMessage]:
+        """Like `submit`, for async code."""
+        if not submission.messages or await self.astore_in_transaction(submission):
+            return [UnsentMessage() for _ in submission.messages]
+        return submission.results_in(await self._with_client(submission.send))
+
+    def store_in_transaction(self, submission: Submission) -> bool:
+        """Return True if the messages now wait for the commit of a transaction, and False if they must be sent."""
+        may_wait = self.uses_outbox and submission.follows_transaction
+        return may_wait and django_outbox.store(self.project, self, submission)
+
+    async def astore_in_transaction(self, submission: Submission) -> bool:
+        may_wait = self.uses_outbox and submission.follows_transaction
+        return may_wait and await django_outbox.astore(self.project, self, submission)
+
     async def enqueue(self, target: EnqueueTarget, /, *bodies: Any, **options: Any) -> Any:
-        call = target.prepare_enqueue(bodies, options)
-        if target.uses_outbox and await self.astore_in_transaction(Call(self, call.messages, is_task=False)):
-            return UnsentMessage()
-        return await self._with_client(call.send)
+        [result] = await self.asubmit(target.submission(bodies, options))
+        return result
 
     def enqueue_in_a_thread(self, target: EnqueueTarget, /, *bodies: Any, **options: Any) -> Any:
         """The blocking variant of `enqueue`. Raises RuntimeError inside an event loop, which it would block."""
         _refuse_in_a_loop("enqueue", "handler.aenqueue(body)")
-        call = target.prepare_enqueue(bodies, options)
-        if target.uses_outbox and self.store_in_transaction(Call(self, call.messages, is_task=False)):
-            return UnsentMessage()
-        return self._with_client_blocking(call.send)
+        [result] = self.submit(target.submission(bodies, options))
+        return result
 
     async def enqueue_many(self, target: EnqueueTarget, /, bodies: Iterable[Any], **options: Any) -> Any:
-        call = target.prepare_enqueue_many(bodies, options)
-        if call is None:
-            return []
-        if target.uses_outbox and await self.astore_in_transaction(Call(self, call.messages, is_task=False)):
-            return [UnsentMessage() for _ in call.messages()]
-        return (await self._with_client(call.send)).messages
+        return await self.asubmit(target.bulk_submission(bodies, options))
 
     def enqueue_many_in_a_thread(self, target: EnqueueTarget, /, bodies: Iterable[Any], **options: Any) -> Any:
         _refuse_in_a_loop("enqueue_many", "handler.aenqueue_many(bodies)")
-        call = target.prepare_enqueue_many(bodies, options)
-        if call is None:
-            return []
-        if target.uses_outbox and self.store_in_transaction(Call(self, call.messages, is_task=False)):
-            return [UnsentMessage() for _ in call.messages()]
-        return self._with_client_blocking(call.send).messages
-
-    def store_in_transaction(self, call: Call) -> bool:
-        """Return True if the call now waits for the commit of a Django transaction, and False if it must be sent."""
-        return self.uses_outbox and django_outbox.store(self.project, call)
-
-    async def astore_in_transaction(self, call: Call) -> bool:
-        return self.uses_outbox and await django_outbox.astore(self.project, call)
+        return self.submit(target.bulk_submission(bodies, options))
 
     @property
     def needs_loop(self) -> bool:
@@ -529,10 +530,6 @@ class EnqueuedNow(EnqueuedMessage, CompletedAwaitable):
 
     def _await_result(self) -> EnqueuedMessage:
         return EnqueuedMessage(**dict(self))
-
-
-def _refuse(kind: type[Exception], text: str, /, *_arguments: Any, **_options: Any) -> NoReturn:
-    raise kind(text)
 
 
 def refuse_options(method: str, unknown: dict[str, Any]) -> None:

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
+from raftq.client.encoding.body_encoding import check_sendable
 from raftq.client.encoding.kinds import MARK
 from raftq.client.encoding.recipients import addressed
-from raftq.client.models import CopiedBody, NextMessage
+from raftq.client.models import NextMessage, as_copied
 from raftq.requests import EXTERNAL_ID
 from raftq.worker.arguments.kind_routing import with_kind
-from raftq.worker.enqueuing.django_outbox import Call
+from raftq.worker.enqueuing.submission import Submission
 from raftq.worker.enqueuing.worker_client import ResultReader, WorkerClient
 from raftq.worker.tasks.call_options import merged_options, refuse_early_expiry
 from raftq.worker.tasks.handler import CALL_MARKS, CONVERTED, KEEPS_RESULT, RESULT_PARAMETER, TaskHandler
@@ -42,6 +43,16 @@ class TaskDefinition(NamedTuple):
         queue: str = options.get("queue", next(iter(self.handlers)))
         return queue
 
+    def submission(self, options: Mapping[str, Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Submission:
+        """Build the message for the arguments of `enqueue`. Raises TypeError or ValueError."""
+        message = self.message(options, args, kwargs)
+        check_sendable(message, message.queue)
+        return Submission(message.queue, [message], "outbox" not in options, self.name)
+
+    def bulk_submission(self, options: Mapping[str, Any], messages: Sequence[NextMessage], atomic: bool) -> Submission:
+        queue = messages[0].queue if messages else self.queue_of(options)
+        return Submission(queue, messages, "outbox" not in options, self.name, is_bulk=True, atomic=atomic)
+
     def message(self, options: Mapping[str, Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> NextMessage:
         if "dedup_until" in options and "dedup_id" not in options:
             raise ValueError(f"dedup_until needs a key: write {self.name}.using(dedup_id=..., dedup_until=...)")
@@ -70,18 +81,9 @@ class TaskDefinition(NamedTuple):
             )
         return self._build_call({**options, **of_schedule}, self.signature.encode((), arguments))
 
-    def store_in_transaction(self, options: Mapping[str, Any], messages: Sequence[NextMessage]) -> bool:
-        """Return True if the messages wait for the commit of a transaction, and False if the caller must send them."""
-        call = Call(self.client, lambda: messages, is_task=True)
-        return options.get("outbox") is not False and self.client.store_in_transaction(call)
-
-    async def astore_in_transaction(self, options: Mapping[str, Any], messages: Sequence[NextMessage]) -> bool:
-        call = Call(self.client, lambda: messages, is_task=True)
-        return options.get("outbox") is not False and await self.client.astore_in_transaction(call)
-
     def _build_call(self, options: Mapping[str, Any], call: EncodedCall) -> NextMessage:
         marks = {CONVERTED: " ".join(sorted(call.converted))} if call.converted else {}
-        return self._build(options, marks, body=CopiedBody(call.body))
+        return self._build(options, marks, body=as_copied(call.body))
 
     def _build(self, options: Mapping[str, Any], marks: Mapping[str, str], **fields: Any) -> NextMessage:
         refuse_early_expiry(options)

@@ -1,0 +1,42 @@
+"""`Submission`: the messages of one call of `enqueue` or `enqueue_many`, between their building and their sending."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from operator import attrgetter
+from typing import Any, NamedTuple
+
+from raftq.client.models import EnqueuedMessage, NextMessage, as_copied
+from raftq.worker.handler_function import Options
+
+_OPTION_NAMES = tuple(Options.__annotations__)
+_option_values = attrgetter(*_OPTION_NAMES)
+
+
+class Submission(NamedTuple):
+    """A task or a handler builds it. `WorkerClient.submit` stores it in Django's outbox, or else sends it."""
+
+    queue: str
+    #: Exactly one, unless `is_bulk`.
+    messages: Sequence[NextMessage]
+    #: False if the messages are sent at once, even in a Django transaction.
+    follows_transaction: bool
+    #: The name of the task. None for a handler.
+    task: str | None = None
+    #: True for `enqueue_many`, whose request is never shared with other calls, even if it has only one message.
+    is_bulk: bool = False
+    atomic: bool = True
+
+    def send(self, client: Any) -> Any:
+        """Return the response of a blocking client, or the coroutine of an async client."""
+        queue = client.queue(self.queue)
+        if self.is_bulk:
+            return queue.enqueue_many(self.messages, atomic=self.atomic)
+
+        [message] = self.messages
+        options = dict(zip(_OPTION_NAMES, _option_values(message), strict=True))
+        return queue.enqueue(as_copied(message.body), **options)
+
+    def results_in(self, response: Any) -> list[EnqueuedMessage]:
+        """Return one result for each message, from the response to `send`."""
+        return response.messages if self.is_bulk else [response]
