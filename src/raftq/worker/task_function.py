@@ -11,6 +11,7 @@ from functools import WRAPPER_ASSIGNMENTS, partial, update_wrapper
 from typing import TYPE_CHECKING, Any, Generic, Literal, NoReturn, ParamSpec, Protocol, TypedDict, TypeVar, Unpack
 from uuid import UUID
 
+from raftq.client import internals
 from raftq.client.client import AsyncClient
 from raftq.client.encoding.kinds import KIND
 from raftq.client.errors import NotFound, is_missing
@@ -20,7 +21,7 @@ from raftq.client.validation import check_message_id
 from raftq.requests import DedupUntil, When
 from raftq.worker.enqueuing.await_guard import guarded_method
 from raftq.worker.enqueuing.django_outbox import UnsentMessage
-from raftq.worker.task_job import TaskJob, UnsentJob
+from raftq.worker.task_job import TaskJob, UnsentJob, bound_to, definition_of
 
 if TYPE_CHECKING:  # only programs with tasks need it
     from raftq.worker.tasks.definition import TaskDefinition
@@ -76,7 +77,7 @@ class TaskCaller(Generic[P, R_co]):
     @property
     def _definition(self) -> TaskDefinition:
         """Only the task stores its definition, so that a caller can be pickled."""
-        return self._task._own_definition
+        return definition_of(self._task)
 
     @property
     def name(self) -> str:
@@ -166,7 +167,7 @@ class TaskCaller(Generic[P, R_co]):
             ValueError: The task has several queues, and `using` has named none.
         """
         check_message_id(job_id)
-        return TaskJob[R_co](self._queue_of_earlier_jobs(), job_id)._of(self._task)
+        return bound_to(self._task, TaskJob[R_co](self._queue_of_earlier_jobs(), job_id))
 
     def job_by_key(
         self, *, dedup_id: str | int | UUID | None = None, replace_key: str | int | UUID | None = None
@@ -244,7 +245,7 @@ class TaskCaller(Generic[P, R_co]):
         errors: list[NotFound] = []
         for queue in [self.queue] if "queue" in self._options else self._definition.handlers:
             try:
-                job = await client._job_by_external_id(queue, external_id, self.name)
+                job = await internals.job_by_external_id(client, queue, external_id, self.name)
             except NotFound as error:  # also for the queue, which the first enqueue creates
                 if not is_missing(error):
                     raise
@@ -255,7 +256,7 @@ class TaskCaller(Generic[P, R_co]):
         if not found:
             raise errors[0]
         _, queue, job_id = max(found)
-        return TaskJob[R_co](queue, job_id)._of(self._task)
+        return bound_to(self._task, TaskJob[R_co](queue, job_id))
 
     def signal(
         self, name: str, value: Any = True, *, keep_seconds: float | None = None, request_id: str | None = None
@@ -289,7 +290,7 @@ class TaskCaller(Generic[P, R_co]):
     def _own_messages(self, messages: Iterable[Any]) -> list[NextMessage]:
         calls = list(messages)
         are_own = all(isinstance(each, NextMessage) and each.attributes.get(KIND) == self.name for each in calls)
-        has_options = {**self._options, "outbox": False} != {**self._task._options, "outbox": False}
+        has_options = {**self._options, "outbox": False} != {**self._definition.defaults, "outbox": False}
         if not are_own or has_options:
             raise TypeError(
                 f"enqueue_many() takes messages of {self.name}, which carry their own options: "
@@ -300,16 +301,15 @@ class TaskCaller(Generic[P, R_co]):
     def _send_blocking(self, method: str, operation: Callable[[Any], Any]) -> Any:
         client = self._definition.client
         client.check_blocking_call(self.name, method)
-        return client._with_client_blocking(operation)
+        return client.with_client_blocking(operation)
 
     async def _send(self, operation: Callable[[Any], Any]) -> Any:
-        return await self._definition.client._with_client(operation)
+        return await self._definition.client.with_client(operation)
 
     def _job(self, message: NextMessage, result: EnqueuedMessage | UnsentMessage) -> TaskJob[Any]:
         if isinstance(result, UnsentMessage):
-            return UnsentJob(message.queue)._of(self._task)
-        job: TaskJob[Any] = TaskJob(message.queue, result.id, result.duplicate)
-        return job._of(self._task)
+            return bound_to(self._task, UnsentJob(message.queue))
+        return bound_to(self._task, TaskJob(message.queue, result.id, result.duplicate))
 
     if not TYPE_CHECKING:
 

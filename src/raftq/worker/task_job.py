@@ -9,10 +9,12 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, Self, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeVar, cast, overload
 
+from raftq.client import internals
 from raftq.client.client import AsyncClient
 from raftq.client.connection.event_loop_binding import can_await
+from raftq.client.encoding.codec import PayloadCodec
 from raftq.client.encoding.kinds import KIND
 from raftq.client.errors import Forbidden, NotFound, RaftqError, Refused, is_foreign
 from raftq.client.models import Job
@@ -25,6 +27,7 @@ if TYPE_CHECKING:  # only programs with tasks need it
 
 T = TypeVar("T")
 R_co = TypeVar("R_co", covariant=True)
+J = TypeVar("J", bound="TaskJob[Any]")
 
 WITHOUT_OUTBOX = (
     "To send it at once, write task.using(outbox=False).enqueue(...), or enqueue it in transaction.on_commit()"
@@ -68,7 +71,12 @@ _CHAIN_STATES = {"dead": Cancellation.REMOVED, "leased": Cancellation.STOPPING, 
 
 
 class _Task(Protocol):
-    _definition: TaskDefinition
+    _own_definition: TaskDefinition
+
+
+def definition_of(task: _Task) -> TaskDefinition:
+    """The only way to a task's definition, since each public name of a task would be a promise to programs."""
+    return task._own_definition
 
 
 @dataclass(unsafe_hash=True)
@@ -88,13 +96,13 @@ class TaskJob(Generic[R_co]):
     #: True if the queue has dropped the call for its `dedup_id`. This object then stands for the earlier job.
     duplicate: bool = field(default=False, compare=False)
 
-    def _of(self, task: _Task) -> Self:
-        self._task = task  # no field, so that a view can return the job as JSON
-        return self
+    if TYPE_CHECKING:
+        #: No field at run time, so that a view can return the job as JSON.
+        _task: _Task = field(init=False)
 
     @property
     def _client(self) -> WorkerClient:
-        return self._task._definition.client
+        return definition_of(self._task).client
 
     @overload
     def result(self: TaskJob[Coroutine[Any, Any, T]], *, wait_seconds: float = 0.0) -> T: ...
@@ -117,14 +125,14 @@ class TaskJob(Generic[R_co]):
             NotFound: The result is no longer stored, or the state of the chain is unknown.
             RuntimeError: The call would block an event loop.
         """
-        if can_await() or self._client._is_in_workers_loop:
+        if can_await() or self._client.is_in_workers_loop:
             raise RuntimeError("result() would block this event loop: write `await job.aresult()`")
         if chain:
             refuse_options("result", unknown)
             return self._chain_result(self._client.run_blocking(self._status_reader(wait_seconds, chain=True)))
 
         read = self._result_reader()
-        return self._client._result_in_a_thread(self.queue, read, self.id, wait_seconds=wait_seconds, **unknown)
+        return self._client.result_in_a_thread(self.queue, read, self.id, wait_seconds=wait_seconds, **unknown)
 
     @overload
     async def aresult(self: TaskJob[Coroutine[Any, Any, T]], *, wait_seconds: float = 0.0) -> T: ...
@@ -136,16 +144,16 @@ class TaskJob(Generic[R_co]):
         """Like `result`, with the same `wait_seconds`, `chain` and `unknown`, for async code."""
         if chain:
             refuse_options("result", unknown)
-            return self._chain_result(await self._client._with_client(self._status_reader(wait_seconds, chain=True)))
+            return self._chain_result(await self._client.with_client(self._status_reader(wait_seconds, chain=True)))
 
         read = self._result_reader()
-        return await self._client._result(self.queue, read, self.id, wait_seconds=wait_seconds, **unknown)
+        return await self._client.result(self.queue, read, self.id, wait_seconds=wait_seconds, **unknown)
 
     def _chain_result(self, step: Job) -> Any:
         from raftq.worker.tasks.handler import KEEPS_RESULT  # only programs with tasks need the module
 
         # The cluster stores the names of later steps only.
-        kind = self._task._definition.name if step.id == self.id else step.attributes.get(KIND)
+        kind = definition_of(self._task).name if step.id == self.id else step.attributes.get(KIND)
         return self._client.chain_result(step, kind, keeps_result=KEEPS_RESULT in step.attributes)
 
     def status(self, *, chain: bool = False) -> Job:
@@ -164,7 +172,7 @@ class TaskJob(Generic[R_co]):
     @guarded_method
     async def astatus(self, *, chain: bool = False) -> Job:
         """Like `status`, with the same `chain`, for async code."""
-        return cast("Job", await self._client._with_client(self._status_reader(chain=chain)))
+        return cast("Job", await self._client.with_client(self._status_reader(chain=chain)))
 
     def _status_reader(
         self, wait_seconds: float = 0.0, *, chain: bool
@@ -184,10 +192,10 @@ class TaskJob(Generic[R_co]):
         """
         if not chain:
             self._result_reader()
-        return self._client._watch(self.queue, self.id, chain=chain, poll_seconds=poll_seconds)
+        return self._client.watch(self.queue, self.id, chain=chain, poll_seconds=poll_seconds)
 
     def _result_reader(self) -> Callable[[Any], Any]:
-        definition = self._task._definition
+        definition = definition_of(self._task)
         if definition.handlers[self.queue].result_seconds is None:
             raise ValueError(f"{definition.name} keeps no results: write @worker.task(result_seconds=3600)")
         return definition.signature.read_result
@@ -206,7 +214,7 @@ class TaskJob(Generic[R_co]):
     @guarded_method
     async def areschedule(self, *, delay_seconds: float | None = None, eta: datetime | None = None) -> None:
         """Like `reschedule`, with the same `delay_seconds` or `eta`, for async code."""
-        await self._client._with_client(partial(self._reschedule, delay_seconds, eta))
+        await self._client.with_client(partial(self._reschedule, delay_seconds, eta))
 
     async def _reschedule(self, delay_seconds: float | None, eta: datetime | None, client: AsyncClient) -> None:
         await self._read_own(client)
@@ -232,7 +240,7 @@ class TaskJob(Generic[R_co]):
     @guarded_method
     async def acancel(self, *, chain: bool = False) -> bool:
         """Like `cancel`, with the same `chain`, for async code."""
-        return bool(await self._client._with_client(self._canceller(chain=chain)))
+        return bool(await self._client.with_client(self._canceller(chain=chain)))
 
     def try_cancel(self, *, chain: bool = False) -> Cancellation:
         """Like `cancel`, with the same `chain`, but return `removed`, `stopping`, `finished` or `unknown`."""
@@ -242,7 +250,7 @@ class TaskJob(Generic[R_co]):
     @guarded_method
     async def atry_cancel(self, *, chain: bool = False) -> Cancellation:
         """Like `try_cancel`, with the same `chain`, for async code."""
-        return cast("Cancellation", await self._client._with_client(self._canceller(chain=chain)))
+        return cast("Cancellation", await self._client.with_client(self._canceller(chain=chain)))
 
     def _canceller(self, *, chain: bool) -> Callable[[AsyncClient], Coroutine[Any, Any, Cancellation]]:
         return self._cancel_chain if chain else self._cancel
@@ -251,7 +259,7 @@ class TaskJob(Generic[R_co]):
         self._check_id()
         with suppress(NotFound):  # the refusal of the cancellation explains what is unknown
             await self._read_own(client)
-        return _CHAIN_STATES[await client._cancel_chain(self.queue, self.id)]
+        return _CHAIN_STATES[await internals.cancel_chain(client, self.queue, self.id)]
 
     async def _cancel(self, client: AsyncClient) -> Cancellation:
         self._check_id()
@@ -297,7 +305,7 @@ class TaskJob(Generic[R_co]):
 
     async def _current_id(self, client: AsyncClient) -> str | None:
         """Return the id that the job has now, or None if it has finished, or its history cannot be read."""
-        if client._coding.is_suspended:  # a Recorder has no histories, and redrives nothing
+        if PayloadCodec.is_suspended:  # a Recorder has no histories, and redrives nothing
             return None
         try:
             story = await client.story(self.id)
@@ -311,7 +319,7 @@ class TaskJob(Generic[R_co]):
             job = await client.job(self.queue, message_id)
         except RaftqError:
             return None
-        is_own = job.attributes.get(KIND) == self._task._definition.name
+        is_own = job.attributes.get(KIND) == definition_of(self._task).name
         return job if is_own and not job.has_ended and job.dead_letter is None else None
 
     async def _read_own(self, client: AsyncClient) -> Job | None:
@@ -321,7 +329,7 @@ class TaskJob(Generic[R_co]):
         except Forbidden:
             return None
 
-        name = self._task._definition.name
+        name = definition_of(self._task).name
         if job.attributes.get(KIND, name) != name:
             raise ValueError(f"{self.id} is no job of {name}: call job() on the task that has enqueued it")
         return job
@@ -331,6 +339,12 @@ class TaskJob(Generic[R_co]):
         def __getattr__(self, name: str) -> NoReturn:
             advice = f": write {_FOREIGN_NAMES[name]}" if name in _FOREIGN_NAMES else ""
             raise AttributeError(f"a job has no attribute {name!r}{advice}", name=name, obj=self)
+
+
+def bound_to(task: _Task, job: J) -> J:
+    """Return the job, which now reaches the cluster through this task."""
+    job._task = task
+    return job
 
 
 def _result_of(job: Job | None, *, is_removed: bool) -> Cancellation:

@@ -336,7 +336,8 @@ class Worker:
                 self._add_handler(each, handler)
             self._has_outbox_callers = True
             self._warn_of_atomic_requests()
-            return TaskFunction(function, TaskDefinition(signature.name, signature, handlers, self._client), defaults)
+            definition = TaskDefinition(signature.name, signature, handlers, self._client, defaults)
+            return TaskFunction(function, definition, defaults)
 
         return register if function is None else register(function)
 

@@ -31,6 +31,7 @@ from raftq.worker.enqueuing.worker_client import WorkerClient
 from raftq.worker.failures import queue_setup
 from raftq.worker.handler_function import ScheduledFunction
 from raftq.worker.task_function import TaskFunction
+from raftq.worker.task_job import definition_of
 from raftq.worker.threads.thread_pool import name_of
 
 #: The attribute of a declared schedule's message.
@@ -90,9 +91,9 @@ class DeclaredSchedules:
 
     def _messages_of(self, function: Any, body: Any) -> tuple[str, Callable[..., NextMessage]]:
         """Return the queue of a task or a handler, and a function that builds its message from further options."""
-        if isinstance(function, TaskFunction) and function._definition.client is self._worker_client:
+        if isinstance(function, TaskFunction) and definition_of(function).client is self._worker_client:
             arguments = {} if body is msgspec.UNSET else body
-            return function.queue, partial(function._definition.message_of_schedule, function._options, arguments)
+            return function.queue, partial(definition_of(function).message_of_schedule, arguments)
 
         target = target_of(function)
         if target is not None and target.recipient is self._worker_client:

@@ -16,6 +16,7 @@ from typing import Any, ClassVar, NamedTuple, TypeVar
 
 import msgspec
 
+from raftq.client import internals
 from raftq.client.client import AsyncClient
 from raftq.client.connection import environment
 from raftq.client.connection.event_loop_binding import can_await
@@ -90,14 +91,14 @@ class WorkerClient:
 
     @cached_property
     def _shared_reads(self) -> SharedReads:
-        return SharedReads(self._with_client)
+        return SharedReads(self.with_client)
 
     @asynccontextmanager
     async def opened(self) -> AsyncIterator[tuple[AsyncClient, WorkerLoop]]:
         """Open the client for a run of the worker. It is closed on exit, unless the program supplied it."""
         urls = self._urls()
         client = urls if isinstance(urls, AsyncClient) else AsyncClient(**self._arguments(urls))
-        running = client, WorkerLoop((client._patience or Patience()).timeout_seconds)
+        running = client, WorkerLoop(internals.patience_of(client).timeout_seconds)
         self._opened = os.getpid(), running
         try:
             yield running
@@ -163,9 +164,9 @@ class WorkerClient:
             return dict.fromkeys(RESULT_NAMES, RefusedMethod.raising(ValueError, no_results))
 
         readers: dict[str, Callable[..., Any]] = {
-            "result": self._result if is_async else self._result_in_a_thread,
+            "result": self.result if is_async else self.result_in_a_thread,
             "results": self._results if is_async else self._results_in_a_thread,
-            "aresult": self._result,
+            "aresult": self.result,
             "aresults": self._results,
         }
         return {method_name: partial(reader, queue, read) for method_name, reader in readers.items()}
@@ -174,9 +175,9 @@ class WorkerClient:
         self, name: str, queue: str, read: Callable[[Any], Any] | None, *, is_async: bool
     ) -> dict[str, Callable[..., Any]]:
         no_results = f"{name} keeps no results, so the end of a job cannot be watched: give its handler result_seconds"
-        cancel = partial(self._cancel_in_a_thread, queue)
+        cancel = partial(self.cancel_in_a_thread, queue)
         return {
-            "watch": RefusedMethod.raising(ValueError, no_results) if read is None else partial(self._watch, queue),
+            "watch": RefusedMethod.raising(ValueError, no_results) if read is None else partial(self.watch, queue),
             "cancel": _AsyncCancel(self._cancel, queue).named(name, "cancel") if is_async else cancel,
             "acancel": _GuardedMethod(self._cancel, queue).named(name, "acancel"),
             "signal": partial(self._signal_in_a_thread, queue),
@@ -205,7 +206,7 @@ class WorkerClient:
     @property
     def codec(self) -> Codec | None:
         urls = self._urls()
-        return urls._coding.codec if isinstance(urls, AsyncClient) else self._codec
+        return internals.codec_of(urls) if isinstance(urls, AsyncClient) else self._codec
 
     @property
     def namespace(self) -> str | None:
@@ -224,7 +225,7 @@ class WorkerClient:
         return opened[1] if opened is not None and opened[0] == os.getpid() else None
 
     @property
-    def _is_in_workers_loop(self) -> bool:
+    def is_in_workers_loop(self) -> bool:
         """Whether a blocking call would stop the running worker, so that it could not finish an awaited job."""
         running = self._running
         return running is not None and running[1].is_current_thread
@@ -250,13 +251,13 @@ class WorkerClient:
 
         if submission.task is not None:  # a handler refuses to block an event loop before it builds its messages
             self.check_blocking_call(submission.task, "enqueue_many" if submission.is_bulk else "enqueue")
-        return submission.results_in(self._with_client_blocking(submission.send))
+        return submission.results_in(self.with_client_blocking(submission.send))
 
     async def asubmit(self, submission: Submission) -> Sequence[EnqueuedMessage | UnsentMessage]:
         """Like `submit`, for async code."""
         if not submission.messages or await self.astore_in_transaction(submission):
             return [UnsentMessage() for _ in submission.messages]
-        return submission.results_in(await self._with_client(submission.send))
+        return submission.results_in(await self.with_client(submission.send))
 
     def store_in_transaction(self, submission: Submission) -> bool:
         """Return True if the messages now wait for the commit of a transaction, and False if they must be sent."""
@@ -296,19 +297,19 @@ class WorkerClient:
         has_custom_transport = isinstance(urls, AsyncClient) and urls.arguments is None
         return has_custom_transport and (running is None or running[1].is_current_thread)
 
-    async def _result(
+    async def result(
         self, queue: str, read: Callable[[Any], Any], message: str, *, wait_seconds: float = 0.0, **unknown: Any
     ) -> Any:
         refuse_options("result", unknown)
         job = await self._shared_reads.job(queue, message, wait_seconds)
         return _job_result(queue, read, job)
 
-    def _result_in_a_thread(
+    def result_in_a_thread(
         self, queue: str, read: Callable[[Any], Any], message: str, *, wait_seconds: float = 0.0, **unknown: Any
     ) -> Any:
         refuse_options("result", unknown)
-        _refuse_in_a_loop("result", "handler.aresult(id)", blocks_worker=self._is_in_workers_loop)
-        job = self._with_client_blocking(lambda client: client.job(queue, message, wait_seconds=wait_seconds))
+        _refuse_in_a_loop("result", "handler.aresult(id)", blocks_worker=self.is_in_workers_loop)
+        job = self.with_client_blocking(lambda client: client.job(queue, message, wait_seconds=wait_seconds))
         return _job_result(queue, read, job)
 
     async def _results(
@@ -321,7 +322,7 @@ class WorkerClient:
         **unknown: Any,
     ) -> list[Any]:
         refuse_options("results", unknown)
-        jobs = await self._with_client(lambda client: client.jobs(queue, messages, wait_seconds=wait_seconds))
+        jobs = await self.with_client(lambda client: client.jobs(queue, messages, wait_seconds=wait_seconds))
         return [_job_result(queue, read, job) for job in jobs]
 
     def _results_in_a_thread(
@@ -334,8 +335,8 @@ class WorkerClient:
         **unknown: Any,
     ) -> list[Any]:
         refuse_options("results", unknown)
-        _refuse_in_a_loop("results", "handler.aresults(ids)", blocks_worker=self._is_in_workers_loop)
-        jobs = self._with_client_blocking(lambda client: client.jobs(queue, messages, wait_seconds=wait_seconds))
+        _refuse_in_a_loop("results", "handler.aresults(ids)", blocks_worker=self.is_in_workers_loop)
+        jobs = self.with_client_blocking(lambda client: client.jobs(queue, messages, wait_seconds=wait_seconds))
         return [_job_result(queue, read, job) for job in jobs]
 
     def chain_result(self, step: Job, kind: object, *, keeps_result: bool) -> Any:
@@ -354,34 +355,34 @@ class WorkerClient:
             raise NotFound(404, {"title": "no such message", "detail": text})
         return _job_result(queue, reader.read, step)
 
-    def _watch(self, queue: str, message: str, *, chain: bool = False, poll_seconds: float = 1.0) -> JobWatch:
+    def watch(self, queue: str, message: str, *, chain: bool = False, poll_seconds: float = 1.0) -> JobWatch:
         poller = job_poller(queue, message, chain=chain)
 
         def poll(wait_seconds: float) -> Callable[[AsyncClient], Coroutine[Any, Any, Job]]:
-            return lambda client: poller.poll(client._read_in_slot, wait_seconds)
+            return lambda client: internals.poll_job(client, poller, wait_seconds)
 
         def read_blocking(wait_seconds: float) -> Any:
-            if can_await() or self._is_in_workers_loop:
+            if can_await() or self.is_in_workers_loop:
                 raise RuntimeError("`for` would block this event loop: write `async for` instead")
             return self.run_blocking(poll(wait_seconds))
 
-        return JobWatch(lambda wait_seconds: self._with_client(poll(wait_seconds)), read_blocking, poll_seconds)
+        return JobWatch(lambda wait_seconds: self.with_client(poll(wait_seconds)), read_blocking, poll_seconds)
 
     async def _cancel(self, queue: str, message: str) -> Any:
-        return await self._with_client(lambda client: client.cancel_message(queue, message))
+        return await self.with_client(lambda client: client.cancel_message(queue, message))
 
-    def _cancel_in_a_thread(self, queue: str, message: str) -> Any:
+    def cancel_in_a_thread(self, queue: str, message: str) -> Any:
         _refuse_in_a_loop("cancel", "handler.acancel(id)")
-        return self._with_client_blocking(lambda client: client.cancel_message(queue, message))
+        return self.with_client_blocking(lambda client: client.cancel_message(queue, message))
 
     async def _signal(self, queue: str, name: str, value: Any = True, **options: Any) -> Any:
-        return await self._with_client(lambda client: client.signal(queue, name, value, **options))
+        return await self.with_client(lambda client: client.signal(queue, name, value, **options))
 
     def _signal_in_a_thread(self, queue: str, name: str, value: Any = True, **options: Any) -> Any:
         _refuse_in_a_loop("signal", "handler.asignal(name, value)")
-        return self._with_client_blocking(lambda client: client.signal(queue, name, value, **options))
+        return self.with_client_blocking(lambda client: client.signal(queue, name, value, **options))
 
-    async def _with_client(self, operation: Callable[[Any], Any]) -> Any:
+    async def with_client(self, operation: Callable[[Any], Any]) -> Any:
         """Run `operation`, which calls a method of an AsyncClient, with the client that suits the current thread.
 
         No thread waits for the operation: a web server may await thousands at once, and its thread pool is small.
@@ -391,18 +392,18 @@ class WorkerClient:
             return await (operation(client) if loop.is_current_thread else loop.arun(operation(client)))
         if isinstance(urls := self._urls(), AsyncClient):
             return await operation(urls)
-        return await self._separate_client()._acall(operation)
+        return await internals.acall(self._separate_client(), operation)
 
-    def _with_client_blocking(self, operation: Callable[[Any], Any]) -> Any:
+    def with_client_blocking(self, operation: Callable[[Any], Any]) -> Any:
         if (running := self._running) is not None and running[0].arguments is None:
             return running[1].run(operation(running[0]))
         return operation(self._separate_client())
 
     def run_blocking(self, operation: Callable[[AsyncClient], Coroutine[Any, Any, T]]) -> T:
-        """Like `_with_client_blocking`, for an operation that needs an AsyncClient."""
+        """Like `with_client_blocking`, for an operation that needs an AsyncClient."""
         if (running := self._running) is not None and running[0].arguments is None:
             return running[1].run(operation(running[0]))
-        return self._separate_client()._call(operation)
+        return internals.call(self._separate_client(), operation)
 
     def check_blocking_call(self, owner: str, method: str) -> None:
         """Warn once for each place that blocks an event loop. Raises RuntimeError if no blocking client can exist."""
@@ -433,12 +434,12 @@ class WorkerClient:
         if separate is None or separate[0] != key:
             created = Client(**arguments)
             if workers_client is not None:
-                created._wrapped._caller.headers.identify(workers_client._caller.headers.plain)
+                internals.adopt_identity(created, workers_client)
             separate = self._separate  # another thread may have been faster
             if separate is None or separate[0] != key:
                 separate = self._separate = key, created
         if workers_client is not None:  # the nodes that the worker was given may be down by now
-            separate[1]._wrapped._caller.discovery.adopt_nodes(workers_client._caller.discovery)
+            internals.adopt_nodes(separate[1], workers_client)
         return separate[1]
 
     def _arguments(self, urls: str | Sequence[str] | None) -> dict[str, Any]:
@@ -494,7 +495,7 @@ class _AsyncCancel(_GuardedMethod):
         client: WorkerClient = self.func.__self__  # type: ignore[attr-defined]
         if can_await() or client.needs_loop:
             return super().__call__(*arguments, **options)
-        return _CancelledNow(client._cancel_in_a_thread(*self.args, *arguments, **options))
+        return _CancelledNow(client.cancel_in_a_thread(*self.args, *arguments, **options))
 
 
 class _CancelledNow(int, CompletedAwaitable):

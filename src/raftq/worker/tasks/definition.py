@@ -24,6 +24,8 @@ class TaskDefinition(NamedTuple):
     #: By queue. Jobs go to the first, unless the caller chooses another.
     handlers: Mapping[str, TaskHandler]
     client: WorkerClient
+    #: The options of the decorator that belong to each message, such as `priority`.
+    defaults: Mapping[str, Any]
 
     def add_result_readers(self) -> None:
         """Let the worker convert the result of a chain that ends with this task."""
@@ -70,16 +72,16 @@ class TaskDefinition(NamedTuple):
                 ) from None
         return self._build(options, {RESULT_PARAMETER: parameter}, takes_result=True)
 
-    def message_of_schedule(self, options: Mapping[str, Any], arguments: Any, **of_schedule: Any) -> NextMessage:
+    def message_of_schedule(self, arguments: Any, **of_schedule: Any) -> NextMessage:
         if not isinstance(arguments, Mapping):
             raise TypeError(
                 f'the body of a schedule has the arguments of {self.name} by name, as in body={{"days": 30}}'
             )
-        if "expires_seconds" in options:
+        if "expires_seconds" in self.defaults:
             raise ValueError(
                 'the job of a schedule cannot expire: to keep ticks from piling up, use dedup_until="leased"'
             )
-        return self._build_call({**options, **of_schedule}, self.signature.encode((), arguments))
+        return self._build_call({**self.defaults, **of_schedule}, self.signature.encode((), arguments))
 
     def _build_call(self, options: Mapping[str, Any], call: EncodedCall) -> NextMessage:
         marks = {CONVERTED: " ".join(sorted(call.converted))} if call.converted else {}

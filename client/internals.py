@@ -1,0 +1,59 @@
+"""What `raftq.worker` needs of a client beyond its public methods. Programs do not use these functions."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from raftq.client.client import AsyncClient
+from raftq.client.connection.request_retries import Patience
+from raftq.client.encoding.codec import Codec
+from raftq.client.models import Job
+from raftq.client.sync import Client
+
+if TYPE_CHECKING:
+    from raftq.client.producing.job_poller import ChainPoller, JobPoller
+
+T = TypeVar("T")
+
+
+def patience_of(client: AsyncClient) -> Patience:
+    return client._patience or Patience()
+
+
+def codec_of(client: AsyncClient) -> Codec | None:
+    return client._coding.codec
+
+
+def call(client: Client, operation: Callable[[AsyncClient], Coroutine[Any, Any, T]]) -> T:
+    """Run the operation in the client's background thread, and wait for its result."""
+    return client._call(operation)
+
+
+def acall(client: Client, operation: Callable[[AsyncClient], Coroutine[Any, Any, T]]) -> Coroutine[Any, Any, T]:
+    """Like `call`, for a task of another event loop."""
+    return client._acall(operation)
+
+
+def adopt_identity(client: Client, of: AsyncClient) -> None:
+    """Let the client's requests name the same worker as those of the other client."""
+    client._wrapped._caller.headers.identify(of._caller.headers.plain)
+
+
+def adopt_nodes(client: Client, of: AsyncClient) -> None:
+    """Give the client the nodes that the other client has discovered."""
+    client._wrapped._caller.discovery.adopt_nodes(of._caller.discovery)
+
+
+async def poll_job(client: AsyncClient, poller: JobPoller | ChainPoller, wait_seconds: float) -> Job:
+    return await poller.poll(client._read_in_slot, wait_seconds)
+
+
+async def job_by_external_id(client: AsyncClient, queue: str, external_id: str, task: str) -> Job:
+    """Return the task's job without its body. Raises NotFound if the job is unknown."""
+    return await client._job_by_external_id(queue, external_id, task)
+
+
+async def cancel_chain(client: AsyncClient, queue: str, message_id: str) -> str:
+    """Return `dead`, `leased` or `finished`. Raises NotFound if the state of the chain is unknown."""
+    return await client._cancel_chain(queue, message_id)
