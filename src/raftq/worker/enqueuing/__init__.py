@@ -1,1 +1,1 @@
-"""The methods of a decorated function, such as `enqueue` and `result`. Start with `worker_client.py`."""
+"""The methods of a decorated function, such as `enqueue` and `result`. Start with `submission.py`."""
