@@ -90,7 +90,10 @@ def absolute_path(file: str | Path | None) -> str | None:
 
 def variable(name: str) -> str | None:
     """Return the value of an environment variable, or None if it is empty. Raises ValueError."""
-    return units.check_one_line(name, units.strip_quotes(os.environ.get(name, ""))) or None
+    value = os.environ.get(name)
+    if not value:
+        return None
+    return units.check_one_line(name, units.strip_quotes(value)) or None
 
 
 def proxy_variable(url: str) -> str | None:

@@ -218,8 +218,8 @@ class _QueueCoalescer(Coalescer[_Call]):
     def _drop_ended(self, calls: list[_Call]) -> list[_Call]:
         """Fail the calls that have timed out, and return the calls that still wait."""
         now = self.loop.time()
-        too_late = self._last_error or Unavailable("the timeout ended before the message could be sent")
-        fail_calls([call for call in calls if call.deadline <= now], too_late)
+        if late := [call for call in calls if call.deadline <= now]:
+            fail_calls(late, self._last_error or Unavailable("the timeout ended before the message could be sent"))
         return [call for call in calls if not call.future.done()]
 
 

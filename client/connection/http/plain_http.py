@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from functools import lru_cache
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 from urllib.parse import SplitResult, quote
 
 import httptools
@@ -33,6 +33,10 @@ class ResponseHeaders(Mapping[str, str]):
 
     def __getitem__(self, name: str) -> str:
         return self._values[name.lower()]
+
+    def get(self, name: str, default: Any = None) -> Any:
+        """The inherited method raises and catches a KeyError for each missing header."""
+        return self._values.get(name.lower(), default)
 
     def __contains__(self, name: object) -> bool:
         return str(name).lower() in self._values

@@ -194,6 +194,26 @@ async def test_an_awaited_call_returns_raises_and_is_cancelled_with_its_caller(l
     assert caller.cancelled()
 
 
+async def test_an_awaited_call_outlasts_its_wake_ups(loop: BackgroundLoop, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(background_loop, "WAKE_SECONDS", 0.001)
+    assert await loop.acall(asyncio.sleep(0.02, 42)) == 42
+
+
+async def test_an_awaited_call_ends_when_the_loop_is_blocked(loop: BackgroundLoop) -> None:
+    free = threading.Event()
+
+    async def block() -> None:
+        free.wait()
+
+    await loop.acall(nothing())
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(background_loop, "WAKE_SECONDS", 0.01)
+        patch.setattr(loop, "_blocked_timeout_seconds", 0.05)
+        with pytest.raises(OutcomeUnknown, match="thread has been blocked"):
+            await loop.acall(block())
+    free.set()
+
+
 def test_a_loop_without_a_timeout_stops() -> None:
     loop = BackgroundLoop(math.inf, at_exit=nothing)
     assert loop.call(answer()) == 42
