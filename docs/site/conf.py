@@ -142,7 +142,7 @@ NOT_SEARCHED = {*MENU["Internals"], "client/TYPES"} - {"docs/internals/architect
 project = html_title = "raftq"
 root_doc = "README"
 include_patterns = [f"{page}.md" for page in (root_doc, *sum(MENU.values(), ()))]
-exclude_patterns = [".*", "build", "data", "src", "tests"]  # not searched for pages
+exclude_patterns = [".*", "build", "data", "tests"]  # not searched for pages
 extensions = [
     "myst_parser",
     "python_api",
