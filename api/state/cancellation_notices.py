@@ -14,9 +14,9 @@ from typing import Final, NamedTuple
 from raftq.api.state.completion_waiters import CompletionWaiters
 from raftq.queues.features.results import CancelledLease
 from raftq.queues.records import MessagePosition
+from raftq.requests import NOTICES_PER_QUEUE_MAX
 
 QUEUES_MAX: Final = 200
-NOTICES_PER_QUEUE_MAX: Final = 1_000
 
 
 class Notice(NamedTuple):

@@ -13,6 +13,7 @@ from contextvars import Context
 from raftq.client.consuming.lease import Lease
 from raftq.client.errors import RaftqError, Refused
 from raftq.client.models import CancellationList
+from raftq.requests import NOTICES_PER_QUEUE_MAX
 
 #: A queue gets at most one poll in this time, however many of its jobs are cancelled.
 TICK_SECONDS = 0.5
@@ -87,6 +88,9 @@ class CancellationWatch:
         if not ids:
             return
 
-        named = [lease for lease in self._open_leases() if lease.queue == queue and lease.message_id in ids]
-        if named:
-            await self._extend(named)
+        # After a burst, as from a cancelled batch, the node may have dropped the notice of any lease.
+        has_overflowed = len(notices.ids) >= NOTICES_PER_QUEUE_MAX
+        of_queue = [lease for lease in self._open_leases() if lease.queue == queue]
+        affected = [lease for lease in of_queue if has_overflowed or lease.message_id in ids]
+        if affected:
+            await self._extend(affected)

@@ -7,18 +7,22 @@ from contextlib import nullcontext, suppress
 import pytest
 
 from raftq import AsyncClient, LeaseLost, NewMessage
+from raftq.api.state import cancellation_notices
 from raftq.client.connection.http.transport import Response
+from raftq.client.consuming import cancellation_watch
 from tests.client.memory_node import URL, MemoryNode
 from tests.worker import virtual_time
 
 
 class CountingNode(MemoryNode):
-    """Counts the polls for cancellations. `refusal` is the status with which a proxy refuses them, if any."""
+    """Counts extensions, and polls for cancellations. `refusal` is the status with which a proxy refuses the polls."""
 
     polls = 0
+    extensions = 0
     refusal = None
 
     async def send(self, exchange, connection=None):
+        self.extensions += exchange.url.endswith("/extend")
         if "/cancellations" in exchange.url:
             self.polls += 1
             if self.refusal:
@@ -66,6 +70,44 @@ def test_each_running_job_learns_of_its_cancellation_within_a_second(seed):
         seconds = await asyncio.gather(*map(seconds_until_told, [client] * 12, deliveries, pauses))
         assert max(seconds) < 1
         assert all(delivery.cancelled for delivery in deliveries)
+
+    run(play)
+
+
+@pytest.fixture
+def five_notices(monkeypatch):
+    for module in (cancellation_notices, cancellation_watch):
+        monkeypatch.setattr(module, "NOTICES_PER_QUEUE_MAX", 5)
+
+
+@pytest.mark.usefixtures("five_notices")
+@pytest.mark.parametrize("seed", range(5))
+def test_jobs_learn_within_a_second_even_of_more_cancellations_than_a_node_remembers(seed):
+    async def play(client, _node):
+        rng = random.Random(seed)
+        spared, *deliveries = await lease(client, 25)
+        bursts = [rng.uniform(0.01, 3) for _ in range(2)]
+        seconds = await asyncio.gather(*[seconds_until_told(client, each, rng.choice(bursts)) for each in deliveries])
+        assert max(seconds) < 1
+        assert not spared.cancelled
+        await spared.ack()
+
+    run(play)
+
+
+@pytest.mark.usefixtures("five_notices")
+@pytest.mark.parametrize(("cancelled", "extensions_max"), [(4, 0), (12, 2)])
+def test_the_cancellations_of_other_workers_cost_extensions_only_after_an_overflow(cancelled, extensions_max):
+    async def play(client, node):
+        await client.enqueue("jobs", [NewMessage(body=number) for number in range(cancelled)])
+        for message in await client.lease("jobs", max=cancelled):
+            await client.cancel_message("jobs", message.id)
+
+        deliveries = await lease(client, 10)
+        await asyncio.sleep(5)
+        assert node.extensions <= extensions_max
+        for delivery in deliveries:
+            await delivery.ack()
 
     run(play)
 
