@@ -26,8 +26,9 @@ from raftq.queues.features.queue_export import MessageCopy
 from raftq.queues.features.replace_keys import REPLACE_KEY, FirstEnqueue, decode_key
 from raftq.queues.views.view import View
 
-#: A request waits this long for the rebuild, which goes on in the background afterwards.
-_WAIT_SECONDS: Final = 2.0
+#: A request waits this long for the rebuild, which goes on in the background afterwards. After 2 seconds, a client
+#: would warn of a silent node.
+_WAIT_SECONDS: Final = 1.5
 #: A rebuilt queue is dropped when no step has used it for this long.
 _IDLE_SECONDS: Final = 120.0
 #: Number of messages that are added to the index before other tasks get a turn.

@@ -32,9 +32,9 @@ from raftq.replication.replica import Quarantined
 
 #: Number of parts that are read and cancelled together.
 PAGE_PARTS: Final = 200
-#: A request responds with a cursor after this many pages, or after this time, which is far below a client's timeout.
+#: A request responds with a cursor after this many pages, or after this time, so that no client warns of a silent node.
 PAGES_MAX: Final = 50
-_SECONDS_MAX: Final = 2.0
+_SECONDS_MAX: Final = 1.0
 _CURSOR: Final = re.compile(rf"([0-3])((?:[0-9a-f]{{2}}){{{keys.POSITION_KEY_BYTES - len(PARTS)}}})?", re.ASCII)
 
 

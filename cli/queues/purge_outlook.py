@@ -13,6 +13,7 @@ from raftq.cli.archive.output import format_count
 from raftq.cli.common.connection import call_cluster
 from raftq.cli.common.suggested_commands import suggest
 from raftq.cli.common.table_output import format_seconds
+from raftq.client.connection.api_request import ApiRequest
 from raftq.client.errors import Forbidden, NotFound, Refused
 
 if TYPE_CHECKING:
@@ -20,8 +21,8 @@ if TYPE_CHECKING:
     from raftq.client.operations.archive import ArchiveSettings
     from raftq.client.stats import Stats
 
-#: The node may count for 3 seconds before it responds.
-_ATTEMPT_SECONDS = 10.0
+#: How long the node may count before it responds.
+_COUNT_SECONDS = 3.0
 
 
 class _Preview(msgspec.Struct):
@@ -57,7 +58,7 @@ class Outlook:
 
 def read_outlook(queue: str, path: str) -> Outlook:
     """`path` is the queue's path in the API. Raises Fatal."""
-    return call_cluster(lambda client: _read(client, queue, path), attempt_seconds=_ATTEMPT_SECONDS)
+    return call_cluster(lambda client: _read(client, queue, path))
 
 
 async def _read(client: AsyncClient, queue: str, path: str) -> Outlook:
@@ -80,8 +81,9 @@ async def _read(client: AsyncClient, queue: str, path: str) -> Outlook:
 
 
 async def _workflow_sentences(client: AsyncClient, path: str) -> list[str]:
+    request = ApiRequest("GET", f"{path}/purge", idempotent=True, wait_seconds=_COUNT_SECONDS)
     try:
-        preview = await client.read(f"{path}/purge", _Preview)
+        preview = await client._exchange(request, _Preview)
     except Refused as error:
         if error.status != HTTPStatus.METHOD_NOT_ALLOWED:
             return ["The error callbacks and the parts of batches could not be counted."]
