@@ -20,7 +20,7 @@ from collections import deque
 from contextlib import suppress
 from weakref import WeakSet
 
-from raftq.client.consuming.consumer import Consumer
+from raftq.client.consuming.consumer import Consumer, prefetcher_of
 from raftq.client.consuming.delivery import Delivery
 
 #: How long a leased message waits for the concurrency limit to allow another job, before it is released to its queue.
@@ -77,11 +77,15 @@ class ConcurrencyLimit:
         if (delivery := consumer.next_prefetched()) is not None:  # a timer would cost more than a short job
             return delivery
 
+        prefetcher = prefetcher_of(consumer)
         poll_seconds = self._long_poll_seconds(consumer)
         try:
             with suppress(TimeoutError):
                 async with asyncio.timeout(MESSAGE_WAIT_SECONDS if poll_seconds else RESPONSE_WAIT_SECONDS):
-                    delivery = await (consumer._poll(poll_seconds) if consumer._is_limited else anext(consumer))
+                    if prefetcher.is_limited:
+                        delivery = await prefetcher.poll(anext(consumer), poll_seconds)
+                    else:
+                        delivery = await anext(consumer)
             return delivery
         finally:
             if delivery is None:
@@ -89,20 +93,21 @@ class ConcurrencyLimit:
 
     async def _next_without_slot(self, consumer: Consumer) -> Delivery | None:
         """Wait for a message of a queue that had none. Return None if the next poll needs a slot."""
-        if not consumer._is_limited:
+        prefetcher = prefetcher_of(consumer)
+        if not prefetcher.is_limited:
             return await anext(consumer)
 
-        while consumer._is_polling or (self._free > 0 and self._long_poll_seconds(consumer)):
-            if (delivery := await consumer._poll(self._long_poll_seconds(consumer))) is not None:
+        while prefetcher.is_polling or (self._free > 0 and self._long_poll_seconds(consumer)):
+            if (delivery := await prefetcher.poll(anext(consumer), self._long_poll_seconds(consumer))) is not None:
                 return delivery
 
         if not self._long_poll_seconds(consumer):  # a poll that does not wait would be repeated in a tight loop
-            await consumer._skip_poll(max(self._poll_interval_seconds(), MESSAGE_WAIT_SECONDS))
+            await prefetcher.skip_poll(max(self._poll_interval_seconds(), MESSAGE_WAIT_SECONDS))
         return None
 
     def _long_poll_seconds(self, consumer: Consumer) -> float:
         """Return how long the consumer's next poll may wait for a message."""
-        if not consumer._is_limited:
+        if not prefetcher_of(consumer).is_limited:
             return math.inf
         return 0.0 if consumer in self._without_long_polls else self._poll_interval_seconds()
 

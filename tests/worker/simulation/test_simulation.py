@@ -144,7 +144,7 @@ PLANTED_BUGS = {
     "a worker hoards slow jobs": (
         "held-up",
         "0 4 --features quick-first,two-workers",
-        "client.consuming.consumer._Prefetcher._release_idle = lambda *_: None",
+        "client.consuming.consumer.Prefetcher._release_idle = lambda *_: None",
     ),
     "each failure looks like a crash": (
         "ordinary-failure-stops-worker",
@@ -154,7 +154,7 @@ PLANTED_BUGS = {
     "releases use up the rate": (
         "releases-use-the-rate",
         "0 2 --features slow-rate,two-queues,total",
-        "client.consuming.consumer.Consumer._is_limited = False",
+        "worker.concurrency_limit.prefetcher_of = lambda _: __import__('types').SimpleNamespace(is_limited=False)",
     ),
     "an idle gap brings back long polls": (
         "releases-use-the-rate",
@@ -181,13 +181,13 @@ PLANTED_BUGS = {
     "prefetched messages overtake a released one": (
         "start-order",
         "19 20 --features gaps,two-queues,total,prefetch",
-        "client.consuming.consumer.Consumer._release_unstarted = lambda _, delivery: delivery.release()",
+        "client.consuming.consumer.Prefetcher.release_unstarted = lambda _, delivery: delivery.release()",
     ),
     "a fixed prefetch is released and refilled": (
         "released-again-and-again",
         "6 10 --features gaps,two-queues,total,prefetch",
         "client.consuming.consumer.Consumer.serve = lambda *_, **__: None\n"
-        "raftq.client.consuming.consumer._Prefetcher._release_idle = "
+        "raftq.client.consuming.consumer.Prefetcher._release_idle = "
         "lambda self, _: (self._release_buffered(1), self._start_idle_timer())",
     ),
 }

@@ -24,7 +24,7 @@ from raftq.client.values.one_time_values import dump_uses_up, trial_dump
 from raftq.client.values.reused_results import results_to_send
 from raftq.client.values.writing import encode_hook
 from raftq.worker.bulk.named_failures import NamedFailures
-from raftq.worker.bulk.result import BulkResult
+from raftq.worker.bulk.result import BulkResult, entries_of
 from raftq.worker.delivery import CompletedAwaitable
 from raftq.worker.failures.decision import Unfinished
 from raftq.worker.failures.retry_later import raise_if_returned
@@ -148,7 +148,8 @@ class BulkCall:
         bodies = self._originals[0]
         indexes = self._by_identity
         by_content = self._by_content
-        named = [*results_to_send(result._results), *result._failures, *self._failures.certain]
+        results, failures = entries_of(result)
+        named = [*results_to_send(results), *failures, *self._failures.certain]
         has_pause = any(has_type(entry, BaseException) and contains_pause(entry) for _, entry in named)
         unnamed = Outcome()
         named_indexes = {index for item, _ in named for index in indexes.get(id(item), ())}

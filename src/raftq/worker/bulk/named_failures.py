@@ -17,10 +17,10 @@ class NamedFailures:
     """
 
     def __init__(self, closeness: Callable[[object], int], *, wants_results: bool) -> None:
-        self._closeness = closeness
-        self._wants_results = wants_results
+        self.closeness = closeness
+        self.wants_results = wants_results
         #: The results that were created in the context of the call, by their `id`.
-        self._results: dict[int, object] = {}
+        self.results: dict[int, object] = {}
         self.certain: list[tuple[object, BaseException]] = []
         #: Failures that may belong to a concurrent call with an equal body instead.
         self.possible: list[tuple[object, BaseException]] = []
@@ -34,22 +34,22 @@ class NamedFailures:
 def on_new_result(result: object) -> bool:
     """Return False if the current call is known to need no results."""
     if (call := _current.get(None)) is not None and call in _running:
-        call._results[id(result)] = result
-        return call._wants_results
+        call.results[id(result)] = result
+        return call.wants_results
     return True
 
 
 def on_failure(result: object, message: object, error: BaseException) -> None:
     """Pass a failure to its call. The threads of a pool lack the call's context, so there the message decides."""
     calls = _running.copy()
-    if owners := [call for call in calls if id(result) in call._results]:
+    if owners := [call for call in calls if id(result) in call.results]:
         owners[0].certain.append((message, error))
         return
-    closeness = {call: call._closeness(message) for call in calls}
+    closeness = {call: call.closeness(message) for call in calls}
     best = max([1, *closeness.values()])
     # A thread may outlive its call's timeout. Its failures say nothing about the retry, which has equal bodies.
     own = _current.get(None)
-    if own is not None and own not in calls and (id(result) in own._results or own._closeness(message) > best):
+    if own is not None and own not in calls and (id(result) in own.results or own.closeness(message) > best):
         return
     owners = [call for call in calls if closeness[call] == best]
     for call in owners:

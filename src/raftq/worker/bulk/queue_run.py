@@ -10,7 +10,7 @@ from functools import partial
 from random import Random
 from typing import Any, NamedTuple
 
-from raftq.client.consuming.consumer import Consumer
+from raftq.client.consuming.consumer import Consumer, prefetcher_of
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.consuming.lease import WorkSpec
 from raftq.client.errors import RaftqError, failure_text
@@ -276,7 +276,8 @@ class BulkQueueRun:
         while self._may_call() and (call := splitter.next_call()):
             now = asyncio.get_running_loop().time()
             if any(message.lease.may_be_obsolete(now) for message in call):
-                await consumer._drop_obsolete([message.delivery for message in (*call, *splitter.remaining())])
+                prefetcher = prefetcher_of(consumer)
+                await prefetcher.drop_obsolete([message.delivery for message in (*call, *splitter.remaining())])
                 if not (call := [message for message in call if message.is_open()]):
                     continue
             if self._handler.work.timeout_seconds is not None:

@@ -75,3 +75,8 @@ class BulkResult(Generic[R]):
     def __repr__(self) -> str:
         results = [(named.message, named.result) for named in self._results]
         return f"<BulkResult failures={self._failures!r} results={results!r}>"
+
+
+def entries_of(result: BulkResult[Any]) -> tuple[list[NamedResult], list[tuple[object, BaseException]]]:
+    """Return what was passed to `succeed`, and to `fail`."""
+    return result._results, result._failures

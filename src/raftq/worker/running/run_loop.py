@@ -14,7 +14,7 @@ from functools import partial
 from typing import Any
 
 from raftq.client.client import AsyncClient
-from raftq.client.consuming.consumer import Consumer
+from raftq.client.consuming.consumer import Consumer, prefetcher_of
 from raftq.client.consuming.delivery import Delivery, lease_of
 from raftq.client.errors import NotFound, RaftqError, Refused, Unavailable, is_foreign
 from raftq.client.log import Log, RateLimitedLog
@@ -505,11 +505,11 @@ class WorkerRun:
                     if not slot.is_within_limit:
                         slot.is_within_limit = await queue_tasks.limit.try_acquire()
                     if not slot.is_within_limit:
-                        await consumer._release_unstarted(delivery)
+                        await prefetcher_of(consumer).release_unstarted(delivery)
                         await self._spare_rate(binding, queue_tasks.limit, consumer)
                         return
                     if lease.may_be_obsolete(self._loop.time()):
-                        await consumer._drop_obsolete([delivery])
+                        await prefetcher_of(consumer).drop_obsolete([delivery])
                         if lease.is_lost:
                             return  # the end of the block raises LeaseLost
                     if self.stopping.is_set() or self._isolation.blocks(self._client_of(binding)):
@@ -524,7 +524,7 @@ class WorkerRun:
 
     async def _spare_rate(self, binding: QueueBinding, limit: ConcurrencyLimit, consumer: Consumer) -> None:
         """Called when a message has got no slot. Under a rate limit, further releases could use up the whole rate."""
-        if not consumer._is_limited:
+        if not prefetcher_of(consumer).is_limited:
             return
         settings = await binding.handlers[0].settings.cached(self._client_of(binding), binding.queue)
         if settings.get("rate_limit") or settings.get("group_rate_limit"):
