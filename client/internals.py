@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from raftq.client.client import AsyncClient
+from raftq.client.connection.api_request import ApiRequest
+from raftq.client.connection.nodes.cluster_identity import ClusterIdentity
+from raftq.client.connection.request_headers import RequestHeaders
 from raftq.client.connection.request_retries import Patience
 from raftq.client.encoding.codec import Codec
 from raftq.client.models import Job
+from raftq.client.operations.queues import QueueDetails
+from raftq.client.settings import QueueState
 from raftq.client.sync import Client
 
 if TYPE_CHECKING:
@@ -57,3 +62,38 @@ async def job_by_external_id(client: AsyncClient, queue: str, external_id: str, 
 async def cancel_chain(client: AsyncClient, queue: str, message_id: str) -> str:
     """Return `dead`, `leased` or `finished`. Raises NotFound if the state of the chain is unknown."""
     return await client._cancel_chain(queue, message_id)
+
+
+def cluster_of(client: AsyncClient) -> ClusterIdentity:
+    return client._caller.discovery.cluster
+
+
+def headers_of(client: AsyncClient) -> RequestHeaders:
+    return client._caller.headers
+
+
+def has_reached_node(client: AsyncClient) -> bool:
+    return client._caller.has_reached_node
+
+
+def queue_details(client: AsyncClient, queue: str) -> Coroutine[Any, Any, QueueDetails]:
+    return client._queue_details(queue)
+
+
+async def define_if_missing(client: AsyncClient, queue: str, settings: Mapping[str, Any]) -> QueueState:
+    """Like `define_queue` with `if_missing`, for callers that deal with differing settings themselves."""
+    return await client._define_if_missing(queue, settings)
+
+
+async def raisable_limits(client: AsyncClient, queue: str) -> list[str]:
+    """Return the settings that a worker may raise. The queue need not exist."""
+    return await client._raisable_limits(queue)
+
+
+async def raise_limits(client: AsyncClient, queue: str, limits: Mapping[str, Any]) -> QueueState:
+    return await client._raise_limits(queue, limits)
+
+
+async def exchange(client: AsyncClient, request: ApiRequest, kind: type[T], body: Any) -> T:
+    """Send a request for which the client has no method, and decode its response as `kind`."""
+    return await client._exchange(request, kind, body)

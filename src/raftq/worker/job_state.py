@@ -49,7 +49,7 @@ class JobState:
 
 def attach_job(delivery: Delivery) -> None:
     """Called once, when the worker gets the delivery."""
-    delivery._job = JobState()
+    delivery._job = JobState()  # noqa: SLF001 - the client keeps this link for the worker
 
 
 #: Returns the state of a delivery's job.

@@ -76,7 +76,7 @@ class _Task(Protocol):
 
 def definition_of(task: _Task) -> TaskDefinition:
     """The only way to a task's definition, since each public name of a task would be a promise to programs."""
-    return task._own_definition
+    return task._own_definition  # noqa: SLF001 - the only way to it
 
 
 @dataclass(unsafe_hash=True)
@@ -343,7 +343,7 @@ class TaskJob(Generic[R_co]):
 
 def bound_to(task: _Task, job: J) -> J:
     """Return the job, which now reaches the cluster through this task."""
-    job._task = task
+    job._task = task  # noqa: SLF001 - a class of this file
     return job
 
 

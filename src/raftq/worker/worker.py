@@ -22,6 +22,7 @@ from weakref import WeakValueDictionary
 
 from msgspec import UNSET
 
+from raftq.client import internals
 from raftq.client.client import AsyncClient
 from raftq.client.connection import environment
 from raftq.client.connection.event_loop_binding import running_loop
@@ -82,8 +83,8 @@ def _identify(
 ) -> None:
     for binding in bindings:
         if binding.client is not None:
-            binding.client._caller.headers.identify(headers, releases=releases)
-    client._caller.headers.identify(headers, _only_handlers(bindings), _handlers_by_kind(bindings), releases)
+            internals.headers_of(binding.client).identify(headers, releases=releases)
+    internals.headers_of(client).identify(headers, _only_handlers(bindings), _handlers_by_kind(bindings), releases)
 
 
 def _log_tasks(bindings: Sequence[QueueBinding]) -> None:
@@ -508,7 +509,7 @@ class Worker:
     def _bindings_of_neighbours(self) -> list[QueueBinding]:
         """Return the bindings of the program's other workers that use the same cluster."""
         neighbours = [worker for worker in all_workers() if worker is not self and worker.urls == self.urls]
-        return [binding for worker in neighbours for binding in worker._bindings]
+        return [binding for worker in neighbours for binding in worker._bindings]  # noqa: SLF001 - this class
 
     def schedule(
         self,

@@ -79,4 +79,4 @@ class BulkResult(Generic[R]):
 
 def entries_of(result: BulkResult[Any]) -> tuple[list[NamedResult], list[tuple[object, BaseException]]]:
     """Return what was passed to `succeed`, and to `fail`."""
-    return result._results, result._failures
+    return result._results, result._failures  # noqa: SLF001 - a class of this file

@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 import msgspec
 from msgspec import structs
 
+from raftq.client import internals
 from raftq.client.client import AsyncClient
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.errors import Busy, Forbidden, NotFound, OutcomeUnknown, Refused, Unavailable, is_foreign
@@ -105,7 +106,7 @@ class DeclaredSchedules:
 
     async def define(self, client: AsyncClient, queues: Container[str]) -> None:
         """Define the schedules that send to these queues, and wait for the cluster. Raises ValueError or Refused."""
-        self._cluster = client._caller.discovery.cluster
+        self._cluster = internals.cluster_of(client)
         has_codec = self._worker_client.codec is not None
         for name, declaration in self._declarations.items():
             if declaration.queue in queues:
@@ -121,7 +122,7 @@ class DeclaredSchedules:
 
         while True:
             await asyncio.sleep(CLUSTER_CHECK_SECONDS)
-            if client._caller.discovery.cluster is not self._cluster:
+            if internals.cluster_of(client) is not self._cluster:
                 await self.define(client, queues)
 
     def is_undeclared(self, name: object, attributes: Mapping[str, Any]) -> bool:
@@ -184,7 +185,7 @@ async def _define_with_retries(client: AsyncClient, name: str, wanted: Schedule,
         try:
             await _define(client, name, wanted, has_codec=has_codec)
         except (Unavailable, OutcomeUnknown, Refused) as error:
-            is_from_proxy = is_foreign(error) and client._caller.has_reached_node
+            is_from_proxy = is_foreign(error) and internals.has_reached_node(client)
             if isinstance(error, Refused) and not isinstance(error, Busy) and not is_from_proxy:
                 raise _explained(error, name, wanted) from None
             _repeated_log.warning(f"cannot define the schedule {name}, retrying", str(error))

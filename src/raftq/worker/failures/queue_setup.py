@@ -13,6 +13,7 @@ import math
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Literal, Protocol
 
+from raftq.client import internals
 from raftq.client.client import AsyncClient
 from raftq.client.errors import NotFound, OutcomeUnknown, Refused, Unavailable, is_foreign
 from raftq.client.log import Log
@@ -127,14 +128,14 @@ async def _set_result_retention(client: AsyncClient, queue: str, seconds: float)
     try:
         state = await client.queue_settings(queue)
     except NotFound:
-        state = await client._define_if_missing(queue, {})
+        state = await internals.define_if_missing(client, queue, {})
     if _has_result_seconds(state, seconds):
         return state
 
-    raisable = await client._raisable_limits(queue)
+    raisable = await internals.raisable_limits(client, queue)
     actual = state.get("result_seconds")
     if actual is None:
-        state = await client._raise_limits(queue, {"result_seconds": seconds})
+        state = await internals.raise_limits(client, queue, {"result_seconds": seconds})
     elif "result_seconds" in raisable and actual < seconds:
         state = await _raise_limit(client, state, "result_seconds", seconds, logging.WARNING)
 
@@ -162,7 +163,7 @@ async def _raise_limit(
     """Raise a limit, if the node allows it and no operator is faster. Return the queue's settings afterwards."""
     queue = state["name"]
     try:
-        after = await client._raise_limits(queue, {name: value})
+        after = await internals.raise_limits(client, queue, {name: value})
     except Refused as error:  # as without `admin`, or for a single partition
         if is_foreign(error):
             raise
@@ -224,13 +225,13 @@ async def _set_dead_letter_queue(client: AsyncClient, queue: str, dead: str, ret
     """Set the dead-letter queue if the queue has none, and return the queue's settings after the change."""
     wanted = dead_letter_settings(dead, retries)
     failures = wanted.pop("max_failures", 0)  # a definition would take the limit from later workers
-    raisable = await client._raisable_limits(queue) if failures else []
+    raisable = await internals.raisable_limits(client, queue) if failures else []
 
     level = logging.WARNING
     try:
         state = await client.queue_settings(queue)
     except NotFound:
-        state = await client._define_if_missing(queue, wanted)
+        state = await internals.define_if_missing(client, queue, wanted)
         level = logging.INFO
     if state["dead_letter_queue"] is None:
         # A queue that has never delivered a message may just have been created by its first enqueue, before any worker

@@ -7,6 +7,7 @@ import time
 from collections.abc import Mapping
 from typing import Any
 
+from raftq.client import internals
 from raftq.client.client import AsyncClient
 from raftq.client.errors import RaftqError
 from raftq.client.operations.queues import QueueDetails
@@ -28,7 +29,7 @@ class SettingsCache:
     async def read(self, client: AsyncClient, queue: str) -> QueueDetails:
         """Return the current settings. Messages that fail together share one request. Raises RaftqError."""
         if self._request is None or self._request.done():
-            self._request = asyncio.ensure_future(client._queue_details(queue))
+            self._request = asyncio.ensure_future(internals.queue_details(client, queue))
             # Retrieve the error even if all callers are cancelled, so that asyncio does not log it.
             self._request.add_done_callback(lambda done: done.cancelled() or done.exception())
         self.latest = settings = await shield(self._request)

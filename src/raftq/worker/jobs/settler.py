@@ -10,6 +10,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Protocol
 
+from raftq.client import internals
 from raftq.client.client import AsyncClient
 from raftq.client.consuming.delivery import Delivery, encode_result, lease_of
 from raftq.client.consuming.lease import WorkSpec
@@ -151,7 +152,7 @@ class Settler:
     async def _leave_to_another_release(
         self, delivery: Delivery, error: UnknownKind, context: HandlerContext
     ) -> DeliveryOutcome:
-        own_release = context.client._caller.headers.release_for(delivery.queue)
+        own_release = internals.headers_of(context.client).release_for(delivery.queue)
         delay_seconds = await unfit_jobs.next_delay_seconds(delivery, own_release, str(error))
         if delay_seconds is None:
             retries, _ = await self._handler.options(delivery, context)

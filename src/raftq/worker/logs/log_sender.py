@@ -9,6 +9,7 @@ from contextlib import suppress
 from contextvars import Context
 from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
+from raftq.client import internals
 from raftq.client.client import AsyncClient
 from raftq.client.connection.api_request import ApiRequest
 from raftq.client.consuming.delivery import Delivery
@@ -166,4 +167,4 @@ class LogSender:
         ]
         request = ApiRequest("POST", queue_path(queue, "/logs"), idempotent=True)
         async with asyncio.timeout(REQUEST_SECONDS_MAX):
-            await client._exchange(request, dict[str, Any], {"logs": items})
+            await internals.exchange(client, request, dict[str, Any], {"logs": items})

@@ -342,7 +342,7 @@ def _finish(handler: ChildHandler, value: Any) -> Any:
     while isinstance(value, Future):
         value = value.result()
     if has_type(value, CompletedAwaitable):  # such as the result of an async handler's `cancel`
-        value = value._await_result()
+        value = value._await_result()  # noqa: SLF001 - its subclasses are public, so they hide this method
     if inspect.iscoroutine(value):
         raise TypeError(f"{handler.name} returned a coroutine: async functions do not run in a process")
     check_result(handler.name, value, handler.lazy_error)

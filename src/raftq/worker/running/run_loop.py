@@ -13,6 +13,7 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any
 
+from raftq.client import internals
 from raftq.client.client import AsyncClient
 from raftq.client.consuming.consumer import Consumer, prefetcher_of
 from raftq.client.consuming.delivery import Delivery, lease_of
@@ -438,7 +439,7 @@ class WorkerRun:
             try:
                 await consume(consumer)
             except Refused as error:
-                if is_foreign(error) and self._client_of(binding)._caller.has_reached_node:
+                if is_foreign(error) and internals.has_reached_node(self._client_of(binding)):
                     _repeated_log.warning(f"cannot lease messages of {binding.queue}, retrying: {error}")
                     await self._unless_stopping(asyncio.sleep(MISSING_QUEUE_POLL_SECONDS))
                 elif isinstance(error, NotFound):
@@ -633,7 +634,7 @@ class WorkerRun:
 
         with suppress(RaftqError, TimeoutError):
             async with asyncio.timeout(SET_UP_SECONDS):
-                settings = await self._client_of(binding)._queue_details(binding.queue)
+                settings = await internals.queue_details(self._client_of(binding), binding.queue)
             for handler in binding.handlers:
                 handler.settings.latest = settings
 

@@ -67,8 +67,9 @@ class TaskHandler(Handler):
 
     def replaces(self, other: Handler) -> bool:
         """A script that is also imported declares its tasks twice."""
+        other_function = other._function  # noqa: SLF001 - the base class
         return self.kind == other.kind and (
-            super().replaces(other) or _is_imported_twice(self._function, other._function)
+            super().replaces(other) or _is_imported_twice(self._function, other_function)
         )
 
     def decode(self, body: Any, attributes: Mapping[str, Any]) -> dict[str, Any]:
