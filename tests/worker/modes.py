@@ -79,6 +79,10 @@ def build(mode: str, options: dict[str, Any], handler: dict[str, Any], client: A
             case "reports" if delivery.progress != 50:
                 await delivery.report(50)
                 raise ConnectionError("no route")
+            case "acks for its tenant":
+                note(f"tenant {vars(delivery).get('tenant')}, lost {delivery.lost}, cancelled {delivery.cancelled}")
+                note(f"receipt {delivery.receipt}")
+                await delivery.ack()
             case "waits":
                 await wait_until(lambda: exists("go"))
             case "waits for the stop":

@@ -77,6 +77,24 @@ async def test_middlewares_wrap_a_job_in_their_order_and_see_its_exception(progr
     assert seen == [("outer", 0), ("inner", 0), ("inner", "no route"), ("outer", "no route")]
 
 
+async def test_a_middleware_and_its_job_see_one_delivery(program: Program, mode: str) -> None:
+    worker, seen = program.worker(mode), []
+
+    @worker.middleware
+    async def prepare(delivery, proceed) -> None:
+        delivery.body = "acks for its tenant"
+        delivery.tenant = "ada"
+        await proceed()
+        seen.append((delivery.settling, delivery.receipt))
+
+    await program.enqueue("raises")
+    await worker.run(signals=False, until_empty=True)
+
+    [(is_settling, receipt)] = seen
+    assert is_settling
+    assert {"tenant ada, lost False, cancelled False", f"receipt {receipt}"} <= set(program.events())
+
+
 @pytest.mark.parametrize("handler", [{}, {"size": 1}])
 async def test_a_job_that_seems_to_hang_logs_its_stack_and_continues(program, mode, handler, monkeypatch, caplog):
     def limit_seconds(*_) -> float:
