@@ -17,6 +17,7 @@ import msgspec
 
 from raftq.client.errors import one_line
 from raftq.client.log import Log
+from raftq.client.values import columns, one_time_values, rows
 from raftq.client.values.guards import advice
 from raftq.requests import CODEC_MARK
 
@@ -101,8 +102,6 @@ def _current_dumps() -> Dumps | None:
 
 
 def _dump_anew(model: Any) -> Any:
-    from raftq.client.values import columns, one_time_values, rows  # only programs with models need them
-
     found = columns.rows_in_model(model)
     with rows.with_primary_keys(found) if found else nullcontext():
         dumped = model.model_dump(mode="json")
@@ -163,8 +162,6 @@ def encode_hook(value: Any) -> Any:
 def encode_for_any_reader(value: Any) -> Any:
     """Like `encode_hook`, for a body that is addressed by name. Raises ValueError for a row with an unloaded column."""
     if hasattr(type(value), "model_fields"):
-        from raftq.client.values import columns  # only programs with models need it
-
         columns.refuse_unloaded(columns.rows_in_model(value))
     return encode_hook(value)
 

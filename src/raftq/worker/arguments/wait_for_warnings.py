@@ -22,6 +22,9 @@ def warn_of_message(handler: str) -> None:
 
 
 def warn_of_job(handler: str, delivery: Delivery) -> None:
+    if not _may_have_waited(delivery):
+        return
+
     if delivery.timed_out:
         _job_log.warning(f"{warning_text(handler)}. It now runs after a timeout", f", for {delivery.id}")
     elif delivery.signal is not None:
@@ -30,8 +33,17 @@ def warn_of_job(handler: str, delivery: Delivery) -> None:
 
 def warn_if_unread(task: str, delivery: Delivery) -> None:
     """Called when a task has returned."""
-    if not job_of(delivery).was_signal_read and (delivery.timed_out or delivery.signal is not None):
+    if not _may_have_waited(delivery) or job_of(delivery).was_signal_read:
+        return
+
+    if delivery.timed_out or delivery.signal is not None:
         _log.warning_once(
             f"`{task}` has waited for a signal, but has read neither its value nor whether it came, so it also runs "
             "after a refusal or a timeout: check current_delivery().signal or .timed_out"
         )
+
+
+def _may_have_waited(delivery: Delivery) -> bool:
+    """Most messages have only the defaults of the class. Reading those through a `HandlerDelivery` is slow."""
+    fields = vars(delivery)
+    return "signal" in fields or "timed_out" in fields

@@ -24,6 +24,7 @@ from types import AsyncGeneratorType, GeneratorType
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from raftq.client.log import Log
+from raftq.worker.threads import django_connections
 from raftq.worker.threads.executor_threads import Leftovers, running_calls
 from raftq.worker.threads.forks import call_and_end_forks
 
@@ -147,8 +148,6 @@ class ThreadPool:
 
     def _work(self, calls: CallQueue[_Call]) -> None:
         """The body of each thread."""
-        from raftq.worker.threads import django_connections  # a program that only enqueues does not need it
-
         bell: SimpleQueue[None] = SimpleQueue()
         with django_connections.pool_thread():
             taken = calls.take_or_rest(bell) or calls.wait(bell)
@@ -206,8 +205,6 @@ async def call_in_own_thread(function: Callable[[], object]) -> None:
 
 
 def outcome_of(call: Callable[[], Any]) -> Outcome:
-    from raftq.worker.threads import django_connections  # a program that only enqueues does not need it
-
     try:
         return Outcome(django_connections.call_like_request(partial(call_and_end_forks, call)))
     except BaseException as error:
