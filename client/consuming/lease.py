@@ -1,7 +1,7 @@
 """`Lease`: the claim on one message, from the lease response until the settlement or the loss.
 
-A lease must not refer to its `Delivery`, and `Leases` holds it weakly. So a lease ends with a delivery that the program
-drops. Only its own methods and `Leases` write its fields.
+A lease must not refer to its `Delivery`, except through a worker's hooks, and `Leases` holds it weakly. So a lease ends
+with a delivery that the program drops. Only its own methods and `Leases` write its fields.
 """
 
 from __future__ import annotations

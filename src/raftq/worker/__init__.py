@@ -1,6 +1,7 @@
 """The worker: calls a program's handler functions with messages, then acks, retries or dead-letters each message.
 
-Start with `worker.py` (`Worker` and its decorators) and `options.py`. Each folder imports only folders below it:
+Start with `worker.py` (`Worker` and its decorators) and `options.py`. `job_state.py` has the notes on one attempt.
+Each folder imports only folders below it:
 
 - `running/` consumes the queues.
 - `declaring/` holds what the decorators have registered.
