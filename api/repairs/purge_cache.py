@@ -91,6 +91,8 @@ class PurgedQueue:
         self.source = reader.rebuild(purge, remains, is_complete=not (self.has_gap or self.missing))
         #: By the `start_index` of the run, and the number of the target.
         self.signal_progress: dict[tuple[int, int], SignalProgress] = {}
+        #: The groups that this node has paused, by the `start_index` of the run and the `created_index` of the target.
+        self.paused_groups: dict[tuple[int, int], set[str]] = {}
         messages: Iterator[MessageCopy] = self.source.messages if remains else iter(())
         self._messages = dropwhile(lambda copy: position_of(copy) <= after, messages)
         self._after = after

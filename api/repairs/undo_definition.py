@@ -12,6 +12,9 @@ from raftq.api.request.audit import RequestActivity
 from raftq.api.request.reads import up_to_date_view
 from raftq.queues.views.view import QueueInfo, View
 
+#: Each pause is a command, so a step that paused all stopped groups could outlast its request.
+STEP_PAUSES_MAX = 500
+
 
 async def prepare(step: UndoStep, run: UndoRun, queue: PurgedQueue, definition: DefinitionCopier) -> None:
     """Define the queue, or complete the definition of a queue that a running program has created again."""
@@ -33,9 +36,30 @@ async def prepare(step: UndoStep, run: UndoRun, queue: PurgedQueue, definition: 
         step.ctx.changed = True
         await definition.copy_metadata()
 
-    await definition.pause_stopped_groups(_stops_left_behind(step, queue))
-    run.is_prepared = True
-    await step.store.save(run)
+    if await _pause_next_groups(step, run, queue, definition):
+        run.is_prepared = True
+        await step.store.save(run)
+
+
+async def _pause_next_groups(step: UndoStep, run: UndoRun, queue: PurgedQueue, definition: DefinitionCopier) -> bool:
+    """Return whether all groups are paused whose copies would run before their failed job.
+
+    The progress is not saved. Another node starts again, which is harmless.
+    """
+    target = step.target_info()
+    if target is None:
+        return False
+
+    groups = queue.source.stopped_groups | _stops_left_behind(step, queue)
+    paused = queue.paused_groups.setdefault((run.start_index, target.created_index), set())
+    page = sorted(groups - paused)[:STEP_PAUSES_MAX]
+    await definition.pause_groups(page)
+    paused.update(page)
+
+    is_complete = groups <= paused
+    if is_complete:
+        definition.report_stopped_groups(groups)
+    return is_complete
 
 
 def _stops_left_behind(step: UndoStep, queue: PurgedQueue) -> frozenset[str]:
@@ -71,6 +95,7 @@ async def _create_target(step: UndoStep, run: UndoRun, definition: DefinitionCop
     await up_to_date_view(step.ctx)
     target = Target(step.ctx, step.to_key)
     run.created_index = target.created_index if has_created else None
+    run.is_prepared = False
     run.has_signals = False
     if not run.may_have_enqueued:  # otherwise the old mark must show the next step that those copies are gone
         run.target = target.mark

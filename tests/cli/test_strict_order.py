@@ -4,9 +4,15 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
+from weakref import WeakKeyDictionary
+
 import pytest
 
 from raftq import NewMessage, QueueSettings
+from raftq.api.repairs import purge_cache, undo_definition
+from raftq.api.repairs.internal_requests import InternalRequests
+from raftq.client.connection.api_request import ApiRequest
 from tests.api.archive.conftest import cluster  # noqa: F401 - a fixture
 from tests.api.conftest import serve  # noqa: F401 - a fixture
 from tests.cli.repairs_helpers import TOOLS, Site, site  # noqa: F401 - fixtures
@@ -136,6 +142,74 @@ async def test_an_undo_pauses_a_stopped_group_whose_newer_jobs_would_pass_the_re
     ended = await site.repair("undo of a purge")
     await redrive(site)
     assert ("these groups are paused" in ended.out + ended.error, await drain(site)) == (True, ["other"]), ended
+
+
+async def delete_with_stops(site: Site, count: int, settings: QueueSettings) -> None:
+    """Delete a queue in which a job waits in each of `count` stopped groups, and one in a running group."""
+    await site.client.define_queue("jobs", settings)
+    await site.client.enqueue("jobs", [NewMessage(body="held", group=f"g{number}") for number in range(count)] * 2)
+    while failing := await site.client.lease("jobs", max=count):
+        await site.client.reject("jobs", [message.receipt for message in failing])
+    await site.client.enqueue("jobs", [NewMessage(body="other", group="bob")])
+    await site.cause_need_for("undo of a deletion")
+
+
+async def take_undo_step(site: Site) -> bool:
+    """Return whether the undo is done."""
+    return (await site.client._exchange(ApiRequest("POST", "/v1/queues/jobs/archive/undo"), dict, {}))["done"]
+
+
+@pytest.mark.parametrize("partitions", [None, 2])
+@pytest.mark.parametrize("step_pauses", [2, 500])
+async def test_an_undo_pauses_many_groups_in_bounded_steps_and_reports_each_once(
+    site: Site, monkeypatch, step_pauses: int, partitions: int | None
+) -> None:
+    monkeypatch.setattr(undo_definition, "STEP_PAUSES_MAX", step_pauses)
+    await delete_with_stops(site, 7, QueueSettings(strict_order=True, max_messages=50, partitions=partitions))
+    pause = InternalRequests.pause
+    paused = []
+
+    async def counted(requests, queue, *, group):
+        paused.append(group)
+        await pause(requests, queue, group=group)
+
+    monkeypatch.setattr(InternalRequests, "pause", counted)
+    totals = [0]
+    while not await take_undo_step(site):
+        totals.append(len(paused))
+
+    assert max(later - earlier for earlier, later in pairwise(totals)) <= step_pauses
+    assert (len(paused), await drain(site)) == (7, ["other"])
+    left_out = (await site.client.undelete_queue("jobs")).left_out
+    assert (left_out["stop"].count, "setting" in left_out) == (7, False)
+
+
+@pytest.mark.parametrize("loses_target", [False, True])
+@pytest.mark.parametrize("steps", range(2, 6))
+async def test_no_job_passes_a_stop_if_an_undo_loses_its_memory_or_its_target(
+    site: Site, monkeypatch, steps: int, loses_target: bool
+) -> None:
+    monkeypatch.setattr(undo_definition, "STEP_PAUSES_MAX", 2)
+    await delete_with_stops(site, 5, QueueSettings(strict_order=True))
+    [purge] = (await site.client.archived_purges("jobs")).purges
+
+    for _ in range(steps):
+        await take_undo_step(site)
+
+    get = purge_cache.PurgeCache.get
+
+    async def get_during_deletion(*arguments):
+        monkeypatch.setattr(purge_cache.PurgeCache, "get", get)
+        await site.client.delete_queue("jobs")
+        return await get(*arguments)
+
+    if loses_target:
+        monkeypatch.setattr(purge_cache.PurgeCache, "get", get_during_deletion)
+    else:
+        monkeypatch.setattr(purge_cache, "_CACHES", WeakKeyDictionary())
+
+    await site.client.undelete_queue("jobs", purge_id=purge.id)
+    assert "held" not in await drain(site)
 
 
 async def test_a_skip_says_what_it_has_skipped(site: Site) -> None:
