@@ -9,6 +9,7 @@ from random import Random
 import pytest
 
 from raftq import Unavailable
+from raftq.client.consuming import leases
 from raftq.queues import versions
 from tests.celery.receiver_helpers import LEASE_SECONDS, consuming, crash, refuse, send, tasks
 from tests.client.memory_node import MemoryNode
@@ -100,6 +101,26 @@ async def test_an_outage_neither_repeats_nor_fails_a_started_task(client, monkey
 
         await report(celery, 1, "ack")
     assert (celery.names, (await client.stats("jobs"))["totals"]["acked"]) == ("ab", 2)
+
+
+@pytest.mark.parametrize("has_expired", [False, True])
+@with_memory_node
+async def test_after_a_suspension_only_the_cluster_ends_the_lease_of_a_task(client, monkeypatch, has_expired):
+    await client.define_queue("dead", {})
+    await send(client, "ab")
+    async with consuming(client) as celery:
+        await start(celery, 0)
+        if has_expired:
+            await client.extend("jobs", [celery.received[0]["delivery_tag"]], lease_seconds=1)
+            await asyncio.sleep(1.5)
+
+        suspended_seconds = leases.suspended_seconds() + 3600
+        monkeypatch.setattr(leases, "suspended_seconds", lambda: suspended_seconds)
+        await asyncio.sleep(2 * LEASE_SECONDS)
+
+        assert list(await tasks(client, "any", "dead")) == ["a"] * has_expired
+        assert [message.deliveries for message in await leased(client)] == [1] * (2 - has_expired)
+        assert celery.names == "ab"
 
 
 @pytest.mark.parametrize("acks_late", [False, True])
