@@ -141,6 +141,13 @@ async def test_a_mock_of_the_queue_sees_the_plain_body_of_an_async_call(raftq_re
     assert [call.args for call in enqueue.call_args_list] == [({"numbers": [1]},), ([2],)]
 
 
+def test_a_mock_of_the_queue_sees_only_the_attributes_and_the_options_of_a_handlers_call(raftq_recorder):
+    with mock.patch.object(SyncQueue, "enqueue") as enqueue:
+        handler.enqueue([2], priority=3, group=None)
+
+    enqueue.assert_called_once_with([2], priority=3, group=None, attributes=mock.ANY)
+
+
 def test_the_body_of_a_message_is_plain_and_is_copied_again_for_another_message():
     body = task.message([1]).body
     message = NewMessage(body=body)

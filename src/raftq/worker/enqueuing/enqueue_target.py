@@ -62,7 +62,7 @@ class EnqueueTarget(NamedTuple):
         """
         body = self._body("enqueue", bodies, options, Options)
         message = self._next_message(body=as_copied(body), **options)
-        return Submission(self.queue, [message], self.uses_outbox)
+        return Submission(self.queue, [message], self.uses_outbox, option_names=("attributes", *options))
 
     def bulk_submission(self, bodies: Iterable[Any], options: dict[str, Any]) -> Submission:
         """Like `submission`, for `enqueue_many`, with one message per body."""

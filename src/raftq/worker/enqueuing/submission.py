@@ -3,14 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from operator import attrgetter
 from typing import Any, NamedTuple
 
 from raftq.client.models import EnqueuedMessage, NextMessage, as_copied
 from raftq.worker.handler_function import Options
-
-_OPTION_NAMES = tuple(Options.__annotations__)
-_option_values = attrgetter(*_OPTION_NAMES)
 
 
 class Submission(NamedTuple):
@@ -26,6 +22,8 @@ class Submission(NamedTuple):
     #: True for `enqueue_many`, whose request is never shared with other calls, even if it has only one message.
     is_bulk: bool = False
     atomic: bool = True
+    #: The options that `Queue.enqueue` gets. A program's mock of it sees only those of a handler's call.
+    option_names: tuple[str, ...] = tuple(Options.__annotations__)
 
     def send(self, client: Any) -> Any:
         """Return the response of a blocking client, or the coroutine of an async client."""
@@ -34,7 +32,7 @@ class Submission(NamedTuple):
             return queue.enqueue_many(self.messages, atomic=self.atomic)
 
         [message] = self.messages
-        options = dict(zip(_OPTION_NAMES, _option_values(message), strict=True))
+        options = {name: getattr(message, name) for name in self.option_names}
         return queue.enqueue(as_copied(message.body), **options)
 
     def results_in(self, response: Any) -> list[EnqueuedMessage]:
