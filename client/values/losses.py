@@ -80,7 +80,7 @@ def reset_attrs_field(sent: Any, received: Any) -> str | None:
         return None
     return (
         f"`{path}` would be reset, since JSON leaves out an attrs field that begins with an underscore: rename it, or "
-        "give it `init=False` or `eq=False` if it need not arrive"
+        "give it `eq=False` if it need not arrive"
     )
 
 

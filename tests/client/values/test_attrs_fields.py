@@ -1,6 +1,8 @@
 """JSON leaves out an attrs field whose name begins with an underscore, so a value that would lose one is refused."""
 
 import threading
+from dataclasses import dataclass
+from typing import NamedTuple
 
 import attrs
 import pytest
@@ -125,6 +127,31 @@ def test_guard_a_result_for_a_next_step_may_have_private_state_and_defaults(kind
 def test_no_next_step_runs_with_a_result_that_has_lost_a_field(kind, value, producer):
     with pytest.raises(Rejected, match=r"cannot be stored: .*_cents` would be reset"):
         run_chain(kind, value, producer)
+
+
+class Receipt(NamedTuple):
+    payment: Payment
+
+
+@pytest.mark.parametrize("container", [list, tuple, Receipt._make])
+def test_a_lost_field_is_found_in_any_container(container):
+    with pytest.raises(Rejected, match=r"cannot be stored: .*_cents` would be reset"):
+        run_chain(list[Payment], container([Payment(1, cents=500)]), "task without an annotation")
+
+
+@attrs.define
+class Cache:
+    _hits: int = attrs.field(default=0, eq=False)
+
+
+@dataclass
+class Page:
+    cache: Cache
+
+
+@pytest.mark.parametrize("producer", PRODUCERS)
+def test_the_advised_option_also_works_within_a_dataclass(producer):
+    assert run_chain(Page, Page(Cache(hits=2)), producer) == [Page(Cache())]
 
 
 def test_guard_a_caller_and_a_batch_still_get_the_other_fields():
