@@ -1,5 +1,6 @@
 """What is sent is the value that the program gave to raftq, and a finished job is never repeated for its result."""
 
+import asyncio
 import functools
 from collections import defaultdict
 from dataclasses import dataclass
@@ -19,7 +20,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from sqlalchemy import orm
 
-from raftq import BulkResult, JobFailed, Worker
+from raftq import BulkResult, JobFailed, NextMessage, Worker
 from raftq.client.encoding.body_encoding import encode, encode_limited
 from raftq.client.values import reused_results
 from raftq.client.values.hand_over import copy_of_body, hand_over
@@ -102,6 +103,23 @@ async def test_a_reused_body_is_sent_with_each_of_its_values(client, kind, annot
     rows = (fill(row, number) for number in (1, 2, 3))
     await take.aenqueue_many(map(take.message, rows) if as_messages else rows)
     assert [message.body["number"] for message in (await client.peek("rows")).messages] == [1, 2, 3]
+
+
+@pytest.mark.parametrize("has_then", [False, True])
+@with_memory_node
+async def test_a_body_may_change_while_its_enqueue_waits(client, monkeypatch, has_then):
+    monkeypatch.setattr(client, "_check_recipients", lambda message: asyncio.sleep(1))
+    then = NextMessage(queue="next", body=None) if has_then else ()
+    body, calls = {"numbers": []}, []
+    for number in range(3):
+        body["numbers"].append(number)
+        calls.append(asyncio.create_task(client.queue("reused").enqueue(body, then=then)))
+        await asyncio.sleep(0)
+    body["numbers"].clear()
+    await asyncio.gather(*calls)
+
+    stored = [message.body["numbers"] for message in (await client.peek("reused")).messages]
+    assert sorted(stored) == [[0], [0, 1], [0, 1, 2]]
 
 
 def test_a_message_keeps_the_value_that_it_was_built_with():
