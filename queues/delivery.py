@@ -38,5 +38,7 @@ class Delivery(msgspec.Struct, gc=False, frozen=True, omit_defaults=True):
     batch: str | None = None
     #: True if nothing will read the job's result: its batch retains no results, and no follow-up job receives it.
     drops_result: bool = False
+    #: True if the message is a part of a named batch, and a follow-up of its own gets its result.
+    part_passes_result: bool = False
     #: Wall time at which the message expires, or None. See `views/expiry_times.py`.
     expires_at_ms: int | None = None

@@ -90,11 +90,11 @@ class Lease:
     #: The event loop times at which the message has certainly expired, and from which a worker checks whether it is
     #: still wanted before its job starts.
     expires_at = check_at = math.inf
-    #: True if follow-up messages wait for the end of this message.
+    #: True if follow-up messages wait for the end of this message. For a part of a batch: that get its result.
     has_next_steps = False
     #: True once a worker has found that the message is the job of a task. Log lines then call it a job.
     is_job = False
-    #: True while the work goes on in any case. An outage is then no reason to give up the lease.
+    #: True while the work goes on in any case. An outage or a suspension is then no reason to give up the lease.
     is_unstoppable = False
     #: The reported progress and the job checkpoints. None while the message has neither.
     record: ProgressRecord | None = None

@@ -34,6 +34,6 @@ class PeekedMessage(NamedTuple):
 
 def from_delivery(delivery: Delivery, state: MessageState, due_ms: int | None = None) -> PeekedMessage:
     """Convert a stored message for readers. The fields that describe its lease are left empty."""
-    *fields, reason, _progress, _batch, _drops_result, _expires_at_ms = astuple(delivery)
+    *fields, reason, _progress, _batch, _drops_result, _part_passes_result, _expires_at_ms = astuple(delivery)
     reason = message_format.extension_of(delivery.data).last_reason(delivery.failures, reason)
     return PeekedMessage._make((*fields, state, due_ms, None, reason, None, None))

@@ -123,7 +123,7 @@ def _content_fields(message: Delivery, response_type: str, body: dict[str, Any] 
         fields["needs_result"] = True
     if message.batch:
         fields["batch"] = identifiers.queue_name(message.batch)
-    elif message.batch is not None:
+    if message.batch == "" or message.part_passes_result:
         fields["has_next_steps"] = True
     return fields
 

@@ -67,8 +67,8 @@ class BatchPart:
         if self.batch.owner.cancelled_by(self) is not None:
             self.batch.owner.removed_parts.add(first_id)
 
-    def delivery_fields(self) -> tuple[str | None, bool]:
-        """Return the fields `batch` and `drops_result` of the message's `Delivery`.
+    def delivery_fields(self) -> tuple[str | None, bool, bool]:
+        """Return the fields `batch`, `drops_result` and `part_passes_result` of the message's `Delivery`.
 
         `batch` is the key of the message's named batch. Without a named batch, it is "". Before DELIVERED_CHAINS, it
         is None instead, unless the next step of the chain needs the job's result.
@@ -76,7 +76,11 @@ class BatchPart:
         definition = self.named_part.batch.definition
         is_needed = bool(definition.keep_ms) or any(pending.follow_up.takes_result for pending in self.batch.then)
         is_shown = definition.batch or is_needed or self.batch.owner._version() >= versions.DELIVERED_CHAINS
-        return (definition.batch, not is_needed) if is_shown else (None, False)
+
+        has_reader = any(pending.follow_up.takes_result and pending.when != "failed" for pending in self.batch.then)
+        is_told = self.batch.owner._version() >= versions.PASSED_PART_RESULTS
+        is_passed = has_reader and is_told and bool(definition.batch)
+        return (definition.batch, not is_needed, is_passed) if is_shown else (None, False, False)
 
     def on_move(self, version: int, *, is_redrive: bool) -> BatchPart | None:
         """Called when this job's message is dead-lettered or redriven.

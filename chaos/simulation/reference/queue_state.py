@@ -262,7 +262,7 @@ class Message:
 
     def as_delivery(self) -> Delivery:
         counted = self.deliveries, self.failures, self.enqueued_at_ms
-        batch = (None, False) if self.part is None or self.part.outcome else self.part.delivery_fields()
+        batch = (None, False, False) if self.part is None or self.part.outcome else self.part.delivery_fields()
         return Delivery(self.priority, self.number, *counted, self.data, self.reason or None, self.progress, *batch)
 
     def peek_fields(self, deadline_ms: int | None = None, worker: Worker | None = None) -> tuple[Any, ...]:

@@ -630,33 +630,35 @@ class Batches(Feature):
             return
         slot = 0
         keeps_results = {"": False}
+        version = self._state.cluster.version
         for leased_range in ranges:
-            for offset, batch in self.named_parts(
-                queue_number, leased_range.priority, leased_range.first, leased_range.count
-            ):
+            messages = queue_number, leased_range.priority, leased_range.first, leased_range.count
+            has_takers = bool(self._result_takers(*messages))  # spares most parts a read of their own
+            for offset, batch in self.named_parts(*messages):
                 delivery = deliveries[slot + offset]
                 if delivery is None:
                     continue
                 if batch not in keeps_results:
                     found = self.find(batch)
                     keeps_results[batch] = found is not None and bool(found[1].keep_ms)
-                is_needed = keeps_results[batch] or self._passes_result(
-                    queue_number, delivery.priority, delivery.number
-                )
-                if batch or is_needed or self._state.cluster.version >= versions.DELIVERED_CHAINS:
+
+                takers = self._result_takers(queue_number, delivery.priority, delivery.number, 1) if has_takers else []
+                is_needed = keeps_results[batch] or bool(takers)
+                tells_of_takers = bool(batch) and version >= versions.PASSED_PART_RESULTS
+                is_passed = tells_of_takers and any(map(follow_ups.is_sent_on_success, takers))
+                if batch or is_needed or version >= versions.DELIVERED_CHAINS:
                     deliveries[slot + offset] = msgspec.structs.replace(
-                        delivery, batch=batch, drops_result=not is_needed
+                        delivery, batch=batch, drops_result=not is_needed, part_passes_result=is_passed
                     )
             slot += leased_range.count
 
-    def _passes_result(self, queue: int, priority: int, number: int) -> bool:
-        """Return whether the result of this message, a step of a chain, becomes the body of a follow-up."""
+    def _result_takers(self, queue: int, priority: int, first: int, count: int) -> list[FollowUp]:
+        """Return the follow-ups whose body is the result of one of these messages."""
         found_records = [
-            self.read_or_none(parts.batch) for _, parts in self._overlapping_parts(queue, priority, number, 1)
+            self.read_or_none(parts.batch) for _, parts in self._overlapping_parts(queue, priority, first, count)
         ]
-        return any(
-            follow_up.takes_result for record in found_records if record is not None for follow_up in record.then
-        )
+        steps = (follow_up for record in found_records if record is not None for follow_up in record.then)
+        return [follow_up for follow_up in steps if follow_up.takes_result]
 
     def has_parts(self, queue: int, leases: Sequence[LeaseSlots]) -> bool:
         """Return whether any message of these leases is a part of a batch."""

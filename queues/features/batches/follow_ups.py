@@ -79,6 +79,11 @@ def is_sent_on_failure(follow_up: FollowUp) -> bool:
     return any(raw in _CALLBACK_OPTIONS for raw in follow_up.options)
 
 
+def is_sent_on_success(follow_up: FollowUp) -> bool:
+    """Return whether this stored follow-up is sent when the previous step succeeds."""
+    return _ONLY_ON_FAILURE not in follow_up.options
+
+
 def stop_at_dead_letter(state: State, then: Sequence[FollowUp]) -> bool:
     """Return whether any of these stored follow-ups, at any depth, must not wait for a step that is a dead letter."""
     return state.cluster.version >= versions.DEAD_CHAINS and any(

@@ -341,6 +341,11 @@ class SimulatedCluster:
         is_kept = batch is not None and batch.keeps_results
         return job.dead_letter is None and (is_kept or any(follower.message.takes_result for follower in job.then))
 
+    def part_passes_result(self, job: Job) -> bool:
+        steps = (follower.message for follower in job.then)
+        has_reader = any(step.takes_result and step.when != "failed" for step in steps)
+        return has_reader and job.dead_letter is None and self.batch_of(job.message) is not None
+
     def create_batch(self, key: Key, then: Sequence[RecordedMessage], fields: Mapping[str, Any]) -> None:
         """Create the batch, unless it exists. `fields` is the body of the request."""
         batch = self._batches[key]

@@ -309,6 +309,7 @@ class SimulatedWorker:
             lease,
             attributes=message.attributes | job.attributes,
             needs_result=self._jobs.needs_result(job),
+            has_next_steps=self._jobs.part_passes_result(job),
             **{name: getattr(job, name) for name in ("deliveries", "failures", "nack_reason", "progress", "signal")},
             dead_letter=job.dead_letter,
             enqueued_at_ms=self._jobs.wall_ms(job.stored_seconds),

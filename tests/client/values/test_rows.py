@@ -276,11 +276,15 @@ def test_an_unloaded_column_arrives_unloaded(engine, road):
     assert_lacks_cents(as_argument(received))
 
 
-@pytest.mark.parametrize("road", [as_next_step_of_a_part, as_checkpoint])
-def test_a_committed_row_that_nothing_may_read_arrives_with_its_key_only(engine, road):
+def test_a_committed_row_that_nothing_may_read_arrives_with_its_key_only(engine):
     row = committed(engine)
-    assert_lacks_cents(road(row))
+    assert_lacks_cents(as_checkpoint(row))
     assert "id" not in vars(row)
+
+
+def test_a_committed_row_is_refused_before_the_next_step_of_a_part(engine):
+    with pytest.raises(Rejected, match="a commit has unloaded"):
+        as_next_step_of_a_part(committed(engine))
 
 
 def test_a_column_that_was_added_after_a_result_raises_and_names_the_cure():

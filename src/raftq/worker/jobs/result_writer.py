@@ -13,7 +13,7 @@ from contextlib import suppress
 from inspect import Parameter
 from typing import Any, NamedTuple
 
-from raftq.client.consuming.delivery import Delivery, lease_of
+from raftq.client.consuming.delivery import Delivery, lease_of, passes_result
 from raftq.client.values.check import Receiver, check_result, refuse_base64, refuse_defaults
 from raftq.client.values.columns import has_pending_row
 from raftq.client.values.hand_over import IMMUTABLE, hand_over
@@ -74,7 +74,7 @@ class ResultWriter:
 
         receiver: Receiver = "caller"
         if delivery.needs_result:
-            receiver = "next step" if delivery.batch is None else "batch"
+            receiver = "next step" if passes_result(delivery) else "batch"
 
         bytes_max = lease_of(delivery).keeper.coding.result_bytes_max
         with DumpingOnce(dumps):
