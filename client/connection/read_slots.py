@@ -8,10 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 
 from raftq.client.connection import retry_state
-from raftq.client.connection.api_request import ApiRequest
-from raftq.client.errors import Unavailable
+from raftq.client.connection.api_request import CLOSED, ApiRequest, AttemptFailure
+from raftq.client.connection.decision import History, final_error
+from raftq.client.connection.event_loop_binding import EventLoopBinding
 from raftq.client.log import Log
 
 try:
@@ -25,79 +28,92 @@ LONG_POLL_SHARE = 11 / 16
 QUICK_READ_SHARE = 1 / 16
 #: Stands in for the limit of a system that has none.
 _FILES_MAX = 1 << 30
+#: A request with a timeout of 0 would get the client's whole timeout.
+_TIMEOUT_SECONDS_MIN = 0.05
 
 _log = Log("raftq.client")
 
 
 class ReadSlots:
-    """Belongs to one event loop."""
+    """Belongs to one event loop. A deadline is in the time of that loop."""
 
-    def __init__(self, timeout_seconds: float, attempt_seconds: float) -> None:
+    def __init__(
+        self,
+        loop: EventLoopBinding,
+        timeout_seconds: float,
+        attempt_seconds: float,
+        describe_silence: Callable[[], str],
+    ) -> None:
+        self._loop = loop
         self._timeout_seconds = timeout_seconds
         self._attempt_seconds = attempt_seconds
+        self._describe_silence = describe_silence
+        #: Why the latest attempt of a read has failed. None after a success.
+        self._failure_reason: str | None = None
         self._has_warned = False
         self._resize(_open_files_limit())
 
     def _resize(self, files: int) -> None:
         """Reads that have begun keep their slots in the former semaphores."""
         self._files = files
-        self._long_polls = asyncio.Semaphore(math.ceil(files * LONG_POLL_SHARE))
-        self._quick_reads = asyncio.Semaphore(math.ceil(files * QUICK_READ_SHARE))
+        self.long_polls = asyncio.Semaphore(math.ceil(files * LONG_POLL_SHARE))
+        self.quick_reads = asyncio.Semaphore(math.ceil(files * QUICK_READ_SHARE))
+        #: A waiting caller needs one of these before a quick slot, so that half of those stay free for other reads.
+        self.turns_of_waiters = asyncio.Semaphore(math.ceil(files * QUICK_READ_SHARE / 2))
 
-    async def take(self, request: ApiRequest) -> tuple[asyncio.Semaphore, ApiRequest]:
-        """Take a slot. Return the semaphore to release, and the request with the time that it has left.
-
-        A long poll whose waiting time passes without a slot becomes a quick read. Raises Unavailable.
-        """
+    def follow_limit(self) -> None:
         if (files := _open_files_limit()) != self._files:
             self._resize(files)
 
-        slots = self._long_polls if request.is_long_poll else self._quick_reads
-        if not slots.locked():
-            await slots.acquire()
-            return slots, request
+    def deadline(self, request: ApiRequest) -> float:
+        """Return when a read that begins now fails. Time in a queue counts, or an outage would fail reads in turns."""
+        return retry_state.loop_time() + request.wait_seconds + (self._timeout_seconds or self._attempt_seconds)
 
-        if request.is_long_poll:
-            self._warn_once()
-            if (seconds_left := await _acquire(slots, request.wait_seconds)) is not None:
-                return slots, _with_wait(request, seconds_left)
-            request = _with_wait(request, 0.0)
-        return await self._take_quick_slot(request)
+    @asynccontextmanager
+    async def holding(self, slots: asyncio.Semaphore, deadline: float) -> AsyncIterator[None]:
+        """Hold one of the slots. Raises Unavailable if none becomes free before the deadline."""
+        try:
+            async with asyncio.timeout_at(None if deadline == math.inf else deadline):
+                await slots.acquire()
+        except TimeoutError:
+            reason = f"it has queued behind other reads: {self._failure_reason or self._describe_silence()}"
+            raise final_error(AttemptFailure(reason, maybe_applied=False), History(), "") from None
 
-    async def _take_quick_slot(self, request: ApiRequest) -> tuple[asyncio.Semaphore, ApiRequest]:
-        """The time in the queue counts towards the timeout. Otherwise an outage would fail the reads one by one."""
-        slots = self._quick_reads
-        seconds_left = await _acquire(slots, self._timeout_seconds or self._attempt_seconds)
-        if seconds_left is None:
-            raise Unavailable("the job was not read in time, since too many other reads of this client are in progress")
+        try:
+            yield
+        finally:
+            slots.release()
 
-        timeout_seconds = min(max(seconds_left, self._attempt_seconds), self._timeout_seconds)
-        return slots, request._replace(timeout_seconds=timeout_seconds)
+    def prepare(self, request: ApiRequest, deadline: float) -> ApiRequest:
+        """Return the request to send in a slot, with the time that it has left.
 
-    def _warn_once(self) -> None:
+        Raises Unavailable if the client was closed meanwhile.
+        """
+        if self._loop.is_closed:
+            raise final_error(CLOSED, History(), "")
+
+        seconds_left = deadline - retry_state.loop_time() - request.wait_seconds
+        timeout_seconds = max(seconds_left, _TIMEOUT_SECONDS_MIN) if self._timeout_seconds else None
+        return request._replace(
+            timeout_seconds=timeout_seconds, on_failure=self._on_failure, on_success=self._on_success
+        )
+
+    def _on_failure(self, failure: AttemptFailure) -> None:
+        is_redirect = failure.leader is not None
+        if not is_redirect:
+            self._failure_reason = failure.reason
+
+    def _on_success(self, _status: int) -> None:
+        self._failure_reason = None
+
+    def warn_once(self) -> None:
         if not self._has_warned:
             self._has_warned = True
             _log.warning(
-                "this client waits for more jobs than its share of %d open files allows, so some results may "
-                "arrive late: raise `ulimit -n`",
+                "this client waits for more jobs than its share of %d open files allows, so it polls for the others, "
+                "which is slower: raise `ulimit -n`",
                 self._files,
             )
-
-
-async def _acquire(slots: asyncio.Semaphore, seconds: float) -> float | None:
-    """Take a slot, and return how many of the seconds are left. Return None if none became free."""
-    deadline = retry_state.loop_time() + seconds
-    try:
-        async with asyncio.timeout(None if seconds == math.inf else seconds):
-            await slots.acquire()
-    except TimeoutError:
-        return None
-    return max(deadline - retry_state.loop_time(), 0.0)
-
-
-def _with_wait(request: ApiRequest, wait_seconds: float) -> ApiRequest:
-    assert request.for_retry is not None, request.path
-    return request._replace(path=request.for_retry(wait_seconds).path, wait_seconds=wait_seconds)
 
 
 def _open_files_limit() -> int:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import resource
+from contextvars import ContextVar
 from unittest.mock import patch
 
 import pytest
@@ -24,6 +25,7 @@ from tests.worker.virtual_time import LATENCY_SECONDS, now, run
 
 #: A limit of open files, with the long polls and all reads that it allows.
 FILES, LONG_POLLS, READS = 32, 22, 24
+SINGLE_READS = ("/messages/", "/jobs/lookup", "/jobs/external")
 
 
 class CountingNode(MemoryNode):
@@ -33,9 +35,13 @@ class CountingNode(MemoryNode):
         self.is_down = False
         #: What happens to a shared read: `hangs`, `fails`, or nothing.
         self.shared_fault = None
+        #: How long a shared read takes for each of its jobs.
+        self.seconds_per_job = 0
+        #: The id of a job that single reads no longer find.
+        self.expired_id = None
 
     async def send(self, exchange):
-        is_single = exchange.method == "GET" and "/messages/" in exchange.url
+        is_single = exchange.method == "GET" and any(part in exchange.url for part in SINGLE_READS)
         is_shared = "/jobs?ids=" in exchange.url
         self.single_reads += is_single
         self.shared_reads += is_shared
@@ -43,17 +49,23 @@ class CountingNode(MemoryNode):
         self.most_open_reads = max(self.most_open_reads, self.open_reads)
         try:
             await asyncio.sleep(1000 if is_shared and self.shared_fault == "hangs" else LATENCY_SECONDS)
+            if is_shared:
+                await asyncio.sleep(self.seconds_per_job * (exchange.url.count(",") + 1))
             if self.is_down or (is_shared and self.shared_fault == "fails"):
                 raise NotSent("connection refused")
+            if self.expired_id is not None:
+                exchange = exchange._replace(
+                    url=exchange.url.replace(f"/messages/{self.expired_id}?", "/messages/1-0-999?")
+                )
             return await super().send(exchange)
         finally:
             self.open_reads -= is_single
 
 
 class Shop:
-    def __init__(self):
+    def __init__(self, codec):
         self.node = CountingNode()
-        self.client = AsyncClient(URL, transport=self.node, patience=Patience(timeout_seconds=10))
+        self.client = AsyncClient(URL, transport=self.node, patience=Patience(timeout_seconds=10), codec=codec)
         self._receipts = {}
 
         @Worker(self.client).task(queue="jobs", result_seconds=600)
@@ -81,9 +93,9 @@ def number_of(job):
     return int(job.id.rpartition("-")[2])
 
 
-def in_shop(test, files=1024):
+def in_shop(test, files=1024, codec=None):
     async def main():
-        shop = Shop()
+        shop = Shop(codec)
         async with shop.client:
             await test(shop)
 
@@ -99,7 +111,7 @@ def results(jobs, wait_seconds=60):
     return asyncio.gather(*(job.aresult(wait_seconds=wait_seconds) for job in jobs), return_exceptions=True)
 
 
-@pytest.mark.parametrize(("count", "single", "shared"), [(1, 1, 0), (8, 8, 0), (9, 1, 1), (301, 1, 2)])
+@pytest.mark.parametrize(("count", "single", "shared"), [(1, 1, 0), (8, 8, 0), (9, 1, 1), (301, 1, 5)])
 def test_gathered_calls_share_their_first_read_unless_they_are_few(count, single, shared):
     async def test(shop):
         await shop.finish(jobs := await shop.start(count))
@@ -114,7 +126,7 @@ def test_unfinished_jobs_are_not_polled_and_each_result_arrives_at_once():
         jobs = await shop.start(20)
         callers = [asyncio.ensure_future(job.aresult(wait_seconds=60)) for job in jobs]
         await asyncio.sleep(15)
-        assert (shop.node.single_reads, shop.node.shared_reads) == (20, 1)
+        assert (shop.node.single_reads, shop.node.shared_reads) == (20, 2)
 
         for job, caller in reversed(list(zip(jobs, callers, strict=True))):
             await shop.finish([job])
@@ -169,11 +181,15 @@ async def first_change(job):
 
 
 @pytest.mark.parametrize(
-    "wait",
-    [lambda job: job.aresult(wait_seconds=60), lambda job: job.aresult(wait_seconds=60, chain=True), first_change],
+    ("wait", "polls_singly"),
+    [
+        (lambda job: job.aresult(wait_seconds=60), False),
+        (lambda job: job.aresult(wait_seconds=60, chain=True), True),
+        (first_change, False),
+    ],
     ids=["result", "chain", "watch"],
 )
-def test_waiting_callers_leave_a_quarter_of_the_open_files_and_one_warning(wait, caplog):
+def test_waiting_callers_leave_a_quarter_of_the_open_files_and_one_warning(wait, polls_singly, caplog):
     async def test(shop):
         jobs = await shop.start(60)
         waiting = asyncio.gather(*map(wait, jobs))
@@ -181,7 +197,7 @@ def test_waiting_callers_leave_a_quarter_of_the_open_files_and_one_warning(wait,
         await shop.finish(jobs)
         await asyncio.wait_for(waiting, 1)
         assert LONG_POLLS <= shop.node.most_open_reads <= READS
-        assert shop.node.single_reads <= 4 * len(jobs)
+        assert polls_singly or shop.node.single_reads <= 5 * len(jobs)
 
     in_shop(test, FILES)
     assert caplog.text.count("raise `ulimit -n`") == 1
@@ -206,12 +222,161 @@ def test_a_caller_without_a_slot_keeps_its_deadline_and_a_status_does_not_queue_
     in_shop(test, FILES)
 
 
-def test_during_an_outage_queued_reads_fail_within_about_one_timeout():
+@settings(max_examples=15)
+@given(
+    ends_after=st.sampled_from([None, 0.1, 3.3, 19.9, 27]),
+    is_acked=st.booleans(),
+    chain=st.booleans(),
+    fault=st.sampled_from([None, "fails"]),
+)
+def test_a_caller_without_a_slot_gets_the_outcome_within_a_second(ends_after, is_acked, chain, fault):
+    async def test(shop):
+        *others, job = await shop.start(3 * LONG_POLLS)
+        waiting = results(others)
+        await asyncio.sleep(1)
+
+        shop.node.shared_fault = fault
+        caller = None
+        if ends_after is not None:
+            caller = asyncio.ensure_future(job.aresult(wait_seconds=50, chain=chain))
+            await asyncio.sleep(ends_after)
+        await (shop.finish([job]) if is_acked else shop.reject(job))
+
+        ended_at = now()
+        [outcome] = await asyncio.gather(caller or job.aresult(wait_seconds=50, chain=chain), return_exceptions=True)
+        assert outcome == number_of(job) if is_acked else isinstance(outcome, JobFailed)
+        assert fault or now() - ended_at < (1 if caller else 0.1)
+
+        await shop.finish(others)
+        assert await waiting == list(map(number_of, others))
+
+    in_shop(test, FILES)
+
+
+def test_callers_without_a_slot_are_polled_in_bulk_and_only_while_they_wait():
+    async def test(shop):
+        jobs = await shop.start(60)
+        waiting = asyncio.gather(*(shop.client.job("jobs", job.id, wait_seconds=60) for job in jobs))
+        await asyncio.sleep(10)
+        assert shop.node.single_reads == LONG_POLLS + 1
+        assert shop.node.shared_reads <= 20
+
+        await shop.finish(jobs[LONG_POLLS:])
+        await asyncio.sleep(1)
+        reads = shop.node.single_reads, shop.node.shared_reads
+        await asyncio.sleep(5)
+        assert (shop.node.single_reads, shop.node.shared_reads) == reads
+
+        await shop.finish(jobs[:LONG_POLLS])
+        assert await waiting == [await shop.client.job("jobs", job.id) for job in jobs]
+
+    in_shop(test, FILES)
+
+
+def test_an_outcome_that_a_poll_has_seen_is_not_lost_if_it_then_expires():
+    async def test(shop):
+        *others, job = await shop.start(LONG_POLLS + 1)
+        waiting = results(others)
+        await asyncio.sleep(1)
+        late = results([job])
+        await asyncio.sleep(1)
+
+        shop.node.expired_id = job.id
+        await shop.finish([job])
+        assert await late == [number_of(job)]
+
+        await shop.finish(others)
+        await waiting
+
+    in_shop(test, FILES)
+
+
+def test_lookups_leave_open_files_to_the_program():
+    async def test(shop):
+        await shop.start(1)
+        by_key = [shop.client.job_by_key("jobs", dedup_id=f"key{number}") for number in range(20)]
+        by_id = [shop.task.ajob_by_external_id(f"id{number}") for number in range(20)]
+        await asyncio.gather(*by_key, *by_id, return_exceptions=True)
+        assert (shop.node.single_reads, shop.node.most_open_reads) == (40, READS - LONG_POLLS)
+
+    in_shop(test, FILES)
+
+
+def test_queued_callers_are_unavailable_after_a_close():
+    async def test(shop):
+        jobs = await shop.start(60)
+        calls = [shop.client.job("jobs", job.id, wait_seconds=5) for job in jobs]
+        waiting = asyncio.gather(*calls, return_exceptions=True)
+        await asyncio.sleep(1)
+        await shop.client.close()
+        assert {type(error) for error in (await waiting)[LONG_POLLS:]} == {Unavailable}
+
+    in_shop(test, FILES)
+
+
+def test_shared_reads_on_a_slow_network_are_not_repeated():
+    async def test(shop):
+        await shop.finish(jobs := await shop.start(151))
+        shop.node.seconds_per_job = 0.025
+        assert await results(jobs) == list(map(number_of, jobs))
+        assert shop.node.single_reads == 1
+
+    in_shop(test)
+
+
+@pytest.mark.parametrize("has_finished", [True, False])
+def test_a_codec_decodes_each_result_once_in_the_context_of_its_caller(has_finished):
+    caller = ContextVar("caller", default=None)
+    callers = []
+
+    class Codec:
+        def encode(self, data):
+            return data
+
+        def decode(self, data):
+            callers.append(caller.get())
+            return data
+
+    async def result(job):
+        caller.set(job.id)
+        return await job.aresult(wait_seconds=60)
+
+    async def test(shop):
+        jobs = await shop.start(40)
+        waiting = asyncio.gather(*map(result, jobs)) if not has_finished else None
+        await asyncio.sleep(1)
+
+        callers.clear()
+        await shop.finish(jobs[LONG_POLLS:])
+        await asyncio.sleep(1)
+        await shop.finish(jobs[:LONG_POLLS])
+        assert await (waiting or asyncio.gather(*map(result, jobs))) == list(map(number_of, jobs))
+        assert sorted(callers) == sorted(job.id for job in jobs)
+
+    in_shop(test, FILES, Codec())
+
+
+def test_a_caller_without_a_slot_outlasts_an_outage_as_one_with_a_slot_does():
+    async def test(shop):
+        await shop.finish(jobs := await shop.start(LONG_POLLS + 5))
+        shop.node.is_down = True
+        waiting = asyncio.gather(*(shop.client.job("jobs", job.id, wait_seconds=20) for job in jobs))
+        await asyncio.sleep(25)
+
+        shop.node.is_down = False
+        assert [job.result for job in await waiting] == list(map(number_of, jobs))
+
+    in_shop(test, FILES)
+
+
+def test_during_an_outage_queued_reads_name_it_within_their_timeout():
     async def test(shop):
         jobs = await shop.start(30)
         shop.node.is_down = True
         reads = asyncio.gather(*(job.astatus() for job in jobs), return_exceptions=True)
-        assert {type(error) for error in await asyncio.wait_for(reads, 16)} == {Unavailable}
+        errors = await asyncio.wait_for(reads, 10.1)
+        assert {type(error) for error in errors} == {Unavailable}
+        assert all("connection refused" in str(error) or URL in str(error) for error in errors)
 
         shop.node.is_down = False
         assert len(await asyncio.gather(*(job.astatus() for job in jobs))) == len(jobs)

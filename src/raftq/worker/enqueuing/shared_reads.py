@@ -24,6 +24,9 @@ from raftq.client.validation import check_seconds
 CALLS_MIN = 8
 #: After this long, the calls stop waiting for a shared request, and send their own.
 REQUEST_SECONDS_MAX = 2.0
+#: The first request is small, since results may be large and the network slow. Each fast request doubles the size.
+_FIRST_PAGE_CALLS = 16
+_FAST_SECONDS = REQUEST_SECONDS_MAX / 4
 
 #: A node would refuse the whole request for one malformed id.
 _MESSAGE_ID = re.compile(r"[0-9]+-[0-9]-[0-9]+")
@@ -88,9 +91,15 @@ class SharedReads:
 
     async def _read(self, queue: str, calls: Sequence[_Call]) -> None:
         with suppress(Exception):  # each call meets the error again, or outlasts it
-            for first in range(0, len(calls), IDS_MAX):
-                page = [call for call in calls[first : first + IDS_MAX] if not call.found.cancelled()]
-                await self._read_page(queue, page)
+            first = 0
+            size = _FIRST_PAGE_CALLS
+            while page := calls[first : first + size]:
+                began = monotonic()
+                await self._read_page(queue, [call for call in page if not call.found.cancelled()])
+
+                first += size
+                if monotonic() - began < _FAST_SECONDS:
+                    size = min(2 * size, IDS_MAX)
 
     async def _read_page(self, queue: str, calls: Sequence[_Call]) -> None:
         ids = [call.message_id for call in calls]

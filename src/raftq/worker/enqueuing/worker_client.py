@@ -301,7 +301,10 @@ class WorkerClient:
         self, queue: str, read: Callable[[Any], Any], message: str, *, wait_seconds: float = 0.0, **unknown: Any
     ) -> Any:
         refuse_options("result", unknown)
-        job = await self._shared_reads.job(queue, message, wait_seconds)
+        if self.codec is None:
+            job = await self._shared_reads.job(queue, message, wait_seconds)
+        else:  # a codec may be slow, and may depend on its caller's context
+            job = await self.with_client(lambda client: client.job(queue, message, wait_seconds=wait_seconds))
         return _job_result(queue, read, job)
 
     def result_in_a_thread(
