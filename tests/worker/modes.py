@@ -7,6 +7,7 @@ handler process imports this module, so it imports neither pytest nor the node.
 from __future__ import annotations
 
 import asyncio
+import inspect
 import json
 import multiprocessing
 import os
@@ -80,6 +81,7 @@ def build(mode: str, options: dict[str, Any], handler: dict[str, Any], client: A
                 await delivery.report(50)
                 raise ConnectionError("no route")
             case "acks for its tenant":
+                assert "body" in dict(inspect.getmembers(delivery))
                 note(f"tenant {vars(delivery).get('tenant')}, lost {delivery.lost}, cancelled {delivery.cancelled}")
                 note(f"receipt {delivery.receipt}")
                 await delivery.ack()

@@ -83,7 +83,7 @@ async def test_a_middleware_and_its_job_see_one_delivery(program: Program, mode:
     @worker.middleware
     async def prepare(delivery, proceed) -> None:
         delivery.body = "acks for its tenant"
-        delivery.tenant = "ada"
+        delivery.tenant = delivery._job = "ada"  # a likely name for a private attribute of the program
         await proceed()
         seen.append((delivery.settling, delivery.receipt))
 

@@ -146,8 +146,7 @@ class HandlerDelivery(Delivery):
         loop = job_of(self).loop
         return loop is not None and loop.is_current_thread
 
-    @property
-    def _loop(self) -> WorkerLoop:
+    def _worker_loop(self) -> WorkerLoop:
         loop = job_of(self).loop
         assert loop is not None
         return loop
@@ -165,7 +164,8 @@ class HandlerDelivery(Delivery):
         else:
             coroutine = method(self._wrapped, *arguments, **options)
         _note_failure(self._wrapped, method.__name__, options)
-        return coroutine if self._loop.is_current_thread else self._loop.run(coroutine)
+        loop = self._worker_loop()
+        return coroutine if loop.is_current_thread else loop.run(coroutine)
 
     def with_handled_error(self, method: str, options: dict[str, Any]) -> dict[str, Any]:
         """Give a nack or reject without a reason the exception that its caller is handling, as if it were raised."""
@@ -209,7 +209,7 @@ class HandlerDelivery(Delivery):
             lease.keeper.finish(lease)
 
     def for_threads(self) -> SyncDelivery:
-        return _ThreadDelivery(self, self._wrapped, self._loop)
+        return _ThreadDelivery(self, self._wrapped, self._worker_loop())
 
 
 async def begin_checkpoint(delivery: Delivery, name: str, failed: list[str]) -> bytes | None:

@@ -49,8 +49,8 @@ class JobState:
 
 def attach_job(delivery: Delivery) -> None:
     """Called once, when the worker gets the delivery."""
-    delivery._job = JobState()  # noqa: SLF001 - the client keeps this link for the worker
+    delivery._job_state = JobState()  # noqa: SLF001 - the client keeps this link for the worker
 
 
 #: Returns the state of a delivery's job.
-job_of: Callable[[Delivery], JobState] = attrgetter("_job")
+job_of: Callable[[Delivery], JobState] = attrgetter("_job_state")

@@ -36,7 +36,7 @@ def test_a_long_job_is_logged_once_if_it_is_unusual_and_shows_no_progress(
 ):
     monkeypatch.setattr(log, "REPEAT_SECONDS", 0)
     lease = SimpleNamespace(subject="job 1 of jobs", record=None)
-    delivery = SimpleNamespace(_lease=lease, _job=JobState())
+    delivery = SimpleNamespace(_lease=lease, _job_state=JobState())
     times = RunTimes()
     for seconds in earlier:
         times.add_success(seconds)

@@ -29,13 +29,13 @@ DEAD = {"dead_letter_queue": "dead"}
     ],
 )
 def test_each_outcome_has_its_settlement(error, failures, settings, is_outage, expected):
-    attempt = SimpleNamespace(_job=JobState(), deliveries=4, failures=failures)
+    attempt = SimpleNamespace(_job_state=JobState(), deliveries=4, failures=failures)
     job_of(attempt).release_seconds_max = 30
     assert decide(error, attempt, Retries(2), settings, is_outage=is_outage) == expected
 
 
 def delay(retries, failures, settings=None, **options):
-    attempt = SimpleNamespace(_job=JobState(), deliveries=failures + 1, failures=failures)
+    attempt = SimpleNamespace(_job_state=JobState(), deliveries=failures + 1, failures=failures)
     return decide(OSError(), attempt, retries, settings, **options).delay_seconds
 
 

@@ -38,7 +38,7 @@ def test_the_timeout_of_a_job_that_has_ended_cannot_strike_the_next_job(worker: 
 
 
 def test_a_timeout_does_not_break_the_cleanup_of_an_interrupted_job(worker: Any) -> None:
-    delivery = SimpleNamespace(_job=JobState())
+    delivery = SimpleNamespace(_job_state=JobState())
     with child._job_timeout(WorkSpec("work", 1000), delivery, worker):
         worker.interruption.is_requested = True
         signal.raise_signal(child.TIMEOUT_SIGNAL)
