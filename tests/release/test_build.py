@@ -34,6 +34,8 @@ PACKAGES = {
     "queues",
     "replication",
     "storage",
+    "testing",
+    "worker",
 }
 
 
