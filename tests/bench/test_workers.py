@@ -13,7 +13,7 @@ from raftq.bench import cluster, kept_logs, waiting_jobs, workers
 def test_every_kind_of_worker_does_all_jobs(tmp_path: Path) -> None:
     with cluster.running(tmp_path, nodes=1) as nodes:
         for name in workers.RAFTQ:
-            worked = workers._raftq(nodes, name, 0, 2000)
+            worked = workers._raftq(nodes, name, 0, 10_000)  # a slow poll must still find work left
             assert min(worked) > 0
         assert min(waiting_jobs.measure_raftq(nodes, "waiting", 2000, 200)) > 0
 
