@@ -26,7 +26,7 @@ def fail(*_, **__):
 
 
 def run():
-    delivery = SimpleNamespace(id="1-0-1", enqueued_at_ms=0, failures=0, progress=None, _job=JobState())
+    delivery = SimpleNamespace(id="1-0-1", enqueued_at_ms=0, failures=0, progress=None, _job_state=JobState())
     delivery.cancelled = delivery.is_lease_lost = False
     return task_run.run_task_once(task_backends["default"], "default", delivery, Job(task=answer.module_path))
 
