@@ -118,7 +118,13 @@ class IdentifiedPages:
         )
         try:
             results = await send(queue, copies)
-        except Forbidden:  # a dead letter can name its queue only if the token may send to that queue
+        except Forbidden:  # a dead letter can name only queues to which the token may send
+            with_steps = [fields for fields in copies if "dead_letter_then" in fields]
+            for fields in with_steps:
+                del fields["dead_letter_then"]
+            if with_steps:  # the token may still suffice for the origins
+                return await self._enqueue(queue, copies, request_id)
+
             for fields in copies:
                 fields["dead_letter"] = None
             results = await send(queue, copies)

@@ -4,7 +4,7 @@
 
 import pytest
 
-from raftq import AsyncClient, NewMessage
+from raftq import AsyncClient, NewMessage, NextMessage
 from raftq.cli.backups.queue_copy import QueueCopier
 from raftq.client.errors import error_for_refusal
 from tests.api.token_helpers import bearer
@@ -73,3 +73,27 @@ async def test_a_token_that_may_only_produce_counts_what_it_has_added(scene, raf
             copier = QueueCopier(client, scene.copy(), "other", PROVENANCE)
             await copier.add()
             assert (copier.report.messages, copier.report.restored_before) == expected
+
+
+@pytest.mark.parametrize(
+    ("queues", "lost_origins", "lost_chains"),
+    [(["orders", "mails"], 0, 0), (["orders"], 0, 1), (["mails"], 2, 1), ([], 2, 1)],
+)
+async def test_dead_letters_keep_their_origin_if_the_token_may_send_to_it(
+    scene, raftq, queues, lost_origins, lost_chains
+):
+    await scene.client.define_queue("orders", {"dead_letter_queue": "jobs"})
+    with_step = NewMessage(body=1, then=[NextMessage(queue="mails", body=3)])
+    await scene.client.enqueue("orders", [with_step, NewMessage(body=2)])
+    await scene.client.reject("orders", [each.receipt for each in await scene.client.lease("orders", max=2)])
+    await scene.client.define_queue("other", {})
+
+    grants = ["admin:other", "read:other", *(f"produce:{name}" for name in ["other", *queues])]
+    token = bearer(raftq.node, *grants)["Authorization"].removeprefix("Bearer ")
+    raftq.node.tokens_required = True
+    async with AsyncClient(raftq.node.url, token=token) as client:
+        copier = QueueCopier(client, scene.copy(), "other", PROVENANCE)
+        await copier.add()
+
+    counts = copier.report.counts
+    assert (copier.report.messages, counts.get("origin", 0), counts.get("chain", 0)) == (2, lost_origins, lost_chains)
