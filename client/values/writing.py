@@ -106,6 +106,9 @@ def _dump_anew(model: Any) -> Any:
     with rows.with_primary_keys(found) if found else nullcontext():
         dumped = model.model_dump(mode="json")
 
+    if type(dumped).__module__ == "unittest.mock":  # it has a `model_dump` too, which returns the next mock
+        raise TypeError("give the mock a `return_value` that is a JSON value")
+
     with suppress(TypeError):  # the `model_dump` of another library may return more than JSON
         text = msgspec.json.encode(dumped)  # a search of the text is much faster than a traversal in Python
         one_time_values.record_dump(model, text)
