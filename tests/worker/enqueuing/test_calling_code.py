@@ -21,7 +21,7 @@ from greenlet import greenlet
 
 from raftq import Client, OutcomeUnknown, Worker
 from raftq.client.connection.http import transport
-from raftq.worker import delivery
+from raftq.worker import worker_loop
 from raftq.worker.enqueuing import await_guard
 from raftq.worker.worker_loop import WorkerLoop
 from tests.client.fake_nodes import running
@@ -377,7 +377,7 @@ async def test_a_job_in_a_thread_knows_the_nodes_that_its_worker_has_discovered(
 
 
 async def test_a_thread_does_not_wait_forever_for_the_blocked_loop_of_its_worker(monkeypatch):
-    monkeypatch.setattr(delivery, "WAKE_SECONDS", 0.001)
+    monkeypatch.setattr(worker_loop, "WAKE_SECONDS", 0.001)
     loop, outcome = WorkerLoop(0), Future()
     loop._blocked_seconds = 0.01
 

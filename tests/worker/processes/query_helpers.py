@@ -6,6 +6,7 @@ from types import SimpleNamespace
 from unittest import mock
 
 from raftq.client.consuming.lease import WorkSpec
+from raftq.worker.job_state import JobState
 from raftq.worker.processes import child
 
 
@@ -18,7 +19,7 @@ def job(cancel_seconds=60, timeout_seconds=1000):
     try:
         with (
             mock.patch.object(child.running_queries, "CANCEL_SECONDS", cancel_seconds),
-            child._job_timeout(WorkSpec("work", timeout_seconds), SimpleNamespace(), worker),
+            child._job_timeout(WorkSpec("work", timeout_seconds), SimpleNamespace(_job_state=JobState()), worker),
         ):
             yield state
     finally:

@@ -28,7 +28,10 @@ def worker() -> Iterator[Any]:
 @pytest.mark.parametrize("error", [None, LookupError, TimeoutError])
 def test_the_timeout_of_a_job_that_has_ended_cannot_strike_the_next_job(worker: Any, error: Any) -> None:
     others = set(threading.enumerate())
-    with suppress(LookupError, TimeoutError), child._job_timeout(WorkSpec("work", 1000), SimpleNamespace(), worker):
+    with (
+        suppress(LookupError, TimeoutError),
+        child._job_timeout(WorkSpec("work", 1000), SimpleNamespace(_job_state=JobState()), worker),
+    ):
         [timer] = set(threading.enumerate()) - others
         if error is not None:
             raise error
@@ -46,6 +49,6 @@ def test_a_timeout_does_not_break_the_cleanup_of_an_interrupted_job(worker: Any)
 
 
 def test_a_job_that_is_logging_whenever_its_timeout_strikes_gets_the_warning(worker: Any, caplog: Any) -> None:
-    with child._job_timeout(WorkSpec("chatter", 1000), SimpleNamespace(), worker), worker.lock:
+    with child._job_timeout(WorkSpec("chatter", 1000), SimpleNamespace(_job_state=JobState()), worker), worker.lock:
         signal.raise_signal(child.TIMEOUT_SIGNAL)
     assert "chatter has caught the TimeoutError" in caplog.text
