@@ -118,12 +118,9 @@ class IdentifiedPages:
         )
         try:
             results = await send(queue, copies)
-        except Forbidden:  # a dead letter can name only queues to which the token may send
-            with_steps = [fields for fields in copies if "dead_letter_then" in fields]
-            for fields in with_steps:
-                del fields["dead_letter_then"]
-            if with_steps:  # the token may still suffice for the origins
-                return await self._enqueue(queue, copies, request_id)
+        except Forbidden:  # a dead letter can name its queue only if the token may send to that queue
+            if any(fields.get("dead_letter_then") for fields in copies):  # no later run could add these next steps
+                raise
 
             for fields in copies:
                 fields["dead_letter"] = None

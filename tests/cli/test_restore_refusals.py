@@ -6,7 +6,7 @@ import pytest
 
 from raftq import AsyncClient, NewMessage, NextMessage
 from raftq.cli.backups.queue_copy import QueueCopier
-from raftq.client.errors import error_for_refusal
+from raftq.client.errors import Forbidden, error_for_refusal
 from tests.api.token_helpers import bearer
 from tests.cli.queue_copy_helpers import PROVENANCE, scene  # noqa: F401 - fixtures
 
@@ -75,25 +75,40 @@ async def test_a_token_that_may_only_produce_counts_what_it_has_added(scene, raf
             assert (copier.report.messages, copier.report.restored_before) == expected
 
 
-@pytest.mark.parametrize(
-    ("queues", "lost_origins", "lost_chains"),
-    [(["orders", "mails"], 0, 0), (["orders"], 0, 1), (["mails"], 2, 1), ([], 2, 1)],
-)
-async def test_dead_letters_keep_their_origin_if_the_token_may_send_to_it(
-    scene, raftq, queues, lost_origins, lost_chains
-):
-    await scene.client.define_queue("orders", {"dead_letter_queue": "jobs"})
-    with_step = NewMessage(body=1, then=[NextMessage(queue="mails", body=3)])
-    await scene.client.enqueue("orders", [with_step, NewMessage(body=2)])
-    await scene.client.reject("orders", [each.receipt for each in await scene.client.lease("orders", max=2)])
-    await scene.client.define_queue("other", {})
-
+async def restore_dead_letters(scene, raftq, *queues):
+    """Restore `jobs` as `other`, with a token that may also send to these queues. Return the report."""
     grants = ["admin:other", "read:other", *(f"produce:{name}" for name in ["other", *queues])]
     token = bearer(raftq.node, *grants)["Authorization"].removeprefix("Bearer ")
     raftq.node.tokens_required = True
     async with AsyncClient(raftq.node.url, token=token) as client:
         copier = QueueCopier(client, scene.copy(), "other", PROVENANCE)
         await copier.add()
+    return copier.report
 
-    counts = copier.report.counts
-    assert (copier.report.messages, counts.get("origin", 0), counts.get("chain", 0)) == (2, lost_origins, lost_chains)
+
+async def reject_two(scene, then):
+    await scene.client.define_queue("orders", {"dead_letter_queue": "jobs"})
+    await scene.client.define_queue("other", {})
+    await scene.client.enqueue("orders", [NewMessage(body=1, then=then), NewMessage(body=2)])
+    await scene.client.reject("orders", [each.receipt for each in await scene.client.lease("orders", max=2)])
+
+
+@pytest.mark.parametrize(("queues", "lost_origins"), [(["orders"], 0), ([], 2)])
+async def test_dead_letters_without_next_steps_are_restored_with_any_token(scene, raftq, queues, lost_origins):
+    await reject_two(scene, then=[])
+
+    report = await restore_dead_letters(scene, raftq, *queues)
+    assert (report.messages, report.counts.get("origin", 0)) == (2, lost_origins)
+
+
+@pytest.mark.parametrize("queues", [["orders"], ["mails"], []])
+async def test_a_token_that_would_lose_the_chain_of_a_dead_letter_is_refused_and_a_better_one_continues(
+    scene, raftq, queues
+):
+    await reject_two(scene, then=[NextMessage(queue="mails", body=3)])
+
+    with pytest.raises(Forbidden, match=r"orders|mails"):
+        await restore_dead_letters(scene, raftq, *queues)
+
+    report = await restore_dead_letters(scene, raftq, "orders", "mails")
+    assert (report.messages, report.counts.get("origin", 0), report.counts.get("chain", 0)) == (2, 0, 0)
