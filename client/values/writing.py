@@ -106,7 +106,7 @@ def _dump_anew(model: Any) -> Any:
     with rows.with_primary_keys(found) if found else nullcontext():
         dumped = model.model_dump(mode="json")
 
-    if type(dumped).__module__ == "unittest.mock":  # it has a `model_dump` too, which returns the next mock
+    if type(dumped).__module__ in ("unittest.mock", "mock.mock"):  # its `model_dump` would return the next mock
         raise TypeError("give the mock a `return_value` that is a JSON value")
 
     with suppress(TypeError):  # the `model_dump` of another library may return more than JSON
