@@ -142,7 +142,8 @@ class PositionalPages:
     async def _enqueue(
         self, queue: str, copies: list[dict[str, Any]], request_id: str, *, has_expired: bool
     ) -> list[CopyResult]:
-        needs_copies = any("signal_json" in fields for fields in copies)  # no enqueue can set a signal's value
+        # No ordinary enqueue can set a signal's value, or the next steps of a dead letter.
+        needs_copies = any("signal_json" in fields or fields.get("dead_letter_then") for fields in copies)
         if self._sends_copies or needs_copies:
             try:
                 results = await self._client.enqueue_copies(

@@ -75,9 +75,9 @@ async def test_a_token_that_may_only_produce_counts_what_it_has_added(scene, raf
             assert (copier.report.messages, copier.report.restored_before) == expected
 
 
-async def restore_dead_letters(scene, raftq, *queues):
+async def restore_dead_letters(scene, raftq, *queues, is_admin=True):
     """Restore `jobs` as `other`, with a token that may also send to these queues. Return the report."""
-    grants = ["admin:other", "read:other", *(f"produce:{name}" for name in ["other", *queues])]
+    grants = ["read:other", *(f"produce:{name}" for name in ["other", *queues]), *["admin:other"] * is_admin]
     token = bearer(raftq.node, *grants)["Authorization"].removeprefix("Bearer ")
     raftq.node.tokens_required = True
     async with AsyncClient(raftq.node.url, token=token) as client:
@@ -93,22 +93,24 @@ async def reject_two(scene, then):
     await scene.client.reject("orders", [each.receipt for each in await scene.client.lease("orders", max=2)])
 
 
-@pytest.mark.parametrize(("queues", "lost_origins"), [(["orders"], 0), ([], 2)])
-async def test_dead_letters_without_next_steps_are_restored_with_any_token(scene, raftq, queues, lost_origins):
+@pytest.mark.parametrize(("queues", "is_admin", "lost_origins"), [(["orders"], True, 0), ([], True, 2), ([], False, 2)])
+async def test_dead_letters_without_next_steps_are_restored_with_any_token(
+    scene, raftq, queues, is_admin, lost_origins
+):
     await reject_two(scene, then=[])
 
-    report = await restore_dead_letters(scene, raftq, *queues)
+    report = await restore_dead_letters(scene, raftq, *queues, is_admin=is_admin)
     assert (report.messages, report.counts.get("origin", 0)) == (2, lost_origins)
 
 
-@pytest.mark.parametrize("queues", [["orders"], ["mails"], []])
+@pytest.mark.parametrize(("queues", "is_admin"), [(["orders"], True), (["mails"], True), (["orders", "mails"], False)])
 async def test_a_token_that_would_lose_the_chain_of_a_dead_letter_is_refused_and_a_better_one_continues(
-    scene, raftq, queues
+    scene, raftq, queues, is_admin
 ):
     await reject_two(scene, then=[NextMessage(queue="mails", body=3)])
 
-    with pytest.raises(Forbidden, match=r"orders|mails"):
-        await restore_dead_letters(scene, raftq, *queues)
+    with pytest.raises(Forbidden, match=r"lacks (admin|produce on (orders|mails))"):
+        await restore_dead_letters(scene, raftq, *queues, is_admin=is_admin)
 
     report = await restore_dead_letters(scene, raftq, "orders", "mails")
     assert (report.messages, report.counts.get("origin", 0), report.counts.get("chain", 0)) == (2, 0, 0)
