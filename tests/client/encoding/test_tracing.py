@@ -104,9 +104,11 @@ async def test_a_span_shows_a_failure_that_the_handler_reports_itself(client, ex
 @pytest.mark.parametrize("failure", ["TimeoutError", "SystemExit", "rejected"])
 async def test_a_span_names_the_failure_that_the_worker_finds_after_the_call(client, exporter, failure):
     worker, timeout = Worker(client), 0.01 if failure == "TimeoutError" else None
+    started = asyncio.Event()
 
     @worker.handler("jobs", retries=0, dead_letter_queue="dead", timeout_seconds=timeout)
     async def charge() -> str:
+        started.set()
         if failure == "SystemExit":
             raise SystemExit
         if timeout:
@@ -116,8 +118,9 @@ async def test_a_span_names_the_failure_that_the_worker_finds_after_the_call(cli
     @worker.handler("mails")
     async def mail(_text: str) -> None: ...
 
-    await charge.aenqueue(then=mail.with_result())
-    await worker.run(signals=False, until_empty=True)
+    while not started.is_set():  # on a busy machine, the timeout can pass before the call and its span begin
+        await charge.aenqueue(then=mail.with_result())
+        await worker.run(signals=False, until_empty=True)
     assert [span.attributes["error.type"] for span in exporter.get_finished_spans()] == [failure]
 
 
