@@ -118,6 +118,7 @@ def test_each_panel_has_data_before_and_after_a_change_of_leader(tmp_path):
         for name in ["idle"] * 8 + ["celeryev"]:
             client.queue(name).enqueue(1)
         client.reject("idle", [client.lease("idle")[0].receipt])
+        client.queue("idle").enqueue(1, expires_seconds=1)
         expected = {"Ready messages": {"idle": 7}, "Discarded in 15 min": {"": 1}, "Workers": {"mail": 1}}
         wait_for_panels(port, client, cluster, expected | {"Nodes ready": {"": 3}, "Nodes not ready": {"": 0}})
 

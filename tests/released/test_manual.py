@@ -20,8 +20,9 @@ pytestmark = [pytest.mark.extended, pytest.mark.timeout(1800)]
 COMMIT = RELEASES[NEWEST]
 #: Without the release's source, `import raftq` can find only today's.
 PATHS = ("README.md", "docs", "examples", "tests", "pyproject.toml")
-#: The release's tests import these internal modules. Its pages and examples run unchanged.
+#: The release's tests import these internal modules. Its pages and examples import none of them.
 MOVED_MODULES = {
+    "raftq.client.worker.tasks import django_support": "raftq.worker.enqueuing import django_outbox as django_support",
     "raftq.client.fixtures": "raftq.testing.fixtures",
     "raftq.client.testing": "raftq.testing",
     "raftq.client.worker": "raftq.worker",
@@ -45,6 +46,11 @@ def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
         for old, new in MOVED_MODULES.items():
             text = text.replace(old, new)
         file.write_text(text, encoding="utf-8")
+
+    # This example of a refusal passes a date without an annotation, which is now accepted. A set is still refused.
+    page = folder / "docs/writing-jobs/bodies.md"
+    text = page.read_text(encoding="utf-8").replace('{"day": date(2027, 1, 4)}', '{"day": {date(2027, 1, 4)}}')
+    page.write_text(text, encoding="utf-8")
     return folder
 
 
