@@ -332,6 +332,7 @@ if __name__ == "__main__":
     worker.send_signal(signal.SIGKILL)
     async with asyncio.timeout(90):
         assert await worker.stdout.read() == b""  # the end comes when all have closed it
+        assert await worker.wait() == -signal.SIGKILL
 
 
 async def test_what_a_handler_returns_in_a_process_is_its_result(
