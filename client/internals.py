@@ -1,4 +1,4 @@
-"""What `raftq.worker` needs of a client beyond its public methods. Programs do not use these functions."""
+"""Gives `raftq.worker` access to the private members of a client. Programs do not use these functions."""
 
 from __future__ import annotations
 

@@ -79,7 +79,7 @@ class LeaseKeeper(Protocol):
 
 
 class Lease:
-    """The state of one lease, and its settlements. Their errors are those of `Delivery.ack`.
+    """The state of one lease, and the methods that settle it. They raise the same errors as `Delivery.ack`.
 
     until: the earliest event loop time at which the lease may expire.
     cluster: the cluster that has given the lease.
@@ -123,7 +123,7 @@ class Lease:
     #: True while a cancellation must not interrupt the block, because the work cannot be stopped, or is done.
     is_shielded = False
 
-    #: What a worker has set, with the methods at the end of this class.
+    #: A worker sets these fields with the methods at the end of this class.
     _before_interruption: Callable[[], None] | None = None
     _nack_interceptor: NackInterceptor | None = None
     _default_nack_reason: str | None = None
@@ -473,7 +473,7 @@ class Lease:
         """Called by a worker. A cancellation must not take the ack from finished work."""
         self.is_shielded = has_succeeded
 
-    # What a worker sets
+    # Methods for a worker
 
     def mark_as_job(self) -> None:
         self.is_job = True

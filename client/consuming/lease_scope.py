@@ -7,7 +7,7 @@ from typing import Any
 
 
 class LeaseScope:
-    """Blocks can nest, because a handler may open its own inside the one that the worker has opened.
+    """Blocks can nest, because a handler may open its own block inside the worker's block.
 
     A scope must not refer to its lease: a reference cycle would keep a dropped lease alive.
     """
