@@ -158,7 +158,7 @@ def upload(number):
     time.sleep(0.4)  # together longer than the wait for cancelled jobs
     print("uploaded", number)
 
-@worker.handler("jobs", timeout_seconds=0.05)
+@worker.handler("jobs", timeout_seconds=0.15)
 async def work(_body: int) -> None:
     begun = threading.Event()
     call = asyncio.get_running_loop().run_in_executor({executor}, lambda: (begun.set(), {leftover}))

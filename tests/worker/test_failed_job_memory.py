@@ -111,16 +111,21 @@ async def test_the_parts_of_a_split_list_get_the_memory_of_the_failed_call(clien
 
 
 async def test_a_thread_that_fails_after_its_timeout_frees_its_memory(client, start):
-    worker, may_fail = Worker(client, retries=0), threading.Event()
+    worker, started, may_fail = Worker(client, retries=0), threading.Event(), threading.Event()
 
     @worker.task(timeout_seconds=0.01)
     def infer() -> None:
+        started.set()
         may_fail.wait(60)
         memory_program.infer("fails in an event loop")
 
-    await infer.aenqueue()
     async with at_work(worker):
-        await until(lambda: worker.counts.ended and not failed_frames.collector._failed_at)
+        while not started.is_set():  # on a busy machine, a job can time out before its function starts
+            ended = worker.counts.ended.total()
+            await infer.aenqueue()
+            await until(lambda ended=ended: worker.counts.ended.total() > ended)
+
+        await until(lambda: not failed_frames.collector._failed_at)
         may_fail.set()
         await until(lambda: not gc.get_threshold()[0])
         await until(lambda: not worker._bindings[0].handlers[0].running_calls and not memory_program.in_use)

@@ -40,7 +40,8 @@ async def test_after_its_timeout_the_message_has_failed_and_the_next_one_gets_it
 ) -> None:
     worker, free, seen, late = Worker(client, concurrency=1), asyncio.Event(), [], []
 
-    @worker.handler(QUEUE, timeout_seconds=0.05, retries=0, dead_letter_queue="dead")
+    # A timeout within the worker's short wait of 0.1 s can pass before the function starts.
+    @worker.handler(QUEUE, timeout_seconds=0.15, retries=0, dead_letter_queue="dead")
     async def pay(delivery: Delivery) -> None:
         seen.append(delivery.body)
         if delivery.body == "deaf":
@@ -58,7 +59,7 @@ async def test_after_its_timeout_the_message_has_failed_and_the_next_one_gets_it
     assert seen == ["deaf", "next"]
     assert worker.counts.ended == {(QUEUE, "rejected"): 1, (QUEUE, "acked"): 1}
     assert "abandoned pay, which keeps running after its cancellation" in caplog.text
-    assert "failed: TimeoutError: it took longer than timeout_seconds=0.05" in caplog.text
+    assert "failed: TimeoutError: it took longer than timeout_seconds=0.15" in caplog.text
 
 
 @pytest.mark.parametrize("stops", [1, 2])

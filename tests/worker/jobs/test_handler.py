@@ -484,9 +484,10 @@ async def test_a_hanging_thread_is_abandoned_after_its_timeout(
     client: AsyncClient, caplog: pytest.LogCaptureFixture
 ) -> None:
     worker, free = Worker(client), threading.Event()
-    worker.handler(QUEUE, retries=0, dead_letter_queue="dead", timeout_seconds=0.01)(lambda _: free.wait())
+    # A timeout within the worker's short wait of 0.1 s can pass before the function starts.
+    worker.handler(QUEUE, retries=0, dead_letter_queue="dead", timeout_seconds=0.15)(lambda _: free.wait())
     try:
-        assert await failed(client, worker) == "TimeoutError: it took longer than timeout_seconds=0.01"
+        assert await failed(client, worker) == "TimeoutError: it took longer than timeout_seconds=0.15"
         assert "abandoned 1 running jobs" in caplog.text
     finally:
         free.set()

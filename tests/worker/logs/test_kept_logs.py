@@ -186,7 +186,8 @@ async def test_a_job_keeps_the_lines_after_its_own_ack_and_a_dead_letter_keeps_n
 async def test_an_interrupted_job_keeps_its_lines(client, end):
     worker, has_begun = Worker(client, keep_log=True, retries=0, grace_seconds=0), asyncio.Event()
 
-    @worker.task(queue="jobs", result_seconds=60, timeout_seconds=0.01 if end == "timeout" else None)
+    # A timeout within the worker's short wait of 0.1 s can pass before the function starts.
+    @worker.task(queue="jobs", result_seconds=60, timeout_seconds=0.15 if end == "timeout" else None)
     async def hang() -> None:
         log.info("began")
         has_begun.set()
