@@ -7,6 +7,7 @@ import pytest
 from raftq import Client, Rejected, Worker
 from raftq.queues import versions
 from raftq.testing import Recorder
+from raftq.worker.arguments.kind_routing import UnknownKind
 from tests.worker.memory_worker import drain, with_memory_node
 
 
@@ -111,3 +112,34 @@ def test_guard_a_recorder_takes_a_result_that_only_a_batch_reads(value, then, ru
 
         assert len(batch.results()) == 1
     assert received == [None] * runs
+
+
+class User(pydantic.BaseModel):
+    id: int
+    password_hash: str = pydantic.Field(exclude=True)
+
+
+@attrs.define
+class Receipt:
+    id: int
+    _token: str
+
+
+@pytest.mark.parametrize("value", [User(id=7, password_hash="x"), Receipt(7, token="x")])
+def test_only_a_next_step_that_does_not_require_a_left_out_field_runs(value):
+    worker = Worker()
+    give, take, received = steps(worker, value)
+
+    @worker.task
+    def show(result: dict):
+        received.append(result)
+
+    with Recorder() as recorder:
+        give.using(then=show.with_result()).enqueue(0)
+        recorder.work(worker)
+
+        give.using(then=take.with_result()).enqueue(0)
+        with pytest.raises(UnknownKind, match=r"missing field `(password_hash|_token)`"):
+            recorder.work(worker)
+
+    assert received == [{"id": 7}]
