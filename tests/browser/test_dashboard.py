@@ -217,6 +217,7 @@ def test_a_queue_is_subscribed_and_shows_where_its_messages_come_from(page: Any,
     page.get_by_label("Queue", exact=True).fill("labels")
     page.get_by_label("Filter").fill('{"kind": ["parcel"]}')
     press(page, "Subscribe")
+    page.get_by_role("dialog").wait_for(state="detached")  # its curl command has the filter too
     see(page, '{"kind":["parcel"]}')
     open_queue(page, url, "labels")
     page.get_by_role("link", name="Settings").click()
