@@ -46,7 +46,7 @@ def running(folder: Path) -> Iterator[Lab]:
     assert os.geteuid() == 0, "the drill creates namespaces, so it needs root"
     assert (_CGROUPS / "cpuset").is_dir(), "the drill needs cgroups v1: boot with systemd.unified_cgroup_hierarchy=0"
     missing = [program for program in (*_PROGRAMS, "/usr/lib/cni/bridge") if not shutil.which(program, path=_PATH)]
-    assert not missing, "see `drill-kubernetes` in the Makefile"
+    assert not missing, f"{', '.join(missing)} not found: see `drill-kubernetes` in the Makefile"
     _save_images(folder)
     environment = {"PATH": _PATH, "HOME": str(folder), "KUBECONFIG": str(folder / "kubeconfig")}
     log = folder / "machine.log"
