@@ -23,7 +23,7 @@ def _produce(client: str, rng: random.Random) -> Steps:
     """Create batches, and cancel most of them: while they are open, after closing them, or when they are done."""
     for batch in unique_keys(client):
         callbacks = {when: f"{when}-{batch}" for when in ("succeeded", "failed")}
-        given = {"batch": batch, "key": f"after-{batch}", "callbacks": callbacks}
+        given = {"batch": batch, "key": f"after-{batch}", "when": "always", "callbacks": callbacks}
         yield from retry_until_ok(Op("create_batch", _AFTER, given), rng)
         # The cancellation of the largest batches takes several steps, so that a fault can interrupt it.
         count = 500 if rng.random() < 0.03 else rng.choice((1, 2, 5, 20))
