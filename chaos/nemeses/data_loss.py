@@ -27,6 +27,10 @@ from raftq.client.errors import NotApplied, OutcomeUnknown
 #: Exit codes of a node whose data folder is damaged (13), and of a node that the cluster refuses as a member (21).
 EXIT_CODES: Final = (13, 21)
 _PAGE_BYTES: Final = 4096
+#: An LMDB file begins with these.
+_META_PAGES: Final = 2
+#: At least the number of tables in that file.
+_TABLES_MAX: Final = 16
 #: The file that a node creates in its data folder when it starts again without its old data.
 RESEED_MARKER: Final = "reseed.json"
 #: Timeout for a node to detect that it must not use its data folder, and to exit.
@@ -179,7 +183,7 @@ def flip_bits(folder: Path, rng: random.Random) -> None:
     """Flip one bit in every eighth page of the LMDB file."""
     path = folder / "data.mdb"
     with path.open("r+b") as file:
-        for page in range(2, _used_pages(path), 8):
+        for page in range(_META_PAGES, _used_pages(path), 8):
             at = page * _PAGE_BYTES + rng.randrange(_PAGE_BYTES)
             file.seek(at)
             byte = file.read(1)[0] ^ (1 << rng.randrange(8))
@@ -188,8 +192,9 @@ def flip_bits(folder: Path, rng: random.Random) -> None:
 
 
 def truncate(folder: Path, rng: random.Random) -> None:
-    path = folder / "data.mdb"
-    os.truncate(path, rng.randrange(2, _used_pages(path)) * _PAGE_BYTES)
+    """Keep fewer pages than the tables need. The file may end with free pages, which a node does not miss."""
+    data_pages_kept = rng.randrange(_table_pages(folder))
+    os.truncate(folder / "data.mdb", (_META_PAGES + data_pages_kept) * _PAGE_BYTES)
 
 
 def delete_folder(folder: Path, _rng: random.Random) -> None:
@@ -201,6 +206,15 @@ def _used_pages(path: Path) -> int:
     with lmdb.open(str(path.parent), readonly=True, lock=False) as data:
         pages: int = data.info()["last_pgno"] + 1
     return pages
+
+
+def _table_pages(folder: Path) -> int:
+    """Return the number of pages that hold LMDB's tables."""
+    with lmdb.open(str(folder), readonly=True, lock=False, max_dbs=_TABLES_MAX) as data:
+        tables = [data.open_db(name, create=False) for name in data.dbs()]
+        with data.begin() as txn:
+            stats = [data.stat(), *map(txn.stat, tables)]
+    return sum(stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] for stat in stats)
 
 
 @nemesis("the folder of a stopped node replaced by an old copy", needs=("data",), exits=EXIT_CODES)

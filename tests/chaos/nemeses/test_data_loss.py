@@ -28,3 +28,20 @@ def test_a_truncated_folder_is_refused_also_after_a_commit_was_cut_off(tmp_path)
         with pytest.raises(EnvironmentDamaged):
             Environment(tmp_path)
         data.write_bytes(whole)
+
+
+def test_a_truncation_removes_data_also_if_the_file_ends_with_free_pages(tmp_path):
+    Environment(tmp_path).close()
+    with lmdb.open(str(tmp_path), max_dbs=3) as opened:
+        table = opened.open_db(b"tables")
+        for size in [400_000, *[1] * 10]:  # later commits reuse the lowest free pages
+            with opened.begin(db=table, write=True) as txn:
+                txn.put(b"filler", bytes(size))
+
+    data = tmp_path / "data.mdb"
+    whole = data.read_bytes()
+    for seed in range(20):
+        damage.truncate(tmp_path, random.Random(seed))
+        with pytest.raises(EnvironmentDamaged, match="the file ends before it"):
+            Environment(tmp_path)
+        data.write_bytes(whole)
