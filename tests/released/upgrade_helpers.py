@@ -36,6 +36,7 @@ RELEASES = {
     "0.14.0": "a0e6bd93",
     "0.15.0": "c766963f",
     "0.16.0": "df1b2c84",
+    "0.17.0": "82e15c5c",
 }
 NEWEST = max(RELEASES, key=Version)
 NODES = ("n1", "n2", "n3")

@@ -17,7 +17,7 @@ from typing import Annotated, Final, Literal, NoReturn, TypeVar
 import msgspec
 from msgspec import Meta
 
-from tests.replication.frames.peer_messages_0_16_0 import MESSAGES, Name, Number, PeerMessage
+from tests.replication.frames.peer_messages_0_17_0 import MESSAGES, Name, Number, PeerMessage
 
 #: Version of the peer protocol. Increase it when new and old nodes cannot talk to each other: both sides then refuse
 #: the connection.
@@ -95,7 +95,7 @@ class Recovery(msgspec.Struct, frozen=True, kw_only=True):
 class Hello(msgspec.Struct, tag="hello", tag_field="kind"):
     """The handshake message with which a node identifies itself. Each side of a connection sends one first.
 
-    Fields that protocol 1 did not have need a default, so that a protocol 1 node is refused for its protocol version,
+    Fields that the first release did not have need a default, so that a node of any release is refused for its version,
     and not for an undecodable hello.
     """
 
@@ -109,7 +109,7 @@ class Hello(msgspec.Struct, tag="hello", tag_field="kind"):
     version: Name
     last_index: Number
     term: Number
-    #: Unique id of this start of the sender's process. Empty from older versions.
+    #: Unique id of this start of the sender's process.
     boot_id: Name = ""
     #: Log index of the sender's newest cluster configuration. 0 for the cluster's initial configuration.
     config_index: Number = 0
@@ -123,7 +123,7 @@ class Hello(msgspec.Struct, tag="hello", tag_field="kind"):
     lane: Lane = "main"
     #: Id of the node that the dialer wants to reach. Empty in the acceptor's response.
     to: Name = ""
-    #: Address that the dialer has dialed. Empty in the acceptor's response, and from older versions.
+    #: Address that the dialer has dialed. Empty in the acceptor's response.
     to_address: Name = ""
     #: Set by a node that asks to be re-seeded. If its data is damaged, `node_uuid` is empty, and it is never admitted.
     reseed: ReseedRequest | None = None
@@ -131,7 +131,7 @@ class Hello(msgspec.Struct, tag="hello", tag_field="kind"):
     replaced: bool = False
     #: Identifies the backup from which the sender's cluster was restored. Empty if there is none, or it is unknown.
     backup: Name = ""
-    #: Member -> the uuid of its latest data folder in the sender's newest configuration. Empty from older versions.
+    #: Member -> the uuid of its latest data folder in the sender's newest configuration.
     folders: dict[Name, Name] = {}
 
 
@@ -149,9 +149,9 @@ class Refusal(msgspec.Struct, tag="refusal", tag_field="kind"):
     config_index: Number = 0
     #: The log index that the refused node had acknowledged earlier, if its `Hello` reported a shorter log.
     acknowledged: Number = 0
-    #: The response to `Hello.reseed`. Older versions send none.
+    #: The response to `Hello.reseed`.
     reseed: ReseedDecision | None = None
-    #: The recovery that has replaced the cluster of the refused node. Older versions send none.
+    #: The recovery that has replaced the cluster of the refused node.
     recovery: Recovery | None = None
 
 

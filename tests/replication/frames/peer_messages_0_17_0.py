@@ -28,7 +28,7 @@ _Wall = Annotated[int, Meta(ge=-(1 << 62), le=1 << 62)]
 
 
 class OptionalAppendFields(TypedDict, total=False):
-    #: Last log index on the leader's own disk. Older versions do not send it.
+    #: Last log index on the leader's own disk.
     durable: Number
     #: By how much `wall` is ahead of cluster time, see `clock_jump`. Omitted if that is 0.
     jump: Number
@@ -74,9 +74,9 @@ class OptionalResponseFields(TypedDict, total=False):
     near: Number
     #: Sent only while the disk has no room for rewrites. See `DiskSpace.rewrite_pace`.
     no_rewrites: bool
-    #: See `DiskLatency.own`. Older versions do not send it.
+    #: See `DiskLatency.own`.
     write_us: tuple[Number, Number]
-    #: (first log index, last log index, sum of the hashes of their replies). Older versions do not send it.
+    #: (first log index, last log index, sum of the hashes of their replies).
     replies: tuple[Number, Number, Number]
 
 
@@ -301,8 +301,7 @@ class QuarantineRequest(TypedDict):
     release: str
 
 
-# Forwarding, described in `forwarding.follower_side`. Used only with nodes for which `Members.supports_forwarding` is
-# true.
+# Forwarding, described in `forwarding.follower_side`.
 
 
 class ForwardedCommands(TypedDict):
@@ -395,8 +394,8 @@ class SnapshotOffer(SourceFields):
     snapshot_term: Number
     #: Size of the download.
     bytes: Number
-    #: The room that the loaded tables need. Older versions do not send it.
-    tables_bytes: NotRequired[Number]
+    #: The room that the loaded tables need.
+    tables_bytes: Number
 
 
 class ChunkRequest(TypedDict):
@@ -404,7 +403,7 @@ class ChunkRequest(TypedDict):
     term: Number
     id: str
     offset: Number
-    #: How many bytes of the complete download are loaded. Older versions do not send it.
+    #: How many bytes of the complete download are loaded.
     loaded: NotRequired[Number]
 
 
