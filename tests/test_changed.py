@@ -14,9 +14,9 @@ pytestmark = pytest.mark.sweep
 @pytest.mark.parametrize(
     ("file", "tests"),
     [
-        ("queues/DESIGN.md", {"tests/docs"}),
+        ("src/raftq/queues/DESIGN.md", {"tests/docs"}),
         ("api/sqs/query_protocol.py", {"tests/api/sqs"}),
-        ("client/deleted.py", {"tests/client"}),
+        ("src/raftq/client/deleted.py", {"tests/client"}),
         (
             "src/raftq/common/units.py",
             {"tests/common", "tests/release/test_node_compose_file.py", "tests/release/test_worker_services.py"},
@@ -29,13 +29,18 @@ def test_a_changed_file_has_these_tests(file: str, tests: set[str]) -> None:
 
 
 def test_a_changed_module_runs_tests_elsewhere_that_import_it() -> None:
-    found = related({"queues/commands.py"})
+    found = related({"src/raftq/queues/commands.py"})
     assert {"tests/queues", "tests/api/routes/messages/test_leases.py"} < found
     assert "tests/queues/test_leases.py" not in found
 
 
 @pytest.mark.parametrize(
-    "file", ["api/repairs/decisions.py", "cli/backups/restore_target.py", "queues/features/copy_records.py"]
+    "file",
+    [
+        "api/repairs/decisions.py",
+        "src/raftq/cli/backups/restore_target.py",
+        "src/raftq/queues/features/copy_records.py",
+    ],
 )
 def test_a_change_to_repairs_runs_their_tests_in_every_folder(file: str) -> None:
     found = related({file})

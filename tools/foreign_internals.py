@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 LIST = Path("tools/foreign_internals.toml")
-PARTS = ("api", "cli", "client", "node", "queues", "replication", "storage", "src/raftq")
+PARTS = ("api", "node", "replication", "storage", "src/raftq")
 
 _PRIVATE = re.compile(r"_[a-zA-Z]\w*|__pydantic_\w+")
 _DOCUMENTED = {"_asdict", "_exit", "_field_defaults", "_fields", "_make", "_replace"}

@@ -23,7 +23,7 @@ from tools.docs_tables import replace_table
 
 ROOT = Path(__file__).resolve().parents[1]
 PAGE = "reference/python-api.md"
-TYPES_PAGE = ROOT / "client/TYPES.md"
+TYPES_PAGE = ROOT / "src/raftq/client/TYPES.md"
 LINE_CHARACTERS = 100
 _struct_fields = cache(msgspec.structs.fields)
 
@@ -41,7 +41,7 @@ def generate_types(types_page: str, page: str) -> str:
 
     listed = [pkgutil.resolve_name(name) for name, _ in ENTRY.findall(page)]
     others = "\n".join(_other_type(kind) for kind in data_types(listed))
-    return replace_table(types_page, "other types", others.replace("](../../", "](../"))
+    return replace_table(types_page, "other types", others.replace("](../../", "](../../../"))
 
 
 def entry(name: str) -> str:

@@ -118,7 +118,7 @@ MENU = {
         "docs/reference/data-folders",
         "docs/reference/stability",
         "docs/reference/upgrading",
-        "client/TYPES",
+        "src/raftq/client/TYPES",
         "CHANGELOG",
         "SECURITY",
     ),
@@ -132,12 +132,14 @@ MENU = {
         "contributing/releasing",
         *(f"{design.parent.name}/DESIGN" for design in sorted(ROOT.glob("*/DESIGN.md"))),
         "api/repairs/DESIGN",
-        "client/connection/DESIGN",
+        "src/raftq/queues/DESIGN",
+        "src/raftq/client/DESIGN",
+        "src/raftq/client/connection/DESIGN",
         "src/raftq/worker/DESIGN",
     ),
 }
 #: The site's search finds only what users of today's release need.
-NOT_SEARCHED = {*MENU["Internals"], "client/TYPES"} - {"docs/internals/architecture"}
+NOT_SEARCHED = {*MENU["Internals"], "src/raftq/client/TYPES"} - {"docs/internals/architecture"}
 
 project = html_title = "raftq"
 root_doc = "README"
@@ -198,7 +200,7 @@ def prepare(_app: Any, page: str, source: list[str]) -> None:
         source[0] = as_published(source[0], repository)
     if page == "docs/reference/python-api":
         source[0] = python_api.expand(source[0])
-    if page == "client/TYPES":
+    if page == "src/raftq/client/TYPES":
         reference = (ROOT / "docs/reference/python-api.md").read_text(encoding="utf-8")
         source[0] = python_api.expand_types(source[0], reference)
     if page in NOT_SEARCHED:

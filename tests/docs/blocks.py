@@ -14,7 +14,8 @@ _PATTERNS = (
     "examples/*.md",
     "[!.]*/[A-Z]*.md",
     "api/*/DESIGN.md",
-    "client/*/DESIGN.md",
+    "src/raftq/client/**/[A-Z]*.md",
+    "src/raftq/queues/DESIGN.md",
     "src/raftq/worker/DESIGN.md",
 )
 PAGES = sorted({page for pattern in _PATTERNS for page in ROOT.glob(pattern)})
@@ -180,6 +181,6 @@ NOT_RUN = {
     "chaos/DESIGN.md: make explore MINUTES=60": "tests/replication/explorer searches a fixed number of states",
     "chaos/DESIGN.md: raftq chaos run --network regi": "tests/chaos/clusters/test_packet_cluster.py",
     "chaos/DESIGN.md: raftq chaos run": "make chaos, and tests/chaos/test_run.py",
-    "queues/DESIGN.md: make swarm MINUTES=20": "tests/queues/swarm runs fixed seeds",
+    "src/raftq/queues/DESIGN.md: make swarm MINUTES=20": "tests/queues/swarm runs fixed seeds",
     "replication/DESIGN.md: class Counter(StateMachine[int": "a part of the example: tests/cluster/test_counter.py",
 }

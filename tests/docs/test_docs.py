@@ -65,12 +65,9 @@ def test_the_pages_and_sections_that_messages_and_comments_name_exist() -> None:
         "api",
         "bench",
         "chaos",
-        "cli",
-        "client",
         "deploy",
         "examples",
         "node",
-        "queues",
         "replication",
         "src",
         "storage",
@@ -135,7 +132,7 @@ def test_the_log_events_of_monitoring_exist() -> None:
     rows = "".join(re.findall(r"^\| (`[^|]*)\|", page.partition("## Logs")[2], re.MULTILINE))
     code = "".join(
         path.read_text(encoding="utf-8")
-        for folder in ("api", "node", "queues", "replication")
+        for folder in ("api", "node", "src/raftq/queues", "replication")
         for path in (ROOT / folder).rglob("*.py")
     )
     assert [event for event in re.findall(r"`([^`]+)`", rows) if f'"{event}"' not in code] == []

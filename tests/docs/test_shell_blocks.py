@@ -43,7 +43,7 @@ def test_a_pasted_block_has_no_comment_and_no_unquoted_pattern(page: Path) -> No
 
 
 def test_every_markdown_file_of_the_source_folders_is_checked() -> None:
-    folders = {page.relative_to(ROOT).parts[0] for page in PAGES} | {"cli", "deploy", "src", "tests", "tools"}
+    folders = {page.relative_to(ROOT).parts[0] for page in PAGES} | {"deploy", "src", "tests", "tools"}
     assert {file for folder in folders for file in (ROOT / folder).rglob("*.md")} <= set(PAGES)
 
 

@@ -102,8 +102,8 @@ def _copy_frame_decoder(version: str) -> None:
 def _register_release(version: str) -> None:
     commit = git("rev-parse", "--short=8", "HEAD")
     table = r"^(RELEASES\b[^}]*)"
-    _edit(Path("queues/versions.py"), table, rf'\1    "{version}": {VERSION_MAX},\n')
-    _edit(Path("queues/versions.py"), r"^VERSION_MIN: Final = \d+$", f"VERSION_MIN: Final = {VERSION_MAX}")
+    _edit(Path("src/raftq/queues/versions.py"), table, rf'\1    "{version}": {VERSION_MAX},\n')
+    _edit(Path("src/raftq/queues/versions.py"), r"^VERSION_MIN: Final = \d+$", f"VERSION_MIN: Final = {VERSION_MAX}")
     _edit(LISTS / "upgrade_helpers.py", table, rf'\1    "{version}": "{commit}",\n')
     _edit(CHANGELOG, r"^(Released on [\d-]+)\.$", rf"\1, as commit {commit}.")
 

@@ -16,7 +16,7 @@ NEWEST_RELEASED = max(versions.RELEASES.values())
 
 
 def sources() -> dict[str, str]:
-    files = [file for folder in ("queues", "api", "node") for file in (ROOT / folder).rglob("*.py")]
+    files = [file for folder in ("src/raftq/queues", "api", "node") for file in (ROOT / folder).rglob("*.py")]
     return {file.relative_to(ROOT).as_posix(): file.read_text() for file in files if file.name != "versions.py"}
 
 
@@ -26,7 +26,9 @@ def test_released_rules_commands_records_and_replies_have_not_changed() -> None:
 
 def test_nothing_is_added_to_a_released_version() -> None:
     frozen = {line for line, version in machine_rules.with_versions().items() if version <= NEWEST_RELEASED}
-    assert sorted(frozen - RELEASED) == [], f"give it a rule with version {NEWEST_RELEASED + 1} in queues/versions.py"
+    assert sorted(frozen - RELEASED) == [], (
+        f"give it a rule with version {NEWEST_RELEASED + 1} in src/raftq/queues/versions.py"
+    )
 
 
 def test_all_changes_until_the_next_release_share_one_version() -> None:
