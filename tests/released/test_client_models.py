@@ -17,6 +17,7 @@ LINES = [line.split() for line in (Path(__file__).parent / "client_models.txt").
 #: Name of a released model -> the response that it decodes.
 RESPONSES: dict[str, Any] = {model.__name__: response for model, response, _ in PAIRS} | {
     "AllManaged": shown.BulkActionResponse,
+    "CancellationList": shown.CancellationList,
     "Cancelled": shown.CancelResponse,
     "ChainStep": ChainStep,
     "Changed": shown.RemoveNodeResponse,
