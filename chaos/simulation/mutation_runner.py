@@ -1,5 +1,5 @@
-"""Runs the simulator's mutation tests (`make teeth`): for each deliberate bug in `mutations`, it runs seeds until a
-checker finds the bug.
+"""Runs the simulator's mutation tests (`make planted-bugs`): for each deliberate bug in `mutations`, it runs seeds
+until a checker finds the bug.
 
 A trial is a mutation with a seed known to find it. If that seed no longer finds it, all seeds from 0 up to `SEEDS_MAX`
 are tried. Control trials then run the successful seeds on the unmodified code, and must find nothing, which shows that

@@ -27,8 +27,8 @@ from tests.power.mount import why_not
 
 #: Runs per bug.
 RUNS_MAX: Final = 5
-BEGIN: Final = "<!-- chaos teeth: begin -->"
-END: Final = "<!-- chaos teeth: end -->"
+BEGIN: Final = "<!-- chaos mutations: begin -->"
+END: Final = "<!-- chaos mutations: end -->"
 
 
 class Detection(NamedTuple):
@@ -49,7 +49,7 @@ def run_once(mutation: Mutation, seed: int, *, unmodified: bool) -> Analysis:
     """Run correct or broken nodes once. The history is checked even if the nodes did not recover."""
     nemeses = (mutation.nemesis,)
     plan = Plan(workload=mutation.workload, nemeses=nemeses, cluster="local", seconds=mutation.seconds, seed=seed)
-    with tempfile.TemporaryDirectory(prefix="raftq-teeth-") as name, ExitStack() as stack:
+    with tempfile.TemporaryDirectory(prefix="raftq-mutations-") as name, ExitStack() as stack:
         folder = Path(name, "run")
         if mutation.nemesis == "power":
             stack.enter_context(power(Path(name, "disk"), folder))

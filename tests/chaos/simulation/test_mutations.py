@@ -1,4 +1,4 @@
-"""Each mutation fits the source that it changes, and the simulator finds a few of them; `make teeth` runs all."""
+"""Each mutation fits the source that it changes, and the simulator finds a few; `make planted-bugs` runs all."""
 
 from __future__ import annotations
 

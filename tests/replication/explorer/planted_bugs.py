@@ -1,4 +1,4 @@
-"""Deliberate bugs that need a rare order of events, each with a test that must notice it. `make teeth` runs them.
+"""Deliberate bugs that need a rare order of events, each with a test that must notice it: `make planted-bugs`.
 
 The bugs that the simulator must find are in `chaos/simulation/mutations.py`. Like that module, this one imports none of
 the engine's code.

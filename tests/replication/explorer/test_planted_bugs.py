@@ -1,4 +1,4 @@
-"""The bugs of `make teeth` still fit the source, and name tests that exist."""
+"""The bugs of `make planted-bugs` still fit the source, and name tests that exist."""
 
 from __future__ import annotations
 
