@@ -24,7 +24,7 @@ def main() -> None:
     command = [
         sys.executable, "-m", "uv", "pip", "compile", "pyproject.toml", "--extra", "server", "--no-config",
         # For every system, and every Python that raftq supports: markers in the file tell them apart.
-        "--universal", "--python-version", "3.11",
+        "--universal", "--python-version", "3.14",
         "--generate-hashes", "--default-index", INDEX, "--no-emit-index-url", "--no-annotate",
         "--custom-compile-command", "make lock", "--output-file", str(LOCK.relative_to(ROOT)), "--quiet",
     ]  # fmt: skip

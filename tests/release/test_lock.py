@@ -15,7 +15,7 @@ from tests.release.lock import LOCK, ROOT
 _LINE = re.compile(
     r"^([a-z0-9-]+)==(\S+?)(?: ; (.+?))? \\\n((?:    --hash=sha256:[0-9a-f]{64}(?: \\)?\n)+)", re.MULTILINE
 )
-PYTHONS = ("3.11", "3.12", "3.13", "3.14")
+PYTHONS = ("3.14", "3.15")
 
 
 def locked() -> dict[str, tuple[str, str | None]]:
