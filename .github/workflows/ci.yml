@@ -18,11 +18,11 @@ jobs:
     strategy:
       fail-fast: false # one run shows all failures
       matrix:
-        stage: [check, audit, stories, celery-5.7, simulate, quick, slow]
+        stage: [check, audit, stories, celery, simulate, quick, slow]
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     container:
-      image: debian:12 # has Python 3.11.2, the oldest supported version
+      image: debian:12 # .ci/run installs Python 3.14 and 3.15
       options: --privileged --init # the tests mount FUSE file systems, create network namespaces, and kill process trees
     env:
       LANG: C.UTF-8
@@ -30,7 +30,7 @@ jobs:
       - name: Install what a minimal image lacks
         run: |
           apt-get update -q
-          apt-get install -y -q --no-install-recommends ca-certificates curl gcc git iproute2 libc6-dev openssl procps python3-dev
+          apt-get install -y -q --no-install-recommends ca-certificates curl gcc git iproute2 libc6-dev openssl procps
           git config --system --add safe.directory "$GITHUB_WORKSPACE"
       - uses: actions/checkout@v6
         with:

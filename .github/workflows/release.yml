@@ -24,6 +24,12 @@ jobs:
         with:
           fetch-depth: 0
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
+      - uses: actions/setup-node@v6
+        with:
+          node-version-file: .node-version
       - name: Check the tag
         run: python3 -m tools.releases check "$GITHUB_REF_NAME"
       - name: Check that the commit is on main, where CI runs

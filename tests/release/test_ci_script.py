@@ -32,7 +32,9 @@ def defined(part):
 
 @pytest.fixture
 def run(tmp_path):
-    for name, text in {"make": MAKE, "apt-get": "#!/bin/sh\n", "sudo": '#!/bin/sh\n"$@"\n'}.items():
+    programs = {"make": MAKE, "apt-get": "#!/bin/sh\n", "sudo": '#!/bin/sh\n"$@"\n'}
+    programs |= {"python3.14": '#!/bin/sh\necho "$0"\n', "node": "#!/bin/sh\necho v26.0.0\n"}
+    for name, text in programs.items():
         (tmp_path / name).write_text(text)
         (tmp_path / name).chmod(0o755)
     calls = tmp_path / "calls"
@@ -60,7 +62,7 @@ def test_a_stage_runs_alone(run):
     assert calls == ["test SUITE=browser ONLY=stories or small_screens"]
 
 
-@pytest.mark.parametrize("name", ["check", "celery-5.7"], ids=["foreground", "background"])
+@pytest.mark.parametrize("name", ["check", "celery"], ids=["foreground", "background"])
 def test_a_failed_stage_fails_the_run_after_the_others_have_run(run, name):
     stages = defined("required")
     result, calls = run(failing=stages[name])
