@@ -154,7 +154,7 @@ def build_result(
         return Table((title, "raftq / RabbitMQ", "raftq / NATS"), rows)
 
     def to_the_faster(scenario: str, system: str = "raftq") -> list[float]:
-        return list(map(min, *ratios(results[scenario], "rate", (system, *SYSTEMS[1:]))))
+        return list(map(min, *ratios(results[scenario], "rate", (system, *SYSTEMS[1:])), strict=False))
 
     def against_other(scenario: str) -> Row:
         by_system = results[scenario]
@@ -180,25 +180,38 @@ def build_result(
         table("median latency (lower is better)", "p50_ms", [name for name in names if "1 in flight" in name]),
         table("CPU time per message (lower is better)", "cpu_seconds", names),
         busy_cores_table(results, names),
-        f"An idle raftq cluster uses {own_memory / 2**20:.0f} MiB: "
-        f"{own_memory / rabbitmq_memory:.2f} times the memory of RabbitMQ, and "
-        f"{own_memory / nats_memory:.1f} times the memory of NATS.",
-        "Each system has three nodes, and only one system runs at a time. A ratio compares two measurements of "
-        f"{seconds:g} s from the same round, after a warm-up. raftq runs on the Python of its image. "
-        f"{describe_rounds(rounds)}",
-        "The load generator shares the cores with the nodes. It has a minimal HTTP client for raftq, because Go's "
-        "`net/http` needs twice the CPU time of NATS's client.",
-        "With 256 addresses, each message has its own `traceparent` header. Each row uses one queue, without TLS or "
-        "tokens. With many queues, fewer of raftq's enqueues can share a command.",
-        "Unless a row says otherwise, the load generator sends ids that make it safe to repeat an enqueue: a "
-        "`request_id` in each request to raftq, and a `Nats-Msg-Id` in each message to NATS. With ids and 256 messages "
-        "in flight, the waiting messages share one request to raftq, as in its Python client. Without ids, each is a "
-        "request of its own. RabbitMQ gets no ids, since its quorum queues do not deduplicate. raftq's archive is on.",
-        "All three systems sync each message to disk on a majority of the nodes before they respond. The load "
-        "generator uses raftq's WebSocket API for 256 messages in flight and for bulk deliveries, and HTTP otherwise. "
-        f"RabbitMQ {versions['rabbitmq']} uses quorum queues, publisher confirms and `raft.segment_max_entries = "
-        f"32768`. NATS {versions['nats']} uses JetStream with three replicas, `sync_interval: always` and atomic batch "
-        "publishing. All other settings have their defaults.",
+        (
+            f"An idle raftq cluster uses {own_memory / 2**20:.0f} MiB: "
+            f"{own_memory / rabbitmq_memory:.2f} times the memory of RabbitMQ, and "
+            f"{own_memory / nats_memory:.1f} times the memory of NATS."
+        ),
+        (
+            "Each system has three nodes, and only one system runs at a time. A ratio compares two measurements of "
+            f"{seconds:g} s from the same round, after a warm-up. raftq runs on the Python of its image. "
+            f"{describe_rounds(rounds)}"
+        ),
+        (
+            "The load generator shares the cores with the nodes. It has a minimal HTTP client for raftq, because Go's "
+            "`net/http` needs twice the CPU time of NATS's client."
+        ),
+        (
+            "With 256 addresses, each message has its own `traceparent` header. Each row uses one queue, without TLS "
+            "or tokens. With many queues, fewer of raftq's enqueues can share a command."
+        ),
+        (
+            "Unless a row says otherwise, the load generator sends ids that make it safe to repeat an enqueue: a "
+            "`request_id` in each request to raftq, and a `Nats-Msg-Id` in each message to NATS. With ids and 256 "
+            "messages in flight, the waiting messages share one request to raftq, as in its Python client. Without "
+            "ids, each is a request of its own. RabbitMQ gets no ids, since its quorum queues do not deduplicate. "
+            "raftq's archive is on."
+        ),
+        (
+            "All three systems sync each message to disk on a majority of the nodes before they respond. The load "
+            "generator uses raftq's WebSocket API for 256 messages in flight and for bulk deliveries, and HTTP "
+            f"otherwise. RabbitMQ {versions['rabbitmq']} uses quorum queues, publisher confirms and "
+            f"`raft.segment_max_entries = 32768`. NATS {versions['nats']} uses JetStream with three replicas, "
+            "`sync_interval: always` and atomic batch publishing. All other settings have their defaults."
+        ),
     )
     if OTHER in idle:
         columns = "this / faster peer", "other / faster peer", "rate, this / other", "p99 latency, this / other"

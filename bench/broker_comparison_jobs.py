@@ -101,16 +101,20 @@ def build_result(rounds: int, seconds: float, results: Results) -> BenchmarkResu
             [(scenario.name, *to_each_peer(scenario, "cpu_seconds")) for scenario in SCENARIOS],
         ),
         busy_cores_table(results, results),
-        "The workers take one message of 100 bytes at a time, from a backlog that was enqueued in bulk. With two "
-        "requests per job, a worker waits for the response to its ack before it requests the next job. RabbitMQ has no "
-        "such response. With one request per job, raftq's worker sends the ack in its next lease request, and the "
-        "response confirms the ack. RabbitMQ's worker has a prefetch of 1, and NATS's worker uses a pull consumer. "
-        "Neither learns whether its ack was stored.",
-        "A large body is a shop's order with line items, which shrinks about seven times. The varied JSON shrinks "
-        "about four times, and the incompressible body is a random string. raftq validates, compresses and archives "
-        "the JSON. RabbitMQ and NATS treat it as bytes, but their users can compress in their clients. "
-        "The load generator parses no bodies. Otherwise the method is the same as above, with "
-        f"ids and measurements of {seconds:g} s. {describe_rounds(rounds)}",
+        (
+            "The workers take one message of 100 bytes at a time, from a backlog that was enqueued in bulk. With two "
+            "requests per job, a worker waits for the response to its ack before it requests the next job. RabbitMQ "
+            "has no such response. With one request per job, raftq's worker sends the ack in its next lease request, "
+            "and the response confirms the ack. RabbitMQ's worker has a prefetch of 1, and NATS's worker uses a pull "
+            "consumer. Neither learns whether its ack was stored."
+        ),
+        (
+            "A large body is a shop's order with line items, which shrinks about seven times. The varied JSON shrinks "
+            "about four times, and the incompressible body is a random string. raftq validates, compresses and "
+            "archives the JSON. RabbitMQ and NATS treat it as bytes, but their users can compress in their clients. "
+            "The load generator parses no bodies. Otherwise the method is the same as above, with "
+            f"ids and measurements of {seconds:g} s. {describe_rounds(rounds)}"
+        ),
     )
     if OTHER in results[_ONE_REQUEST.name]:
         head = "this and the other checkout", "this / faster peer", "other / faster peer", "rate, this / other"

@@ -51,7 +51,9 @@ def build_result(rounds: int, results: Results) -> BenchmarkResult:
     parts = (
         Table(("throughput (higher is better)", *compared, "raftq's messages per second"), rates),
         Table(("CPU time of all nodes (lower is better)", *compared, "raftq's ms per MB"), costs),
-        "The method is the same as above, with ids. Each body is a shop's order with line items. raftq validates the "
-        f"JSON and archives it, while RabbitMQ and NATS treat it as bytes. {describe_rounds(rounds)}",
+        (
+            "The method is the same as above, with ids. Each body is a shop's order with line items. raftq validates "
+            f"the JSON and archives it, while RabbitMQ and NATS treat it as bytes. {describe_rounds(rounds)}"
+        ),
     )
     return BenchmarkResult(parts, thresholds, {"results": results})

@@ -50,9 +50,11 @@ def build_result(rounds: int, results: Results) -> BenchmarkResult:
     parts: tuple[Table | str, ...] = (
         Table(("throughput (higher is better)", "raftq / RabbitMQ", "raftq / NATS", "raftq's jobs per second"), rates),
         Table(("leader's CPU time per job, in µs", "raftq", "RabbitMQ", "NATS"), times),
-        "Each worker takes one job at a time, and only raftq confirms its ack. With its own core, the leader has "
-        "exactly one, and the followers and the load generator share the others. On two cores, they can then be the "
-        "limit. One node of NATS leads both the stream and its consumer. A job sleeps for a uniformly random time. "
-        f"raftq runs on the Python {IMAGE_PYTHON} of its image. {describe_rounds(rounds)}",
+        (
+            "Each worker takes one job at a time, and only raftq confirms its ack. With its own core, the leader has "
+            "exactly one, and the followers and the load generator share the others. On two cores, they can then be "
+            "the limit. One node of NATS leads both the stream and its consumer. A job sleeps for a uniformly random "
+            f"time. raftq runs on the Python {IMAGE_PYTHON} of its image. {describe_rounds(rounds)}"
+        ),
     )
     return BenchmarkResult(parts, [], {"results": results})

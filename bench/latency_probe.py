@@ -53,7 +53,7 @@ class QuietClient:
                     while time.monotonic() < end or not completed:
                         self._cycle(polling, requesting)
                         completed += 1
-            except (OSError, BenchmarkError):
+            except OSError, BenchmarkError:
                 self.result.failed_cycles += 1
         return self.result
 

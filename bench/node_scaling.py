@@ -135,13 +135,17 @@ def build_result(
     ]
     parts = (
         Table(("nodes", gain, "leader's CPU", "busiest follower's CPU"), rows),
-        f"The load is single enqueues on {CONNECTIONS} connections. Each node is limited to {cores:g} of a core, so "
-        "that it behaves like a separate, slow machine. Clients spread their requests over all nodes, or, with "
-        f"{MANY_NODES} or more nodes, over all followers. The leader still orders every command, and every node "
-        "applies every command.",
+        (
+            f"The load is single enqueues on {CONNECTIONS} connections. Each node is limited to {cores:g} of a core, "
+            "so that it behaves like a separate, slow machine. Clients spread their requests over all nodes, or, with "
+            f"{MANY_NODES} or more nodes, over all followers. The leader still orders every command, and every node "
+            "applies every command."
+        ),
         Table(("concurrent requests, 3 nodes", gain), [(count, with_range(each)) for count, each in gains.items()]),
-        f"With up to {LEADER_ONLY_REQUESTS_MAX} concurrent requests, the Python client sends all of them to the "
-        "leader. Above that, it spreads requests over the nodes.",
+        (
+            f"With up to {LEADER_ONLY_REQUESTS_MAX} concurrent requests, the Python client sends all of them to the "
+            "leader. Above that, it spreads requests over the nodes."
+        ),
         "### Clusters",
         Table(
             ("clusters", "throughput / one cluster's throughput"),

@@ -92,8 +92,10 @@ def draw(page: str) -> str:
     names = "|".join(SECTIONS)
     commits = sorted(set(re.findall(rf"raftq\.bench (?:{names}) .* commit (\S+)\.$", page, re.MULTILINE)))
     elements = [
-        f'<svg xmlns="http://www.w3.org/2000/svg" width="{_WIDTH}" height="{height}" viewBox="0 0 {_WIDTH} {height}" '
-        'font-family="sans-serif" font-size="13" fill="#222">',
+        (
+            f'<svg xmlns="http://www.w3.org/2000/svg" width="{_WIDTH}" height="{height}" '
+            f'viewBox="0 0 {_WIDTH} {height}" font-family="sans-serif" font-size="13" fill="#222">'
+        ),
         f'<rect width="{_WIDTH}" height="{height}" fill="#fff"/>',
         *_heading(),
         *_axis(bottom),

@@ -34,7 +34,7 @@ class Done(NamedTuple):
 #: The running script of one connection: a generator that yields a request and receives the complete response. It yields
 #: `Done` after each operation, b"" to wait for more data, and None to reconnect. When it returns, its connection stays
 #: open.
-Conversation = Generator[bytes | Done | None, bytes, None]
+Conversation = Generator[bytes | Done | None, bytes]
 #: Creates the generator for the connection with the given index.
 Script = Callable[[int], Conversation]
 

@@ -193,9 +193,12 @@ def build_result(samples: Mapping[str, Sequence[Sample]], disks: Mapping[str, Di
     disk_rows = [(name, mib(disk.written_bytes), *map(mib, disk.peak_bytes)) for name, disk in disks.items()]
     parts: list[Table | str] = [
         Table(("standby", "throughput with / without the standby", "p99 with / without the standby"), rows),
-        f"{CONNECTIONS} connections enqueue, lease and ack {BULK} messages at a time; p99 is the latency of all three "
-        f"requests together. {describe_rounds(len(samples[NONE]))} The standby shares the machine with the cluster, at "
-        "the lowest CPU priority. Its disk is full in the sense that the free space is below `disk_reserve_bytes`.",
+        (
+            f"{CONNECTIONS} connections enqueue, lease and ack {BULK} messages at a time; p99 is the latency of all "
+            f"three requests together. {describe_rounds(len(samples[NONE]))} The standby shares the machine with the "
+            "cluster, at the lowest CPU priority. Its disk is full in the sense that the free space is "
+            "below `disk_reserve_bytes`."
+        ),
         Table(("standby", "MiB enqueued and acked", "leader's peak MiB, first half", "second half"), disk_rows),
         "The second table shows the size of the leader's data folder while the standby falls behind.",
     ]

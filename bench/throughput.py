@@ -192,9 +192,11 @@ def build_result(results: Sequence[ScenarioResult], empty: Footprint, waiting: F
     parts = (
         Table(head, rows),
         Table(("three nodes", "memory (PSS), MiB", "mapped data file in that memory, MiB", "disk, MiB"), footprints),
-        f"A bulk request contains {BULK} messages. Each connection sends its next request when it has received the "
-        f"previous response. {describe_rounds(len(results[0].rounds))} Latency, fsyncs and CPU time are from the "
-        "median round, and fsyncs and CPU time are the sum of all three nodes.",
+        (
+            f"A bulk request contains {BULK} messages. Each connection sends its next request when it has received the "
+            f"previous response. {describe_rounds(len(results[0].rounds))} Latency, fsyncs and CPU time are from the "
+            "median round, and fsyncs and CPU time are the sum of all three nodes."
+        ),
     )
     result, some, many, cycle, _, bulk = results
     wanted = 500_000 * some.echo_rate / 30_000

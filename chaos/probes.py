@@ -41,7 +41,7 @@ class Probes:
         exchange = Exchange("GET", url, headers, None, seconds)
         try:
             response = await self._transport.send(exchange)
-        except (NotSent, Lost):
+        except NotSent, Lost:
             return None
         return response.body if response.status == 200 else None
 

@@ -27,13 +27,17 @@ def render_page(db: HistoryDb, analysis: Analysis) -> str:
     run = analysis.run
     title = f"{run.workload} under {', '.join(run.nemeses) or 'no fault'}"
     body = [
-        f'<header class="{analysis.outcome}"><h1>{_HEADLINES[analysis.outcome]}</h1><p>{escape(title)}, '
-        f"{run.seconds:g} s on {len(run.nodes)} {run.cluster} nodes, seed {run.seed}</p></header>",
+        (
+            f'<header class="{analysis.outcome}"><h1>{_HEADLINES[analysis.outcome]}</h1><p>{escape(title)}, '
+            f"{run.seconds:g} s on {len(run.nodes)} {run.cluster} nodes, seed {run.seed}</p></header>"
+        ),
         f'<dl class="figures">{"".join(_figures(analysis))}</dl>',
         f"<figure>{Timeline(db).svg()}<figcaption>{_LEGEND}</figcaption></figure>",
         f"<table>{''.join(_rows(analysis))}</table>",
-        f"<footer><p>The same again: <code>{escape(run.command)}</code></p><p>raftq {escape(run.raftq)}. What is drawn "
-        "follows from the seed; real time does not, so it is a run of the same kind.</p></footer>",
+        (
+            f"<footer><p>The same again: <code>{escape(run.command)}</code></p><p>raftq {escape(run.raftq)}. What is "
+            "drawn follows from the seed; real time does not, so it is a run of the same kind.</p></footer>"
+        ),
     ]
     style = _STYLE.read_text(encoding="utf-8")
     head = f'<meta charset="utf-8"><title>{escape(title)}: {analysis.outcome}</title><style>{style}</style>'

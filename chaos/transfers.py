@@ -83,7 +83,7 @@ class Transfers(Programs):
                     async with client.stream() as stream:
                         await use(stream)
                         return
-                except* (NotApplied, OutcomeUnknown):
+                except* NotApplied, OutcomeUnknown:
                     await asyncio.sleep(_RECONNECT_SECONDS)
 
     async def _record_job(self, name: str, queue: str, message: Delivery | LeasedMessage) -> None:

@@ -39,7 +39,7 @@ def raise_file_limit() -> int:
     while wanted > soft:
         try:
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
-        except (ValueError, OSError):  # older versions of macOS allow less than the hard limit
+        except ValueError, OSError:  # older versions of macOS allow less than the hard limit
             wanted //= 2
         else:
             return wanted

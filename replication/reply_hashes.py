@@ -48,7 +48,7 @@ class ReplyHashes:
         try:
             # Only the node that was asked has the details of a reply.
             encoded = _encode([reply.reply if type(reply) is DetailedReply else reply for reply in replies])
-        except (OverflowError, TypeError, UnicodeError):  # a diagnostic must not stop the node
+        except OverflowError, TypeError, UnicodeError:  # a diagnostic must not stop the node
             encoded = b""
         after = (before + xxh3_64_intdigest(encoded, index)) & _MASK
         if index >= self._rotate_at:

@@ -38,6 +38,6 @@ def _fits(size: int) -> bool:
         with ExitStack() as maps:
             for _ in range(_MAPS):
                 maps.enter_context(mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE, prot=_PROT_NONE))
-    except (OSError, OverflowError):
+    except OSError, OverflowError:
         return False
     return True

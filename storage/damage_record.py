@@ -50,7 +50,7 @@ def read(folder: Path) -> Damage | None:
         return None
     try:
         return msgspec.json.decode(path.read_bytes(), type=Damage)
-    except (OSError, UnicodeDecodeError, msgspec.DecodeError):
+    except OSError, UnicodeDecodeError, msgspec.DecodeError:
         return Damage("unknown", "the reason is unreadable, see the log of the node", 0)
 
 

@@ -10,6 +10,6 @@ def is_lost(path: Path, descriptor: int) -> bool:
     """Return whether `path` is missing, or leads to another file than `descriptor`. Raises OSError."""
     try:
         found = path.stat()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return True
     return not os.path.samestat(found, os.fstat(descriptor))

@@ -34,9 +34,9 @@ def read(folder: Path) -> Marker | None:
     """Return the marker, or None. An unreadable marker counts as `joining`, which moves nothing and founds nothing."""
     try:
         return msgspec.json.decode((folder / FILE_NAME).read_bytes(), type=Marker)
-    except (FileNotFoundError, NotADirectoryError, PermissionError):  # opening the folder reports the last two
+    except FileNotFoundError, NotADirectoryError, PermissionError:  # opening the folder reports the last two
         return None
-    except (OSError, UnicodeDecodeError, msgspec.DecodeError):
+    except OSError, UnicodeDecodeError, msgspec.DecodeError:
         return Marker("joining")
 
 

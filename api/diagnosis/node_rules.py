@@ -189,9 +189,11 @@ def _no_majority_advice(status: Status, failures: Mapping[str, str]) -> str:
     advice = ["More than half of the voters must reach each other."]
     if 2 * len(missing) < len(voters):
         advice = [
-            "Enough voters are running, but no election succeeds. Read their logs, and check their disks, their clocks "
-            "and the network between them. If the disks or the network stay slow, raise `election_ms_min` and "
-            "`election_ms_max`."
+            (
+                "Enough voters are running, but no election succeeds. Read their logs, and check their disks, their "
+                "clocks and the network between them. If the disks or the network stay slow, raise `election_ms_min` "
+                "and `election_ms_max`."
+            )
         ]
     if status.write_seconds >= _SLOW_WRITE_SECONDS:
         advice.append(f"The disk of `{status.node_id}` is slow: its last log write took {status.write_seconds:.1f} s.")

@@ -171,7 +171,7 @@ class ActivityFile:
         for line in lines:
             try:
                 actions.append(msgspec.json.decode(line, type=Action))
-            except (msgspec.MsgspecError, UnicodeError, RecursionError):
+            except msgspec.MsgspecError, UnicodeError, RecursionError:
                 self._is_intact = False
         self._lines = len(lines)
         self._is_intact = self._is_intact and not rest

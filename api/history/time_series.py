@@ -83,7 +83,7 @@ class Series(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, g
         row = _encode_items((step - base.last_step, *states, *counts))
         # Never let the stored totals decrease. The given totals can be lower on a node that has just restarted, and has
         # not yet reapplied all log entries that it had applied before.
-        new_totals = _totals.pack(*map(max, totals, previous))
+        new_totals = _totals.pack(*map(max, totals, previous, strict=False))
         return Series(self.created_index, new_totals, step, base.rows + row, base.row_count + 1, base.old_rows)
 
     def _downsampled(self, resolution: Resolution, now: int) -> Series:
@@ -193,7 +193,7 @@ def _merge_periods(rows: Iterable[Row], stride: int) -> dict[int, Row]:
         previous = periods.get(end)
         counts = row[1 + _STATE_FIELDS :]
         if previous is not None:
-            counts = tuple(map(add, counts, previous[1 + _STATE_FIELDS :]))
+            counts = tuple(map(add, counts, previous[1 + _STATE_FIELDS :], strict=False))
         periods[end] = (end, *row[1 : 1 + _STATE_FIELDS], *counts)
     return periods
 

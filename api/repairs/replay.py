@@ -126,7 +126,7 @@ class _Step:
         index = whole.last
         now_ms = max(whole.last_ms, self._ctx.node.replica.wall_ms())
         if request.as_of is not None:
-            index, now_ms = map(min, (index, now_ms), _parse(request.as_of))
+            index, now_ms = map(min, (index, now_ms), _parse(request.as_of), strict=False)
         since_ms = _resolve(request.since_ms, request.since_seconds_ago, now_ms, 0)
         until_ms = _resolve(request.until_ms, request.until_seconds_ago, now_ms, 1 << 60)
         if until_ms < since_ms:

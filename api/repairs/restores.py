@@ -251,12 +251,16 @@ class _Beginning:
                 "Those that the earlier run left out as duplicates or as replaced may run too.",
             ],
             "unrecognized": [
-                f"An earlier restore has put messages into {name}, which this one does not recognize: some may run "
-                "twice."
+                (
+                    f"An earlier restore has put messages into {name}, which this one does not recognize: some may run "
+                    "twice."
+                )
             ],
             "repeats": [
-                f"--again adds all messages of the backup once more: those that {name} still has, or has finished, "
-                "run twice. Without --again, a restore adds only what earlier runs have not added."
+                (
+                    f"--again adds all messages of the backup once more: those that {name} still has, or has finished, "
+                    "run twice. Without --again, a restore adds only what earlier runs have not added."
+                )
             ],
             "inherited": [
                 f"An undo or a replay has put messages into {name}, and this backup is of another cluster. {INHERITED}"

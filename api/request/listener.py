@@ -88,7 +88,7 @@ class Listener:
         for _ in range(_ACCEPTS_PER_ITERATION if self._budget is None else self._budget.take()):
             try:
                 accepted, address = self._bound.accept()
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError, InterruptedError:
                 break
             except ConnectionError:
                 continue  # the client has already disconnected

@@ -90,7 +90,7 @@ async def cancel_message_move_task(
 ) -> shapes.CancelMessageMoveTaskResult:
     try:
         handle = msgspec.json.decode(b64decode(params.TaskHandle), type=_TaskHandle)
-    except (ValueError, msgspec.MsgspecError):
+    except ValueError, msgspec.MsgspecError:
         raise SqsError("InvalidParameterValueException", "Value for parameter TaskHandle is invalid.") from None
     key = await _resolve_source(request, handle.sourceArn, "admin")
     redrive = (await request.linearizable_view()).redrive(key)

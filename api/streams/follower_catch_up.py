@@ -40,5 +40,5 @@ def _is_any_refused(handshake_ctx: RequestContext, operations: Sequence[Any]) ->
         return auth.lacks_partition(handshake_ctx, "produce", produced) or auth.lacks_partition(
             handshake_ctx, "consume", consumed
         )
-    except (Problem, NotLeader):
+    except Problem, NotLeader:
         return True

@@ -171,7 +171,7 @@ class FrameFormat:
     def _id_of(self, data: bytes | msgspec.Raw) -> int | str | None:
         try:
             named: _IdOnly = self._id_decoder.decode(data)
-        except (msgspec.ValidationError, RecursionError):
+        except msgspec.ValidationError, RecursionError:
             return None
         return named.id
 

@@ -50,8 +50,8 @@ class Consumer(msgspec.Struct, gc=False):
     user_agent: str = ""
     #: The start of the `Rq-Application` header of the last lease request, and its values. Old files lack them.
     application: str | UnsetType = UNSET
-    started_at_ms: int | None | UnsetType = UNSET
-    app_version: str | None | UnsetType = UNSET
+    started_at_ms: int | UnsetType | None = UNSET
+    app_version: str | UnsetType | None = UNSET
 
 
 class ActivePeriod(msgspec.Struct, array_like=True, gc=False):

@@ -66,13 +66,18 @@ def run(
 
     parts = (
         Table(_HEAD, rows),
-        "The figures are for one of three nodes, with the archive on. Each job is 2 KiB of JSON, and is enqueued on "
-        f"its own, with a request id. {_WORKERS} Python workers lease and ack the jobs, and one retry waits. Jobs "
-        f"arrive at random times and from another address than the workers', from {warmup} s before the measurement. "
-        f"The writes are a third of what reached the shared disk in {seconds} s, including the file system's journal.",
+        (
+            "The figures are for one of three nodes, with the archive on. Each job is 2 KiB of JSON, and is enqueued "
+            f"on its own, with a request id. {_WORKERS} Python workers lease and ack the jobs, and one retry waits. "
+            f"Jobs arrive at random times and from another address than the workers', from {warmup} s before the "
+            f"measurement. The writes are a third of what reached the shared disk in {seconds} s, including the file "
+            "system's journal."
+        ),
         Table(("bytes of a body", *(f"{size:,}" for size in disk_bytes)), [("bytes on disk", *disk_bytes.values())]),
-        f"The second table is for {messages:,} waiting messages that arrived one by one. It and the backlog "
-        "are for bodies that do not shrink, such as encrypted ones.",
+        (
+            f"The second table is for {messages:,} waiting messages that arrived one by one. It and the backlog "
+            "are for bodies that do not shrink, such as encrypted ones."
+        ),
     )
     return BenchmarkResult(parts, [])
 

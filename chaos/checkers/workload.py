@@ -46,7 +46,7 @@ class OpResult(msgspec.Struct):
         return messages
 
 
-Steps = Generator[Op | Sleep, OpResult, None]
+Steps = Generator[Op | Sleep, OpResult]
 #: What one client does. It is called with the client's unique name and its random number generator.
 Script = Callable[[str, random.Random], Steps]
 

@@ -108,7 +108,7 @@ class PortProxy:
                     first_frame = b""
                     source = CLIENTS
                 await self._network.forward(source, self._node, self._target, first_frame, reader, writer)
-        except* (OSError, EOFError, asyncio.CancelledError):
+        except* OSError, EOFError, asyncio.CancelledError:
             pass  # the connection broke, or was cancelled
         finally:
             self._network.connections.discard(task)

@@ -727,7 +727,7 @@ class SimClient:
         result = None
         try:
             result = await asyncio.wait_for(call(), timeout)
-        except (TimeoutError, OutcomeUnknown):
+        except TimeoutError, OutcomeUnknown:
             op.outcome = "unknown"
             self._switch_node(op, op.node if self._rng.random() < 0.4 else None)
         except Quarantined as refusal:

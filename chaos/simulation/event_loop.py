@@ -406,6 +406,6 @@ def _close_coroutine(coroutine: Any) -> None:
     for _ in range(100):  # A coroutine that awaits in its `finally` block has to be closed again.
         try:
             coroutine.close()
-        except (Exception, Crashed):  # noqa: S112 - what a dead process still has to say is not heard
+        except Exception, Crashed:  # noqa: S112 - what a dead process still has to say is not heard
             continue
         return

@@ -232,7 +232,7 @@ def _chain(sent: list[ChainLink], trusted: list[ChainLink]) -> list[ChainLink]:
 def _is_issuer(issuer: ChainLink, link: ChainLink) -> bool:
     try:
         link.certificate.verify_directly_issued_by(issuer.certificate)
-    except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+    except ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm:
         return False
     return True
 

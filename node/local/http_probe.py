@@ -96,5 +96,5 @@ def cluster_status(
         if response.status == 401 or (response.status == 503 and "not-formed" in response.text):
             return {"cluster_id": "", "leader": None, "term": 0, "nodes": []}
         return response.json() if response.status == 200 else None
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return None

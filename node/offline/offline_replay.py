@@ -151,7 +151,7 @@ def _apply(machine: QueueMachine, entry: Entry) -> None:
                 machine.control(meta, control)
             position += 1
         machine.end_entry(meta)
-    except (UnknownCommand, StorageError):
+    except UnknownCommand, StorageError:
         raise
     except Exception as error:
         traceback.clear_frames(error.__traceback__)  # after a MemoryError, the second attempt needs that memory

@@ -72,7 +72,7 @@ def _overruled_until_ms(folder: Path) -> int:
     path = folder / SERVE_AGAIN
     try:
         return int(path.read_bytes() or 1000 * path.stat().st_mtime)  # 0.6.0 wrote an empty file
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return -1
 
 

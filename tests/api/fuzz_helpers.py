@@ -56,7 +56,7 @@ def _body(draw: st.DrawFn, route: Route, content_type: str) -> bytes:
     encode = msgspec.msgpack.encode if content_type == "application/msgpack" else msgspec.json.encode
     try:
         data = encode(value)
-    except (OverflowError, UnicodeEncodeError):
+    except OverflowError, UnicodeEncodeError:
         return b"{}"
     return _changed(draw, data) if kind == "changed" else data
 

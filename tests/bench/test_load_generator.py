@@ -32,7 +32,7 @@ async def serving(answer: Answer) -> AsyncIterator[str]:
                 if not (data := await answer(came)):
                     break
                 writer.write(data)
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             pass
         finally:
             writer.close()

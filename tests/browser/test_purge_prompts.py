@@ -61,8 +61,10 @@ def test_the_prompt_counts_what_is_dropped_and_what_remains(page: Any, home: str
         RESULTS,
         "2 error callbacks are dropped, and not sent.",
         "3 parts of batches count as lost. An undo skips such parts.",
-        "1 batch finishes, and sends the follow-ups that need no success, such as error callbacks. "
-        "No undo reopens a batch.",
+        (
+            "1 batch finishes, and sends the follow-ups that need no success, such as error callbacks. "
+            "No undo reopens a batch."
+        ),
         "1 dead letter remains in orders.dead.",
     ]
     assert undo.startswith("It can be undone for")

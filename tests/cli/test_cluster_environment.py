@@ -125,7 +125,7 @@ def test_the_local_url_is_exported_for_a_worker_of_the_local_cluster(urls):
 #: The ways in which loaders of settings use RAFTQ_URL.
 READERS = {
     "copy": lambda: dict(os.environ).get("RAFTQ_URL", OTHER),
-    "in": lambda: os.environ["RAFTQ_URL"] if "RAFTQ_URL" in os.environ else OTHER,  # noqa: SIM401
+    "in": lambda: os.environ["RAFTQ_URL"] if "RAFTQ_URL" in os.environ else OTHER,
     "getenv": lambda: os.getenv("RAFTQ_URL", OTHER),
     "load_dotenv": lambda: os.environ.setdefault("RAFTQ_URL", OTHER),
     "nothing": lambda: None,

@@ -122,7 +122,7 @@ def _seconds(value: Any) -> float:
     """In a query the value may be a text."""
     try:
         return float(value)
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         return 0.0
 
 

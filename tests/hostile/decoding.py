@@ -112,7 +112,7 @@ def _walk(target: Target, route: Route) -> list[str]:
 def _encoded(value: Any, content_type: str) -> bytes | None:
     try:
         return json.dumps(value).encode() if content_type is JSON else msgspec.msgpack.encode(value)
-    except (TypeError, OverflowError):
+    except TypeError, OverflowError:
         return None
 
 

@@ -135,8 +135,10 @@ DOCUMENTED_LOSSES = [
     # A key applies within one queue, and a move reports the keys that it drops.
     "option=unique job|replace key, event=move and back, meanwhile=producer|later producer",
     # These queues need an undo into a new queue, and then a move.
-    "option=dedup id|unique job, event=delete + undo, meanwhile=producer, "
-    "queue=ordered|strict|partitioned|ordered partitions|SQS FIFO",
+    (
+        "option=dedup id|unique job, event=delete + undo, meanwhile=producer, "
+        "queue=ordered|strict|partitioned|ordered partitions|SQS FIFO"
+    ),
     # A chain stops if its dead letter is acked.
     "option=follow-up, failure=event hits dead letters, event=ack + replay",
     # So does a strict group.

@@ -365,7 +365,7 @@ class Program:
                     raise self.final_error() from KeyError(ERROR_TEXT)  # so the list is split
                 except Rejected as error:
                     return returned(error)
-            entries = map(entry, bodies, deliveries)
+            entries = map(entry, bodies, deliveries, strict=False)
             if lifespan is None:  # an unrelated row chooses the form, so that the second form needs no more scenarios
                 return list(entries)
             result = BulkResult()

@@ -28,7 +28,7 @@ def check_refusal(scenario: Scenario) -> None:
     before = scenario.contents()
     try:
         scenario.send(list(range(LATE)))
-    except (Refused, TypeError, ValueError):
+    except Refused, TypeError, ValueError:
         expect("after the refusal", scenario.contents(), before)
     else:
         raise AssertionError("the unsupported combination was not refused")

@@ -91,7 +91,7 @@ def _expect_fast_path(scenario: Scenario, body: Any, options: dict[str, Any]) ->
         return nullcontext()
     try:
         is_small_and_plain = len(msgspec.msgpack.encode(body)) < 60_000
-    except (TypeError, OverflowError):
+    except TypeError, OverflowError:
         is_small_and_plain = False
     if is_small_and_plain and "then" not in options and scenario.sender_arguments.get("codec") is None:
         return expecting_direct_enqueue(scenario.producer)

@@ -44,7 +44,7 @@ def verdict(returned: int, output: str) -> tuple[int | None, str]:
     """Return the exit code and a message. The code is None if the database lacks some of the packages."""
     try:
         found: list[dict[str, Any]] = json.loads(output)["dependencies"]
-    except (ValueError, KeyError):
+    except ValueError, KeyError:
         return None, ""
     vulnerable = [
         f"{each['name']} {each['version']}: {one['id']}, fixed in {', '.join(one['fix_versions']) or 'no version yet'}"

@@ -76,7 +76,7 @@ class Program:
     async def outcome(self, seed: str) -> Any:
         try:
             result = await self.call(Random(seed))
-        except (Refused, ValueError):
+        except Refused, ValueError:
             return "refused"
         if self.recorder and self.recorder.refusals:
             return "refused"

@@ -308,8 +308,10 @@ async def test_a_queue_that_is_created_again_gets_the_dead_letter_queue_of_its_h
         (
             {"dead_letter_queue": "others"},
             ("others", 20),
-            "the dead-letter queue of jobs is others, not dead; to change that: "
-            "raftq queues set jobs --dead-letter-queue dead",
+            (
+                "the dead-letter queue of jobs is others, not dead; to change that: "
+                "raftq queues set jobs --dead-letter-queue dead"
+            ),
         ),
         (
             {"dead_letter_queue": "dead", "max_failures": 3},

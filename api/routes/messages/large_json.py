@@ -94,7 +94,7 @@ async def msgpack_body_fields(data: bytes) -> dict[str, Any] | None:
         return None
     try:
         return {"body": msgspec.Raw(await run_in_steps(convert(message.body)))}
-    except (msgspec.MsgspecError, OverflowError):
+    except msgspec.MsgspecError, OverflowError:
         return body_as_json_text(message.body)
 
 

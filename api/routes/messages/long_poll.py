@@ -144,7 +144,7 @@ class LongPoll:
         try:
             auth.check_partition_grant(ctx, command.queue)
             return await self._lease(command, ctx.node.replica.stale())
-        except (NotLeader, Overloaded):  # the lease has had no effect, so the poll continues
+        except NotLeader, Overloaded:  # the lease has had no effect, so the poll continues
             return None
 
     async def _confirmed_view(self, retries: int = READ_RETRIES) -> View | None:

@@ -154,7 +154,7 @@ def _normalize(text: str) -> Any:
     """Normalize an attribute's value for comparison: parse JSON, and map empty and default values to None."""
     try:
         return msgspec.json.decode(text.lower() if text.lower() in ("true", "false") else text) or None
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return None if text in ("", filter_policies.ATTRIBUTES_SCOPE) else text
 
 

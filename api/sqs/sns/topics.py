@@ -152,7 +152,7 @@ def _normalize(text: str) -> Any:
     """Normalize an attribute's value for comparison. Policies are JSON, which can be formatted in several ways."""
     try:
         return msgspec.json.decode(text)
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return text
 
 

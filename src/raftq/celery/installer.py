@@ -54,7 +54,7 @@ def _has_name(name: str) -> bool:
     """A module without an attribute is not imported, since a pool's module imports that pool's library."""
     try:
         found = resolve_name(name) if ":" in name else find_spec(name)
-    except (ImportError, AttributeError):
+    except ImportError, AttributeError:
         return False
     return found is not None
 
@@ -68,7 +68,7 @@ def _has_frame(frame: Frame) -> bool:
     spec: Any = find_spec(module)
     try:
         code = spec.loader.get_code(module)
-    except (AttributeError, ImportError, OSError):
+    except AttributeError, ImportError, OSError:
         code = None
     return code is None or function in _function_names(code)  # a compiled program has no code to check
 

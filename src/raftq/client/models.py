@@ -143,7 +143,7 @@ def _copy_of(body: Any) -> Any:
 
     try:
         return msgspec.to_builtins(body, builtin_types=(bytes,))
-    except (TypeError, RecursionError):
+    except TypeError, RecursionError:
         pass
 
     with DumpingOnce():

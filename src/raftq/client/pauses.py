@@ -120,7 +120,7 @@ def pause_length_seconds(value: PauseLength | None) -> float:
     """
     try:
         seconds = DEFAULT_SECONDS if value is None else _to_seconds(value)
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         seconds = math.nan
     if math.isnan(seconds):
         _log.warning(f"cannot read {value!r:.100} as the length of a pause: pausing for {DEFAULT_SECONDS:g} s")

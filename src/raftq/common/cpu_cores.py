@@ -24,7 +24,7 @@ def _quotas(root: Path) -> Iterator[float]:
     """Yield the CPU quotas of this process's cgroup and of its ancestors, in cores."""
     try:
         groups = (root / "proc/self/cgroup").read_text().splitlines()
-    except (OSError, ValueError):  # macOS has no cgroups
+    except OSError, ValueError:  # macOS has no cgroups
         return
     for line in groups:
         _, controllers, path = line.split(":", 2)

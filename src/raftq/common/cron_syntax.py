@@ -108,7 +108,7 @@ def load_zone(name: str) -> tzinfo:
 
     try:
         return ZoneInfo(name)
-    except (ZoneInfoNotFoundError, ValueError, OSError):
+    except ZoneInfoNotFoundError, ValueError, OSError:
         raise ValueError(f"there is no time zone {name[:60]!r}: give one such as Europe/Berlin, or UTC") from None
 
 

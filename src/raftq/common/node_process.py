@@ -69,7 +69,7 @@ def last_event(log: Path) -> str:
     line = last_line(log)
     try:
         return str(json.loads(line)["event"])
-    except (ValueError, TypeError, KeyError):
+    except ValueError, TypeError, KeyError:
         return line
 
 

@@ -32,7 +32,7 @@ def _is_stderr() -> bool:
     """The variable alone proves nothing, because a process whose stderr is redirected inherits it too."""
     try:
         stream = os.fstat(sys.stderr.fileno())
-    except (AttributeError, OSError, ValueError):
+    except AttributeError, OSError, ValueError:
         return False
     return os.environ.get("JOURNAL_STREAM") == f"{stream.st_dev}:{stream.st_ino}"
 

@@ -12,7 +12,7 @@ def expand_path(text: str) -> Path:
     written = Path(text)
     try:
         return written if written.exists() else written.expanduser()
-    except (OSError, RuntimeError):  # the folder is not readable, or there is no such user for ~user
+    except OSError, RuntimeError:  # the folder is not readable, or there is no such user for ~user
         return written
 
 

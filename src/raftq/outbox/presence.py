@@ -75,7 +75,7 @@ class Heartbeat:
             try:
                 with self._connection.transaction():
                     self._connection.execute(_RENEW)
-            except (NotSupportedError, ProgrammingError):  # a role without the privilege still sends, under its name
+            except NotSupportedError, ProgrammingError:  # a role without the privilege still sends, under its name
                 self.is_needed = False
             self._renewed_pids.add(pid)
 

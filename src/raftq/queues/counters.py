@@ -81,7 +81,9 @@ class Counters:
         self._record_history(queue.key, before)
         self._in_sums[queue.key] = now
         sums = self._cluster.sums = self._cluster.sums.copy()
-        for at in compress(count(), map(ne, now, before)):  # most entries change only a few of the counters
+        for at in compress(
+            count(), map(ne, now, before, strict=False)
+        ):  # most entries change only a few of the counters
             sums[at] += now[at] - before[at]
 
     def on_delete(self, queue: QueueRecord) -> None:
@@ -89,7 +91,7 @@ class Counters:
         gone = self._in_sums.pop(queue.key)
         stays = _TOTALS_OFFSET if self._cluster.version >= versions.COMPACTION else None
         removed = [*gone[:stays], *[0] * (0 if stays is None else len(TOTALS))]
-        self._cluster.sums = list(map(sub, self._cluster.sums, removed))
+        self._cluster.sums = list(map(sub, self._cluster.sums, removed, strict=False))
         for _, totals in self._buckets:
             self._history_entries -= totals.pop(queue.key, None) is not None
 
@@ -126,7 +128,9 @@ class Counters:
         if before is None:
             return [0] * len(TOTALS), elapsed_ms
         now = self._cluster.sums if queue is None else counter_values(queue)
-        return [max(total, 0) for total in map(sub, now[_TOTALS_OFFSET:], _packed.unpack(before))], elapsed_ms
+        return [
+            max(total, 0) for total in map(sub, now[_TOTALS_OFFSET:], _packed.unpack(before), strict=False)
+        ], elapsed_ms
 
 
 def _compute_sums(txn: Tables) -> list[int]:
@@ -136,7 +140,7 @@ def _compute_sums(txn: Tables) -> list[int]:
     """
     sums = [0] * (_TOTALS_OFFSET + len(TOTALS))
     for _, value in txn.scan(keys.QUEUE, keys.QUEUE + b"\xff"):
-        sums = list(map(add, sums, counter_values(records.decode_queue(value))))
+        sums = list(map(add, sums, counter_values(records.decode_queue(value)), strict=False))
     return sums
 
 

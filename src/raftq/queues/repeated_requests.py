@@ -122,7 +122,7 @@ def with_subjects(state: State, subjects: Iterable[object], replies: Iterable[Re
     """Return the replies in the form in which `store` caches them. No subject may be None."""
     if state.cluster.version < versions.REQUEST_SUBJECTS:
         return replies
-    return map(ReplyWithSubject, map(crc32, map(records.encode, subjects)), replies)  # type: ignore[arg-type]
+    return map(ReplyWithSubject, map(crc32, map(records.encode, subjects)), replies, strict=False)  # type: ignore[arg-type]
 
 
 def new_keys(state: State, prefix: bytes, ids: list[str]) -> list[bytes] | None:

@@ -124,7 +124,7 @@ class Server:
                     connection.request("GET", "/readyz")
                     if connection.getresponse().status != HTTPStatus.SERVICE_UNAVAILABLE:
                         break
-                except (OSError, HTTPException):  # a flag may have given the node a URL that only clients can reach
+                except OSError, HTTPException:  # a flag may have given the node a URL that only clients can reach
                     break
             time.sleep(0.005)
         return url

@@ -61,7 +61,7 @@ DEPTH_MAX = 1000
 
 #: A queue and a group key.
 _Group = tuple[Key, str | None]
-Steps = Generator[Coroutine[Any, Any, Outcome], Outcome, None]
+Steps = Generator[Coroutine[Any, Any, Outcome], Outcome]
 
 
 class _Lease(RecordedLease):

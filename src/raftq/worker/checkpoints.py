@@ -272,7 +272,7 @@ class _Checkpoint:
         try:
             with DumpingOnce():
                 return self._type.encode(result, bytes_max)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             raise
         except Exception as error:  # from the result's own code, such as a lazy field: the call must still be recorded
             raise ValueError(f"reading its result raised {one_line(error)}") from error

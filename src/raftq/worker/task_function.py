@@ -139,14 +139,14 @@ class TaskCaller(Generic[P, R_co]):
         """
         submission = self._definition.bulk_submission(self._options, self._own_messages(messages), atomic)
         results = self._definition.client.submit(submission)
-        return list(map(self._job, submission.messages, results))
+        return list(map(self._job, submission.messages, results, strict=False))
 
     @guarded_method
     async def aenqueue_many(self, messages: Iterable[NextMessage], *, atomic: bool = True) -> list[TaskJob[R_co]]:
         """Like `enqueue_many`, with the same `messages` and `atomic`, for async code."""
         submission = self._definition.bulk_submission(self._options, self._own_messages(messages), atomic)
         results = await self._definition.client.asubmit(submission)
-        return list(map(self._job, submission.messages, results))
+        return list(map(self._job, submission.messages, results, strict=False))
 
     def message(self, /, *args: P.args, **kwargs: P.kwargs) -> NextMessage:
         """Return a call with these `args` and `kwargs` without sending it: for `then`, the outbox, a schedule, a

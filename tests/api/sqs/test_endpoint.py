@@ -69,15 +69,19 @@ def test_errors_of_the_service_model_are_known() -> None:
     ("form", "expected"),
     [
         (
-            "QueueUrl=u&MessageBody=b&MessageAttribute.1.Name=a&MessageAttribute.1.Value.DataType=Binary"
-            "&MessageAttribute.1.Value.BinaryValue=AP8%3D&DelaySeconds=5",
+            (
+                "QueueUrl=u&MessageBody=b&MessageAttribute.1.Name=a&MessageAttribute.1.Value.DataType=Binary"
+                "&MessageAttribute.1.Value.BinaryValue=AP8%3D&DelaySeconds=5"
+            ),
             shapes.SendMessageRequest(
                 "u", "b", 5, {"a": shapes.MessageAttributeValue("Binary", BinaryValue=b"\0\xff")}
             ),
         ),
         (
-            "QueueName=q&Attribute.2.Name=b&Attribute.2.Value=2&Attribute.10.Name=c&Attribute.10.Value=3"
-            "&Tag.Key=k&Tag.Value=v",
+            (
+                "QueueName=q&Attribute.2.Name=b&Attribute.2.Value=2&Attribute.10.Name=c&Attribute.10.Value=3"
+                "&Tag.Key=k&Tag.Value=v"
+            ),
             shapes.CreateQueueRequest("q", {"b": "2", "c": "3"}, {"k": "v"}),
         ),
         (

@@ -67,7 +67,7 @@ def test_each_running_job_learns_of_its_cancellation_within_a_second(seed):
         rng = random.Random(seed)
         deliveries = await lease(client, 12)
         pauses = [rng.uniform(0.01, rng.choice([2, 60])) for _ in deliveries]
-        seconds = await asyncio.gather(*map(seconds_until_told, [client] * 12, deliveries, pauses))
+        seconds = await asyncio.gather(*map(seconds_until_told, [client] * 12, deliveries, pauses, strict=False))
         assert max(seconds) < 1
         assert all(delivery.cancelled for delivery in deliveries)
 

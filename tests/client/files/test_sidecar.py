@@ -93,15 +93,19 @@ def test_another_document_is_refused(tmp_path: Path) -> None:
 RELEASED: list[tuple[type[Any], str]] = [
     (
         ReadState,
-        '{"format":1,"queue":"jobs","cluster_id":"c1","run":"5f","turn":3,"offset":9,"lines":2,"open_line":true,'
-        '"forget":["jobs.line-5f-1"],"held":{"receipts":["1.1.0"],"lengths":[4],"open_ends":[0],"side_queues":{},'
-        '"crc":7},"saved_at":1.5}',
+        (
+            '{"format":1,"queue":"jobs","cluster_id":"c1","run":"5f","turn":3,"offset":9,"lines":2,"open_line":true,'
+            '"forget":["jobs.line-5f-1"],"held":{"receipts":["1.1.0"],"lengths":[4],"open_ends":[0],"side_queues":{},'
+            '"crc":7},"saved_at":1.5}'
+        ),
     ),
     (
         WriteState,
-        '{"format":1,"queue":"jobs","cluster_id":"c1","run":"5f","file":{"size":9,"mtime_ns":1,"digest":"d"},'
-        '"limits":{"batch_lines":1000,"line_bytes":1048576,"part_bytes":524288},"offset":9,"batch":1,"lines":2,'
-        '"parts_sent":false,"saved_at":1.5,"finished":true}',
+        (
+            '{"format":1,"queue":"jobs","cluster_id":"c1","run":"5f","file":{"size":9,"mtime_ns":1,"digest":"d"},'
+            '"limits":{"batch_lines":1000,"line_bytes":1048576,"part_bytes":524288},"offset":9,"batch":1,"lines":2,'
+            '"parts_sent":false,"saved_at":1.5,"finished":true}'
+        ),
     ),
 ]
 

@@ -71,7 +71,7 @@ def containers(items):
 def outcome(function):
     try:
         return function()
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return "refused"
 
 

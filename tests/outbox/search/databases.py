@@ -99,8 +99,10 @@ class Postgres(Database):
     CREATE_TRIGGERS = (
         "CREATE FUNCTION ignore() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'",
         f"CREATE TRIGGER a BEFORE DELETE ON {MESSAGES} FOR EACH ROW EXECUTE FUNCTION ignore()",
-        f"CREATE TRIGGER b BEFORE UPDATE ON {TASKS} FOR EACH ROW WHEN (OLD.expires_at IS NULL) "
-        "EXECUTE FUNCTION ignore()",
+        (
+            f"CREATE TRIGGER b BEFORE UPDATE ON {TASKS} FOR EACH ROW WHEN (OLD.expires_at IS NULL) "
+            "EXECUTE FUNCTION ignore()"
+        ),
     )
     DROP_TRIGGERS = (f"DROP TRIGGER a ON {MESSAGES}", f"DROP TRIGGER b ON {TASKS}")
 
@@ -154,8 +156,10 @@ def _listens(server, path) -> bool:
 class Mariadb(Database):
     tables = (TASKS,)
     CREATE_TRIGGERS = (
-        f"CREATE TRIGGER b BEFORE UPDATE ON {TASKS} FOR EACH ROW IF OLD.expires_at IS NULL THEN "
-        "SET NEW.expires_at = NULL, NEW.message_id = '', NEW.refusal = ''; END IF",
+        (
+            f"CREATE TRIGGER b BEFORE UPDATE ON {TASKS} FOR EACH ROW IF OLD.expires_at IS NULL THEN "
+            "SET NEW.expires_at = NULL, NEW.message_id = '', NEW.refusal = ''; END IF"
+        ),
     )
     DROP_TRIGGERS = ("DROP TRIGGER b",)
 

@@ -44,7 +44,7 @@ def test_replies_and_tables_equal_those_of_separate_commands(
     dedup_ids = [f"d{number % 50}" if has_dedup_ids else None for number in range(90)]
     together, alone, earlier = started(), started(), single("earlier", earlier_keep_ms)
     _, reply = together.together(earlier, singles(ids, keep_ms, dedup_ids if has_dedup_ids else None))
-    _, *replies = alone.together(earlier, *map(single, ids, [keep_ms] * 90, dedup_ids))
+    _, *replies = alone.together(earlier, *map(single, ids, [keep_ms] * 90, dedup_ids, strict=False))
     assert reply.replies == replies
     assert together.txn.values == alone.txn.values
     assert together.do(single(ids[-1])).repeated

@@ -71,9 +71,9 @@ async def test_commands_of_one_client_keep_their_order_through_a_follower(tmp_pa
 async def test_a_follower_learns_of_the_commit_without_waiting_for_a_heartbeat(tmp_path):
     """With a heartbeat every minute, only `committed` can tell the follower."""
     async with pair(tmp_path) as (cluster, leader, follower):
-        for replica in cluster.running.values():
-            replica._raft.timing = replica._raft.timing.__class__(60.0, 120.0, 59.0)
-            replica._raft._reset_election_timer() if replica is not leader else None
+        for each in cluster.running.values():
+            each._raft.timing = each._raft.timing.__class__(60.0, 120.0, 59.0)
+            each._raft._reset_election_timer() if each is not leader else None
         async with asyncio.timeout(20):
             await follower.propose(enqueue(b"1"))
             await follower.read()

@@ -98,8 +98,10 @@ PLANTED_BUGS = {
     "a receipt goes to a new cluster": (
         "receipt-of-another-cluster",
         "0 6 --features new-cluster,slow",
-        "client.consuming.settlements.only_in = raftq.client.operations.messages.only_at_issuer = "
-        "lambda *_: __import__('contextlib').nullcontext()",
+        (
+            "client.consuming.settlements.only_in = raftq.client.operations.messages.only_at_issuer = "
+            "lambda *_: __import__('contextlib').nullcontext()"
+        ),
     ),
     "a returned rejection is acked": (
         "acked-without-success",
@@ -159,8 +161,10 @@ PLANTED_BUGS = {
     "an idle gap brings back long polls": (
         "releases-use-the-rate",
         "2 7 --features gaps,two-queues,total,slow-rate,group-rate",
-        "worker.concurrency_limit.ConcurrencyLimit._next_without_slot = "
-        "lambda self, consumer: anext(consumer) if self._free > 0 else asyncio.sleep(0.1)",
+        (
+            "worker.concurrency_limit.ConcurrencyLimit._next_without_slot = "
+            "lambda self, consumer: anext(consumer) if self._free > 0 else asyncio.sleep(0.1)"
+        ),
     ),
     "periodic jobs waste each lease of a rate": (
         "releases-use-the-rate",
@@ -175,8 +179,10 @@ PLANTED_BUGS = {
     "a release makes a suspect": (
         "ordinary-failure-stops-worker",
         "0 4 --features gaps,two-queues,total,no-retries,bad",
-        "worker.jobs.isolation._may_have_been_in_a_crash = "
-        "lambda job: asyncio.sleep(0, job.delivery.deliveries > job.delivery.failures + 1)",
+        (
+            "worker.jobs.isolation._may_have_been_in_a_crash = "
+            "lambda job: asyncio.sleep(0, job.delivery.deliveries > job.delivery.failures + 1)"
+        ),
     ),
     "prefetched messages overtake a released one": (
         "start-order",
@@ -186,9 +192,11 @@ PLANTED_BUGS = {
     "a fixed prefetch is released and refilled": (
         "released-again-and-again",
         "6 10 --features gaps,two-queues,total,prefetch",
-        "client.consuming.consumer.Consumer.serve = lambda *_, **__: None\n"
-        "raftq.client.consuming.consumer.Prefetcher._release_idle = "
-        "lambda self, _: (self._release_buffered(1), self._start_idle_timer())",
+        (
+            "client.consuming.consumer.Consumer.serve = lambda *_, **__: None\n"
+            "raftq.client.consuming.consumer.Prefetcher._release_idle = "
+            "lambda self, _: (self._release_buffered(1), self._start_idle_timer())"
+        ),
     ),
 }
 WITH_A_BUG = """

@@ -41,7 +41,7 @@ async def find_by_id(client: AsyncClient, queue: str, message_id: str) -> Archiv
         async for page in pages(client, queue, 1, message_id=message_id):
             if page.messages:
                 return page.messages[0]
-    except (Forbidden, NotFound, Refused):  # a node refuses an id that is malformed
+    except Forbidden, NotFound, Refused:  # a node refuses an id that is malformed
         pass
     return None
 

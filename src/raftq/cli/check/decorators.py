@@ -45,7 +45,7 @@ def _only_forwards(wrapper: Any) -> bool:
         tree = ast.parse(textwrap.dedent(inspect.getsource(wrapper.__code__)))
         named, args, kwargs = inspect.getargs(wrapper.__code__)
         closure = inspect.getclosurevars(wrapper).nonlocals
-    except (AttributeError, OSError, SyntaxError, TypeError, ValueError):  # not a function, or without its source
+    except AttributeError, OSError, SyntaxError, TypeError, ValueError:  # not a function, or without its source
         return False
     forms = {f"{name}(*{args}, **{kwargs})" for name, value in closure.items() if value is wrapper.__wrapped__}
     calls = sum(isinstance(node, ast.Call) and ast.unparse(node) in forms for node in ast.walk(tree))

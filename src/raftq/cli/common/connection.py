@@ -177,7 +177,7 @@ def _local_cluster_with_url(url: str) -> LocalClusterState | None:
     try:
         state = ClusterFile(LOCAL_CLUSTER).read()
         requested_urls = set(node_urls(url))
-    except (Fatal, ValueError):  # `call_cluster` reports an invalid URL later
+    except Fatal, ValueError:  # `call_cluster` reports an invalid URL later
         return None
     return state if state is not None and requested_urls & {node.api_url for node in state.nodes} else None
 

@@ -58,7 +58,7 @@ def _completer(kind: str) -> Callable[[click.Context, click.Parameter, str], lis
         with context.scope(cleanup=False):
             try:
                 return _fetch_names(kind, prefix, context.meta.get("raftq.namespace"))
-            except (Fatal, ValueError):  # an invalid token or file: the command reports it when it runs
+            except Fatal, ValueError:  # an invalid token or file: the command reports it when it runs
                 return []
 
     return complete
@@ -74,6 +74,6 @@ def _fetch_names(kind: str, prefix: str, namespace: str | None) -> list[str]:
                 "GET", f"{node}/v1/{kind}?{query}", seconds=_TIMEOUT_SECONDS, credentials=credentials, headers=headers
             )
             return [item["name"] for item in response.json()[kind]] if response.status == 200 else []
-        except (OSError, msgspec.DecodeError):
+        except OSError, msgspec.DecodeError:
             continue
     return []

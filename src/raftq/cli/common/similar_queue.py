@@ -35,7 +35,7 @@ async def _find(client: AsyncClient, name: str) -> str | None:
     try:
         async with asyncio.timeout(_TIMEOUT_SECONDS):
             page = await client.read("/v1/queues?limit=500", dict[str, Any])
-    except (RaftqError, ForeignRefusal, TimeoutError):
+    except RaftqError, ForeignRefusal, TimeoutError:
         return None
     names = [queue["name"] for queue in page.get("queues", ()) if queue["name"] != name]
     return next(iter(difflib.get_close_matches(name, names, n=1, cutoff=_SIMILARITY_MIN)), None)

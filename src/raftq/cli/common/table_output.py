@@ -107,7 +107,7 @@ def format_rows(
     if width is not None:
         _shrink_to_fit(widths, columns, width)
     right = [head and len(column) > 1 and all(map(_NUMBER.fullmatch, column[1:])) for column in columns]
-    return [_GAP.join(map(_cell, row, widths, right)).rstrip() for row in rows]
+    return [_GAP.join(map(_cell, row, widths, right, strict=False)).rstrip() for row in rows]
 
 
 def _escaped(rows: Sequence[tuple[str, ...]]) -> list[tuple[str, ...]]:
@@ -128,7 +128,7 @@ def _character_width(character: str) -> int:
 
 def _column_widths(rows: Sequence[tuple[str, ...]], min_widths: Sequence[int] | None) -> list[int]:
     widths = [max(map(_text_width, column)) for column in zip(*rows, strict=True)]
-    return list(map(max, widths, min_widths or widths))
+    return list(map(max, widths, min_widths or widths, strict=False))
 
 
 def _line_width(widths: Sequence[int]) -> int:

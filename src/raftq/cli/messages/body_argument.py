@@ -161,5 +161,5 @@ def _json_body(data: bytes) -> JsonText:
 def _is_file(name: str) -> bool:
     try:
         return Path(name).is_file()
-    except (OSError, ValueError):  # for example, too long for a file name
+    except OSError, ValueError:  # for example, too long for a file name
         return False

@@ -89,7 +89,7 @@ def _check_unread_input(*, has_changes: bool) -> None:
     try:
         descriptor = sys.stdin.fileno()
         status = os.fstat(descriptor)
-    except (AttributeError, OSError, ValueError):  # there is no standard input
+    except AttributeError, OSError, ValueError:  # there is no standard input
         return
     advice = "to read the new body from standard input, write - after the ID"
     is_unread_file = stat.S_ISREG(status.st_mode) and status.st_size and os.lseek(descriptor, 0, os.SEEK_CUR) == 0

@@ -149,7 +149,7 @@ def _iter_chunks(source: SourceFile) -> Iterator[Chunk | LongLine]:
 def _is_message(line: bytes) -> bool:
     try:
         json_message(line)
-    except (msgspec.MsgspecError, ValueError):
+    except msgspec.MsgspecError, ValueError:
         return False
     return True
 

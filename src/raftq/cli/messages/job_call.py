@@ -24,7 +24,7 @@ def print_call(attributes: Mapping[str, Any], body: Any, *, has_body: bool = Tru
     is_json = has_body and not isinstance(body, bytes)
     try:
         text = msgspec.json.encode(body) if is_json else b"null"
-    except (TypeError, ValueError, RecursionError):  # a codec can return any object
+    except TypeError, ValueError, RecursionError:  # a codec can return any object
         text = b"null"
         is_json = False
 
@@ -39,7 +39,7 @@ async def why_unknown(client: AsyncClient, queue: str, message_id: str) -> str:
         page = await client.archived(queue, limit=1, message_id=message_id)
     except Forbidden:
         reason = "the archive needs a token with the scopes admin and read"
-    except (NotFound, Refused):
+    except NotFound, Refused:
         reason = "the archive of its queue cannot be read"
     else:
         is_on = page.enabled and page.mode != "off"

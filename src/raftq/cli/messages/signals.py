@@ -79,7 +79,7 @@ def _looks_like_json(text: str) -> bool:
     """As text, `false` and `0` would be true values in a handler."""
     try:
         msgspec.json.decode(text.lower(), type=msgspec.Raw)
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return False
     return True
 

@@ -187,7 +187,12 @@ class Top:
         cluster = self.sample.cluster
         styles = ["", *("" if node.reachable else WARNING for node in cluster.nodes)]
         return list(
-            map(Line, table_output.format_rows([_NODE_COLUMNS, *_node_rows(cluster)], head=True, width=width), styles)
+            map(
+                Line,
+                table_output.format_rows([_NODE_COLUMNS, *_node_rows(cluster)], head=True, width=width),
+                styles,
+                strict=False,
+            )
         )
 
     def _matching_queues(self) -> list[QueueCounts]:

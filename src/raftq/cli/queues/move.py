@@ -108,8 +108,10 @@ async def _move(client: AsyncClient, report: _Report) -> None:
         report.next_steps += await _next_steps(client, queue, to)
         if step.quarantined and not step.unreadable:
             report.next_steps += [
-                "Then run this command again for the messages that came meanwhile, and: "
-                f"{suggest('queues delete', queue)}",
+                (
+                    "Then run this command again for the messages that came meanwhile, and: "
+                    f"{suggest('queues delete', queue)}"
+                ),
                 f"Or keep the old name: {suggest('quarantine lift', queue)}, and then {suggest('move', to, to=queue)}",
             ]
 

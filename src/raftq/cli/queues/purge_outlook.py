@@ -88,8 +88,10 @@ async def _workflow_sentences(client: AsyncClient, path: str) -> list[str]:
         if error.status != HTTPStatus.METHOD_NOT_ALLOWED:
             return ["The error callbacks and the parts of batches could not be counted."]
         return [
-            "Any error callbacks are sent, because a node is older than 0.17.0. "
-            "An undo skips their jobs, and the parts of batches."
+            (
+                "Any error callbacks are sent, because a node is older than 0.17.0. "
+                "An undo skips their jobs, and the parts of batches."
+            )
         ]
     return list(_describe(preview))
 

@@ -43,7 +43,7 @@ def read_rights(cluster: LiveCluster, file: Path) -> Rights | None:
     """Return None if the file is missing or has no token, or if the cluster refuses its token."""
     try:
         token = checked_token(text_files.read(file))
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         return None
     try:
         return cluster.call_leader("GET", "/v1/token", Rights, token=token)

@@ -84,7 +84,7 @@ def has_matching_key(folder: Path, node: str) -> bool:
     """Return whether the folder has the key of its certificate. A running node misses the key only at its restart."""
     try:
         _check_key(folder / node_folder.key_name(node), folder / node_folder.certificate_name(node))
-    except (Fatal, FileNotFoundError):
+    except Fatal, FileNotFoundError:
         return False
     return True
 
@@ -189,7 +189,7 @@ def issuers(chain: list[x509.Certificate], cas: list[x509.Certificate]) -> list[
 def _is_issued_by(certificate: x509.Certificate, ca: x509.Certificate) -> bool:
     try:
         certificate.verify_directly_issued_by(ca)
-    except (ValueError, TypeError, InvalidSignature):
+    except ValueError, TypeError, InvalidSignature:
         return False
     return True
 

@@ -166,7 +166,7 @@ def _encode_plain(message: NewMessage) -> msgspec.Raw | None:
     """Return None if the message needs a conversion. `encode_hook` would turn a Ctrl-C into a ValueError."""
     try:
         data = msgspec.msgpack.encode(message)
-    except (TypeError, OverflowError):
+    except TypeError, OverflowError:
         return None
     return msgspec.Raw(keep_offsets(message, data) if 0xFF in data else data)
 

@@ -51,7 +51,7 @@ def cluster_view(response: Response) -> Cluster | None:
     """Return the content of a response to `/v1/cluster`, or None if it describes no cluster."""
     try:
         return msgspec.msgpack.decode(response.body, type=Cluster) if response.status < 300 else None
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return None
 
 
@@ -115,7 +115,7 @@ def _problem(response: Response) -> dict[str, Any]:
     decode = msgspec.msgpack.decode if "msgpack" in kind else msgspec.json.decode
     try:
         document = decode(response.body)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return {}
     return document if isinstance(document, dict) else {}
 

@@ -635,7 +635,7 @@ class Prefetcher:
         new_leases = [
             Lease(message, leases, self._queue, self._lease_seconds, until, request.cluster) for message in messages
         ]
-        deliveries = list(map(Delivery, messages, new_leases))
+        deliveries = list(map(Delivery, messages, new_leases, strict=False))
         for message, lease in zip(messages, new_leases, strict=True):
             if message.expires_at_ms is not None:
                 # Count from the node's time of the lease, since this machine's wall clock may be wrong. A message

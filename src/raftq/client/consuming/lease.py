@@ -247,7 +247,7 @@ class Lease:
         """The program's own ack. If it fails, the program may rely on another delivery, so a release follows."""
         try:
             await self.ack(result)
-        except (Unavailable, OutcomeUnknown):
+        except Unavailable, OutcomeUnknown:
             if self._unanswered is not None:
                 self._unanswered = "release", {}
             raise
@@ -292,7 +292,7 @@ class Lease:
             except Refused:  # the request was refused, so the message is still unsettled
                 self.is_settling = False
                 raise
-            except (Unavailable, asyncio.CancelledError):
+            except Unavailable, asyncio.CancelledError:
                 self._unanswered = self._unanswered or ("release", {})  # a nack would exceed the retries
                 raise
         await self._settle("nack", {"delay_seconds": delay_seconds, **_failure_fields(reason, traceback)})
@@ -322,7 +322,7 @@ class Lease:
         """The program's own reject. If it fails, the program may rely on another delivery, so a nack follows."""
         try:
             await self.reject(reason, traceback)
-        except (Unavailable, OutcomeUnknown):
+        except Unavailable, OutcomeUnknown:
             self._unanswered = "nack", _failure_fields(reason, traceback)
             raise
 
@@ -334,7 +334,7 @@ class Lease:
             ack = {"ack": {"queue": self.queue, "receipts": [self.receipt], **results}}
             with only_in(self.cluster):
                 response = await self.keeper.transact([ack, *operations])
-        except (OutcomeUnknown, asyncio.CancelledError):  # a release has no effect if the transaction was applied
+        except OutcomeUnknown, asyncio.CancelledError:  # a release has no effect if the transaction was applied
             self._unanswered = "release", {}
             raise
         except Exception as error:  # the transaction was not applied, so the message is still unsettled
@@ -369,7 +369,7 @@ class Lease:
         except Refused:  # the request was refused, so the message is still unsettled
             self.is_settling = False
             raise
-        except (Unavailable, OutcomeUnknown, asyncio.CancelledError):
+        except Unavailable, OutcomeUnknown, asyncio.CancelledError:
             self._unanswered = verb, options
             raise
 

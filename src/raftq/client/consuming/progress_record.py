@@ -156,7 +156,7 @@ class ProgressRecord:
                     await self._write_or_pause(lease)
             except CodecFailure:  # may be temporary, so `flush` tries again
                 raise
-            except (Refused, TypeError, ValueError):
+            except Refused, TypeError, ValueError:
                 del self._checkpoints[name]
                 self._unconfirmed.remove(name)
                 raise
@@ -166,7 +166,7 @@ class ProgressRecord:
         try:
             await self._write(lease)
             return
-        except (Unavailable, OutcomeUnknown):
+        except Unavailable, OutcomeUnknown:
             pass
         except Refused as error:
             if error.status != 507:  # the function has done its work, so wait until the disk has space

@@ -31,7 +31,7 @@ def with_text_bodies(request: bytes) -> bytes | None:
     """
     try:
         converted = _convert(Raw(request))
-    except (msgspec.MsgspecError, TypeError, ValueError, RecursionError):
+    except msgspec.MsgspecError, TypeError, ValueError, RecursionError:
         return None
     if not converted or len(converted) > _REQUEST_BYTES_MAX:
         return None

@@ -94,7 +94,7 @@ class BodyFilterCheck:
         except Forbidden:
             if not all(message.queues or message.duplicates for message in published.messages):
                 self._warn(topic, "a message reached no queue, and this token may not read the filters")
-        except (RaftqError, TimeoutError):
+        except RaftqError, TimeoutError:
             return
         else:
             if queues := [subscription["queue"] for subscription in found if reads_body(subscription["filter"])]:

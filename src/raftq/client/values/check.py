@@ -219,5 +219,5 @@ def _items_of(result: Any) -> Iterator[Any]:
 def _reader_of(kind: type) -> Callable[[Any], Any] | None:
     try:
         return reader(kind)
-    except (TypeError, NameError):
+    except TypeError, NameError:
         return None

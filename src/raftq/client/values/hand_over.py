@@ -41,7 +41,7 @@ def copy_of_body(body: Any, hook: Callable[[Any], Any] = encode_for_any_reader) 
 
     try:
         return msgspec.to_builtins(body, enc_hook=hook, builtin_types=(bytes,))
-    except (TypeError, RecursionError):
+    except TypeError, RecursionError:
         return body
 
 
@@ -78,7 +78,7 @@ def hand_over(result: Any, bytes_max: int = RESULT_BYTES_MAX) -> HandedOver:
 
             is_nan = len(text) <= bytes_max and has_nan(written, text, encode_text_too)
             return HandedOver(result, text, is_nan, bool(dumps))
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise
     except Exception as error:  # such as that of a row whose session is closed
         raise ValueError(f"reading it raised {one_line(error)}") from error

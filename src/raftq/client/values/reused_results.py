@@ -37,7 +37,7 @@ class Snapshot(NamedTuple):
     arrays: dict[int, Hashable]
 
     def equals(self, other: Snapshot) -> bool:
-        return self.data == other.data and all(map(operator.is_, self.shared, other.shared))
+        return self.data == other.data and all(map(operator.is_, self.shared, other.shared, strict=False))
 
 
 class NamedResult(NamedTuple):

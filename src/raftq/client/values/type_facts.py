@@ -177,7 +177,7 @@ def _decoded_items(origin: type, arguments: tuple[Any, ...], value: dict[Any, An
     kinds = list(fields.values() or arguments)
     if not issubclass(origin, tuple) or ... in kinds:
         kinds = kinds[:1] * len(value)
-    return [*map(decoded, kinds, value), *value[len(kinds) :]]
+    return [*map(decoded, kinds, value, strict=False), *value[len(kinds) :]]
 
 
 def _substituted(kind: Any, variables: dict[Any, Any]) -> Any:

@@ -30,9 +30,9 @@ def without_unset(value: Any, plain: Any, *, only_null: bool = False) -> Any:
     if is_root_model:
         return inner(value.root, plain)
     if not isinstance(plain, dict):
-        return list(map(inner, value, plain)) if isinstance(value, list | tuple) else plain
+        return list(map(inner, value, plain, strict=False)) if isinstance(value, list | tuple) else plain
     if issubclass(kind, Mapping):
-        return dict(zip(plain, map(inner, value.values(), plain.values()), strict=True))
+        return dict(zip(plain, map(inner, value.values(), plain.values(), strict=False), strict=True))
 
     kept = {}
     for key, item in plain.items():

@@ -345,7 +345,7 @@ def _name_of(data: bytes) -> _Name | None:
     start, end = message_format.attributes_span(data)
     try:
         attributes = _decode_attributes(data[start:end])
-    except (msgspec.DecodeError, UnicodeError):
+    except msgspec.DecodeError, UnicodeError:
         return None
 
     external_id = attributes.get(EXTERNAL_ID)

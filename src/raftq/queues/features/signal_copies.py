@@ -206,7 +206,7 @@ class MovedSignals:
             self._names.append(name)
             try:
                 copy = signals.copy_of(self._prefix + name, self._state.txn.get(self._prefix + name) or b"")
-            except (msgspec.DecodeError, UnicodeDecodeError):  # it must not block the way out of a quarantine
+            except msgspec.DecodeError, UnicodeDecodeError:  # it must not block the way out of a quarantine
                 self.reply.taken += 1
                 self.reply.refused += 1
                 continue

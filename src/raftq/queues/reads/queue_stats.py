@@ -188,7 +188,7 @@ class QueueStatsReads(BaseReads):
         grown, elapsed_ms = self._state.queues.counters.growth(queues[0], window_ms, now_ms)
         for queue in queues[1:]:
             more, _ = self._state.queues.counters.growth(queue, window_ms, now_ms)
-            grown = list(map(add, grown, more))
+            grown = list(map(add, grown, more, strict=False))
         return dict(zip(TOTALS, grown, strict=True)), elapsed_ms
 
     def _info(self, queue: QueueRecord, oldest_ready_ms: int | None) -> QueueInfo:

@@ -30,7 +30,7 @@ def handler_of(message: UnpackedMessage) -> str | None:
     """Return the message's attribute `kind`, or its Celery or Django task."""
     try:
         names = _decode(message.attributes or b"{}")
-    except (msgspec.DecodeError, UnicodeError, RecursionError):  # for example, a number is out of range
+    except msgspec.DecodeError, UnicodeError, RecursionError:  # for example, a number is out of range
         names = _Names()
     for name in (names.kind, names.task):
         if isinstance(name, str):

@@ -412,7 +412,7 @@ def interpretations(body: Any) -> Iterator[Any]:
     if isinstance(body, str):
         try:
             yield msgspec.json.decode(body)
-        except (msgspec.DecodeError, RecursionError):
+        except msgspec.DecodeError, RecursionError:
             return
 
 

@@ -188,7 +188,7 @@ class BulkCall:
                     f"{self._name} returned an exception within an entry, which counts as a result: to fail the "
                     "message, return a BulkResult, and pass the exception to its `fail`"
                 )
-        outcomes = list(map(self._outcome_of, entries, self._wants_result))
+        outcomes = list(map(self._outcome_of, entries, self._wants_result, strict=False))
         for original, current in zip(self._originals, self.arguments, strict=True):
             for index in self._ambiguous(entries, self._moves(original, current)):
                 reason = (
@@ -208,7 +208,7 @@ class BulkCall:
                 f"{self._name} has removed items from its list. Unless its entries are in the original order, "
                 "which `pop()` reverses, the wrong messages are acked: iterate over the list instead"
             )
-        if len(current) != len(original) or all(map(operator.is_, original, current)):
+        if len(current) != len(original) or all(map(operator.is_, original, current, strict=False)):
             return []
         changed = [index for index, item in enumerate(original) if item is not current[index]]
         old_indexes: defaultdict[int, deque[int]] = defaultdict(deque)

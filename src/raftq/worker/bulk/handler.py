@@ -113,7 +113,7 @@ class BulkHandler(Handler):
             result = await self._call_in_task(deliveries, context)
             if span is not None:
                 errors = [outcome.error for outcome in result.outcomes] or [result.error]
-                failures = (each for each in map(failure_of, deliveries, errors) if each is not None)
+                failures = (each for each in map(failure_of, deliveries, errors, strict=False) if each is not None)
                 span.failure = min(failures, key=lambda each: isinstance(each, Unfinished), default=None)
             return result
 

@@ -83,7 +83,7 @@ async def _store(delivery: Delivery, wait: UnfitWait) -> bool:
     lease = lease_of(delivery)
     try:
         await lease.progress_record().save_unfit_wait(lease, wait)
-    except (RaftqError, CodecFailure, ValueError):
+    except RaftqError, CodecFailure, ValueError:
         return False
     return True
 

@@ -295,7 +295,7 @@ class ChildProcess:
                         return message
                 elif not self._process.is_alive() and not self._pipe.wait(0.0):
                     raise EOFError
-        except (EOFError, OSError):
+        except EOFError, OSError:
             raise self._crashed() from None
 
     def _crashed(self) -> JobCrashed:

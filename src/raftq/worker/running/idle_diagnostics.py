@@ -53,7 +53,7 @@ async def known_causes(client: Operations, queue: str | None) -> list[Cause] | N
     try:
         async with asyncio.timeout(REQUEST_TIMEOUT_SECONDS):
             return await client.causes(queue)
-    except (RaftqError, TimeoutError):
+    except RaftqError, TimeoutError:
         return None
 
 

@@ -33,7 +33,7 @@ class Server:
             while True:
                 self.requests.append(await reader.readuntil(b"\r\n\r\nbody"))
                 writer.write(self.response)
-        except (EOFError, OSError):
+        except EOFError, OSError:
             writer.close()
 
     async def send(self, host="127.0.0.1", path="messages", seconds=1200):

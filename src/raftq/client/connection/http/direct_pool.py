@@ -118,7 +118,7 @@ class DirectPool:
             host, port = plain_http.host_and_port(url)
             async with asyncio.timeout(min(CONNECT_SECONDS, timeout_seconds / 10)):
                 connection = await open_connection(host, await addresses_of(host, port), context, self._sockets)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
         if self._is_closed:
             connection.close()

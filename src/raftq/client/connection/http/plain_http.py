@@ -88,7 +88,7 @@ class ResponseParser:
         except httptools.HttpParserCallbackError as error:
             self.is_invalid = True
             raise error.__context__ or error from None
-        except (httptools.HttpParserError, httptools.HttpParserUpgrade):
+        except httptools.HttpParserError, httptools.HttpParserUpgrade:
             self.is_invalid = True
 
         if self._is_in_response and self._headers is None:  # httptools would buffer a head of any size

@@ -384,7 +384,7 @@ class _OpenSession:
         self.direct_pool.drop_idle(url, idle_seconds)
         self._pool.drop_idle(url, idle_seconds)
 
-    async def _close_with_loop(self) -> AsyncGenerator[None, None]:
+    async def _close_with_loop(self) -> AsyncGenerator[None]:
         """An async generator that closes all connections when the generator itself is closed.
 
         `asyncio.run` closes all async generators before it closes the event loop, so that is the latest time.

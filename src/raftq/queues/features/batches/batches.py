@@ -366,9 +366,9 @@ class Batches(Feature):
         if stop is None and follow_ups.has_cancelled_step(sender.record.then, selected):
             stop = "cancelled"
 
-        steps = list(map(sent_steps.describe, positions, [follow_up.part.blob for follow_up in selected]))
+        steps = list(map(sent_steps.describe, positions, [follow_up.part.blob for follow_up in selected], strict=False))
         if self._state.cluster.version >= versions.CANCELLED_CHAINS:
-            steps = list(map(sent_steps.mark, steps, map(follow_ups.is_sent_on_failure, selected)))
+            steps = list(map(sent_steps.mark, steps, map(follow_ups.is_sent_on_failure, selected), strict=False))
         self._sent_steps.put(sender.step, SentRecord(steps, stop))
 
     def _select(self, record: BatchRecord) -> tuple[list[FollowUp], int]:

@@ -72,7 +72,7 @@ def describe(position: MessagePosition, blob: bytes) -> SentStep:
     try:
         message = message_format.unpack_message(message_format.unpack(blob)[0])
         attributes = _decode_attributes(message.attributes or b"{}")
-    except (msgspec.DecodeError, UnicodeError):  # for example, the kind is a number
+    except msgspec.DecodeError, UnicodeError:  # for example, the kind is a number
         return SentStep(position)
 
     kind = attributes.kind and attributes.kind[:_KIND_CHARACTERS_MAX]

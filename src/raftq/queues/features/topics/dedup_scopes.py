@@ -60,7 +60,7 @@ class TwoScopes:
     def apply(self, part: EnqueuePart) -> EnqueuePart:
         messages = message_format.unpack(part.blob)
         given_ids = part.dedup_ids or [None] * len(messages)
-        return replace(part, dedup_ids=list(map(self._id_to_store, messages, given_ids)))
+        return replace(part, dedup_ids=list(map(self._id_to_store, messages, given_ids, strict=False)))
 
     def _id_to_store(self, message: bytes, dedup_id: str | None) -> str | None:
         if dedup_id is None:

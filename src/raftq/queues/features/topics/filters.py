@@ -161,7 +161,7 @@ def parse_body(body: bytes, version: int = versions.VERSION_MAX) -> Level | None
         found = _decode_body(body, version)
         if isinstance(found, str):
             found = _decode_body(found.encode(), version)
-    except (msgspec.DecodeError, UnicodeError):
+    except msgspec.DecodeError, UnicodeError:
         return None
     return Level([found]) if isinstance(found, dict) else None
 
