@@ -1,7 +1,5 @@
 """The interfaces through which the API uses its node and its client connections, and the limits on requests."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager

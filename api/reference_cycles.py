@@ -5,8 +5,6 @@ variable or a future, only the cycle collector can free the frames' variables. T
 bytes, so it may not run before gigabytes have piled up.
 """
 
-from __future__ import annotations
-
 
 def drop_tracebacks(error: BaseException | None) -> None:
     """Remove the tracebacks of a handled exception and of its causes. Call this after it was logged."""

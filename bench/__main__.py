@@ -5,8 +5,6 @@ benchmark page. Exits with 0 even if a threshold is missed, and with 1 if the cl
 then.
 """
 
-from __future__ import annotations
-
 import argparse
 import datetime
 import inspect

@@ -1,7 +1,5 @@
 """Benchmarks of the archive: its cost in throughput, and the time to list its latest page at two sizes."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from typing import Annotated, Final

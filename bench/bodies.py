@@ -1,7 +1,5 @@
 """Message bodies of a given size as compact JSON. Large bodies are faster the more they shrink under LZ4."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from collections.abc import Callable
 from functools import cache

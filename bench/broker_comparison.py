@@ -8,8 +8,6 @@ each ratio compares results of the same round. raftq runs on the Python and the 
 Docker image. All servers run in a network namespace that has only the loopback interface.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """`make bench NAME=clients`, a part of `peers`: each system's Python client, and syncs as slow as on cloud disks."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Final

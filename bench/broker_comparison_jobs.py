@@ -1,7 +1,5 @@
 """`make bench NAME=jobs`, a part of `peers`: raftq, RabbitMQ and NATS deliver single jobs and large bodies."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Annotated, Final, NamedTuple

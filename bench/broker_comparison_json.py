@@ -1,7 +1,5 @@
 """The last part of `make bench NAME=peers`: raftq, RabbitMQ and NATS with JSON bodies of everyday sizes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Annotated, Final
 

@@ -1,7 +1,5 @@
 """`make bench NAME=leaders`, a part of `peers`: single jobs when each system's leader has a core of its own."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Annotated, Final
 

@@ -1,7 +1,5 @@
 """Installs and starts the clusters of raftq, RabbitMQ and NATS, and runs the load generators against them."""
 
-from __future__ import annotations
-
 import ctypes
 import json
 import os

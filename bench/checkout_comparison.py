@@ -5,8 +5,6 @@ the clusters of all checkouts run side by side, each load visits them in turn fo
 each round, and the clusters are replaced after a few rounds. The loads and the Python come from `brokers`.
 """
 
-from __future__ import annotations
-
 import math
 import random
 import statistics

@@ -3,8 +3,6 @@
 A cluster is started with `raftq up`, whose `cluster.json` lists the nodes.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

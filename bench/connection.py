@@ -3,8 +3,6 @@
 `http.client` would add 0.2 ms to each request, a fifth of what is measured.
 """
 
-from __future__ import annotations
-
 import re
 import socket
 import ssl

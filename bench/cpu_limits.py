@@ -1,7 +1,5 @@
 """Limits processes to a fraction of a CPU core each, with cgroups (version 1 or 2; needs root)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path

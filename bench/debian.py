@@ -1,7 +1,5 @@
 """Unpacks Debian's packages into a folder, so that benchmarks can run them without installing them on the host."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import subprocess

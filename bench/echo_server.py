@@ -3,8 +3,6 @@
 `python -m raftq.bench.echo_server PORT` serves until it is killed.
 """
 
-from __future__ import annotations
-
 import sys
 
 import uvloop

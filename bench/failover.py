@@ -5,8 +5,6 @@ client sends one request at a time through a surviving node. It follows redirect
 is restarted, and the next round begins when all nodes have caught up.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import signal

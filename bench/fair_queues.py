@@ -4,8 +4,6 @@ Workers that need a fixed time per message drain a queue in which a few messages
 another customer. Then the CPU of all nodes per message is measured alternately in a plain queue and in a fair queue.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """`make bench NAME=logs`: what `keep_log` costs a worker whose jobs only log five lines."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from statistics import median
 from typing import Annotated, Final

@@ -4,8 +4,6 @@ Single requests are timed on an empty and on a full cluster, on one connection t
 measured with a backup, because the data file never shrinks: its free pages are reused.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 It needs root for the limit, and free disk space of about seven times the backlog.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

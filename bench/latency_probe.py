@@ -4,8 +4,6 @@ A cycle is a long poll, an enqueue that wakes the poll, and an ack. Each request
 the poll is timed from the enqueue. A refused request is retried after its Retry-After, and that wait counts as latency.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from contextlib import ExitStack

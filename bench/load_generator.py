@@ -7,8 +7,6 @@ counts from when it was due. So a pause of the cluster shows in every operation 
 The process uses sockets and epoll directly to save CPU, since it shares its cores with the cluster.
 """
 
-from __future__ import annotations
-
 import gc
 import math
 import multiprocessing

@@ -1,7 +1,5 @@
 """The result of a run of the load generator: rates, latencies and failures."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Iterable, Sequence

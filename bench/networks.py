@@ -1,7 +1,5 @@
 """Benchmark of the Python client and worker across zones and regions, with real TCP under delay and packet loss."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import tempfile

@@ -4,8 +4,6 @@ A noisy neighbour is a client that sends as much as it can. All clients use the 
 address and sends one request at a time (`latency_probe.py`).
 """
 
-from __future__ import annotations
-
 import ssl
 import time
 from collections.abc import Callable, Sequence

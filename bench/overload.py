@@ -4,8 +4,6 @@ A closed loop finds the capacity. Then an open loop sends fractions and multiple
 queue, so that the queue's content can be compared with the responses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path

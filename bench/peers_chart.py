@@ -4,8 +4,6 @@ Four benchmarks contribute rows, and each can run alone. So the chart is drawn f
 to `bench/DESIGN.md`, and always shows the same figures as that page.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 Only addresses and file names differ from the manual.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

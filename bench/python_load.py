@@ -8,8 +8,6 @@ It runs as a script with the client of any checkout, so it imports nothing from 
 - `paced`: raftq's `Worker` gets 100 jobs a second.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

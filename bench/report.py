@@ -1,7 +1,5 @@
 """Writes benchmark results as JSON, and as Markdown between two markers in an otherwise hand-written page."""
 
-from __future__ import annotations
-
 import datetime
 import math
 import re

@@ -3,8 +3,6 @@
 A function that returns a `Script` builds the argument for `load_generator.py`.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable, Generator, Mapping, Sequence

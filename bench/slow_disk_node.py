@@ -1,7 +1,5 @@
 """Runs `raftq node` with delayed syncs: each waits for the seconds in the file `<data folder>.sync-seconds`."""
 
-from __future__ import annotations
-
 import os
 import runpy
 import sys

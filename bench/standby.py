@@ -1,7 +1,5 @@
 """Benchmark of what a standby costs the cluster while the standby is paused, has a full disk, or has a slow link."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

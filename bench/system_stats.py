@@ -3,8 +3,6 @@
 Reads /proc and `/metrics`.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import platform

@@ -1,7 +1,5 @@
 """Runs a temporary PostgreSQL server for a test or a benchmark, on a Unix socket in its own folder."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import shutil

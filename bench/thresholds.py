@@ -1,7 +1,5 @@
 """Performance thresholds: compares a measured value with the limit that it must meet."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 

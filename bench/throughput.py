@@ -4,8 +4,6 @@ Each rate of single requests is compared with the rate of a bare echo server at 
 Absolute rates vary by up to a factor of two between runs, but these ratios do not.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 from collections.abc import Callable, Sequence

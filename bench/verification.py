@@ -1,7 +1,5 @@
 """Benchmark of how much a verification of the data slows down enqueues, and of how long it takes."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import dataclass
 from pathlib import Path

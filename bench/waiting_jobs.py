@@ -1,7 +1,5 @@
 """A part of `make bench NAME=workers`: one worker with thousands of async jobs that wait, as for a slow service."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -5,8 +5,6 @@ persistence. Dramatiq and Taskiq ack a job when it is done, and Celery is config
 raftq.
 """
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

@@ -4,8 +4,6 @@ A healthy cluster raises none, whatever happens to its processes, network and cl
 metrics, because those start at zero after each restart.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from typing import Final, Literal

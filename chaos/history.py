@@ -4,8 +4,6 @@ Lines are written as events happen, so an aborted run leaves a history up to tha
 start of the run.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path

@@ -17,8 +17,6 @@ unknown outcome is in the other tables like a successful one, but without the va
 | limited | a queue with a limit of leased messages per group |
 """
 
-from __future__ import annotations
-
 import itertools
 import operator
 import sqlite3

@@ -1,7 +1,5 @@
 """The parameters of a chaos run, and checks that they are valid and that the cluster supports them."""
 
-from __future__ import annotations
-
 import shlex
 from typing import Literal
 

@@ -5,8 +5,6 @@ per group at a time, or else a single message. A request with an unknown outcome
 next lease of its message, or is left out if it certainly had no effect.
 """
 
-from __future__ import annotations
-
 import itertools
 from operator import itemgetter
 from pathlib import Path

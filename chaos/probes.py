@@ -1,7 +1,5 @@
 """Reads the state of individual nodes during a chaos run, with short timeouts and without redirects or retries."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Mapping

@@ -2,8 +2,6 @@
 checker's verdict.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from html import escape
 from pathlib import Path

@@ -4,8 +4,6 @@ The seed determines what clients do, and which faults hit which nodes for how lo
 gives a similar run, not an identical one. `history.Phase` lists the phases.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import math

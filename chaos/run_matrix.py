@@ -3,8 +3,6 @@
 Results are saved, so an interrupted matrix resumes where it stopped.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import re

@@ -4,8 +4,6 @@
 operator. Its checkers are in `checkers/standby.py`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

@@ -3,8 +3,6 @@
 The result is self-contained SVG. Its colours come from the stylesheet of the report (`report.py`).
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from html import escape

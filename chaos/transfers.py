@@ -3,8 +3,6 @@
 They use the library's default timeouts. `checkers/transfers.py` judges the recorded operations.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Iterator

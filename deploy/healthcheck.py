@@ -4,8 +4,6 @@ Other commands serve no such route, and are healthy while they run. The check ru
 little, and nothing of raftq.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

@@ -8,8 +8,6 @@ A task is acked when it has run. If its worker dies, or a response is lost, it r
 seconds: make that longer than any task.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from urllib.parse import quote, urlsplit

@@ -7,8 +7,6 @@
 Each consumer prints what it does with every message. After SIGTERM or Ctrl-C it finishes its leased messages.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import signal

@@ -9,8 +9,6 @@ Start three processes, each in its terminal, and type numbers into any of them. 
     python -m examples.counter data 3 7001 7002 7003
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

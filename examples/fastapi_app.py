@@ -7,8 +7,6 @@ Database and queue cannot commit together. So the request is idempotent: the cli
 neither the database nor the queue stores an order twice. After any response but 200, the client retries the request.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from contextlib import closing

@@ -6,8 +6,6 @@ python -m examples.consume retry
 raftq reasons dead
 """
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import AsyncIterator
 from typing import Any, Literal

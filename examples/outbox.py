@@ -8,8 +8,6 @@
 Exactly the committed payments are posted, each once, even if every process is killed in between.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -8,8 +8,6 @@ Each stage acks its messages and enqueues the results in one transaction, so tha
 many processes as you like, and kill them at any time: no word is lost or counted twice.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 from collections import Counter

@@ -1,7 +1,5 @@
 """Defines the queues of the examples: one for each outcome of the work, and the dead-letter queue."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftq import AsyncClient

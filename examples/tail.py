@@ -3,8 +3,6 @@
 To exit after ten messages: `python -m examples.tail lines --count 10`
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 

@@ -7,8 +7,6 @@ Invariant: there is at most one such file, and none is left on the disk. The fil
 next start deletes any leftover of a crash.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, closing, contextmanager

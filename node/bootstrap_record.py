@@ -8,8 +8,6 @@ the first data folder that was in that cluster. Only that folder still starts wi
 The file is appended to in place, because the node may not create files in the folder of its settings.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Records in the data folder that a node has found its data damaged, so that a restart does not forget it."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

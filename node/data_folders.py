@@ -1,7 +1,5 @@
 """Opens the data folders of stopped nodes for offline commands, and maps storage errors to exit codes."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from collections.abc import Iterator

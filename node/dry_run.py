@@ -4,8 +4,6 @@ The state machine has tables in memory, and no Raft, timers or workers. So it kn
 which messages and batches have completed. This module and its imports must work without the extra `server`.
 """
 
-from __future__ import annotations
-
 import re
 import threading
 from collections.abc import AsyncIterator, Callable

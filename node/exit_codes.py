@@ -8,8 +8,6 @@ Python 3.7 must be able to parse this module, so that a Python that is too old g
 SyntaxError.
 """
 
-from __future__ import annotations
-
 import enum
 
 

@@ -1,7 +1,5 @@
 """Notices that the open files of the data folder were deleted or replaced, also on an idle node."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from pathlib import Path

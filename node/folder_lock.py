@@ -4,8 +4,6 @@ process exits.
 A node locks its data folder in the same way, so `is_locked` also works for data folders.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 from pathlib import Path

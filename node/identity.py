@@ -5,8 +5,6 @@ uuid, and an old copy of a folder lacks the latest starts, so peers recognize bo
 same name (`replication.members.peer_admission`).
 """
 
-from __future__ import annotations
-
 import uuid
 from pathlib import Path
 

@@ -5,8 +5,6 @@ requests and drains those in flight, then the replica transfers leadership and f
 environment is closed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import resource
 import socket

@@ -1,7 +1,5 @@
 """Binds a node's listening sockets, and turns bind errors into one-line messages."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

@@ -4,8 +4,6 @@ Lines wait in a bounded buffer, and keep their order. When the buffer is full, n
 gap is logged as soon as the reader has caught up.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import select

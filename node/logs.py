@@ -4,8 +4,6 @@ One event is always one line, with any traceback as a field, whatever peers or c
 the standard `logging` module are included.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

@@ -1,7 +1,5 @@
 """Defines the Prometheus metrics for a node's disk, snapshots, leader changes and certificates."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator
 from typing import Any, Literal, NamedTuple, Protocol

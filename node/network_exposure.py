@@ -4,8 +4,6 @@ Every user of a machine can reach its loopback address. A node that listens on a
 peers and its clients. Otherwise it refuses to start, unless `insecure` is set.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import socket
 

@@ -6,8 +6,6 @@ code 22 is stored, because such a folder can be the only good copy.
 The record names the folder's uuid. A recovery changes the uuid, and so clears the record in the same atomic step.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

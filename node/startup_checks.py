@@ -3,8 +3,6 @@
 They are quick and only produce warnings.
 """
 
-from __future__ import annotations
-
 import os
 import resource
 import time

@@ -7,8 +7,6 @@ The same limits apply to a member that needs a snapshot. It may be loading one t
 already deleted, and that copy is useless without the log after it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

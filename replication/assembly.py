@@ -3,8 +3,6 @@
 Nothing runs here. The subclass `Cycle` decides when each part runs, and `RaftReplica` starts and stops the whole.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from typing import Generic

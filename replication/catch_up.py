@@ -1,7 +1,5 @@
 """Measures a member's lag in the log, and decides when this node has caught up after its start or a snapshot."""
 
-from __future__ import annotations
-
 from raftq.common.restart_safety import Lag
 from raftq.replication.raft.journal import Journal
 from raftq.replication.raft.raft import Raft

@@ -7,8 +7,6 @@ Invariants: a checkpoint stores the tables as of one log index, together with th
 on disk has reached that index. Only one checkpoint runs at a time.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from pathlib import Path

@@ -3,8 +3,6 @@
 The simulator (`raftq.chaos.simulation`) injects its own, so the same `RaftReplica` runs there unchanged.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Their msgpack tags share one number space with the state machine's own commands:
 reserved.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

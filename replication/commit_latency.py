@@ -4,8 +4,6 @@ The end of the log is sampled once a second, so a commit costs nothing extra, an
 The samples outlast the leadership, because a network that delays commits also causes elections.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

@@ -8,8 +8,6 @@ seconds, which is not so while all disks slow down or recover together. And a no
 in case leading is what makes a disk slow.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection
 from typing import Final

@@ -7,8 +7,6 @@ Invariant: a command that adds messages is accepted only if every disk can hold 
 and then still has room for leases and acks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, NamedTuple
 

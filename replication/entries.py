@@ -5,8 +5,6 @@ monotonic clock that measures lease durations, and `wall_ms` is calendar time. A
 timestamps of the last entry in its log, so they never decrease.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from typing import NamedTuple

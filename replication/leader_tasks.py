@@ -5,8 +5,6 @@ The state machine is polled only when a timer can be due, not in every cycle, an
 flight.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Decides when a long read of the tables must stop. LMDB cannot reuse the pages that are freed while the read lasts."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftq.replication.disk_space import Disk, min_free_bytes

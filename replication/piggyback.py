@@ -4,8 +4,6 @@ These messages reach every member with each heartbeat, so the reports need no me
 methods here as hooks.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftq.replication.applier import Applier

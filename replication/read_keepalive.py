@@ -8,8 +8,6 @@ This affects only timeouts: a keepalive acknowledges no entry and confirms no re
 so its node falls silent at once.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftq.replication.network.peers import Peers

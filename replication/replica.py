@@ -4,8 +4,6 @@ Every node accepts commands and reads; a follower forwards them to the leader. C
 the Raft engine behind this interface.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Any, Literal, Protocol, TypeVar

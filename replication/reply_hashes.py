@@ -6,8 +6,6 @@ leader compares the growth since the last response with that of its own sum. So 
 A mismatch only starts a digest: it does not show which of the two nodes is wrong.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

@@ -3,8 +3,6 @@
 One observation takes about 0.3 µs. Observations are made once per log entry or log write, never per queue message.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import defaultdict
 

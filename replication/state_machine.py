@@ -5,8 +5,6 @@ random numbers and no iteration over unordered sets, and stores everything in it
 them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, Generic, Literal, NamedTuple, Protocol, Self
 

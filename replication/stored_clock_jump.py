@@ -1,7 +1,5 @@
 """Stores the jump of the clocks that cluster time has not followed (`raft.clock_jump`) in the log's named values."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 

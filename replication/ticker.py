@@ -4,8 +4,6 @@ An idle node spends most of its CPU time on waking up, because its code has left
 has no fixed period: the caller sets it to the next deadline.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

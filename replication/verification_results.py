@@ -6,8 +6,6 @@ standby. That majority must also be a majority of the witnesses, and at least tw
 one witness (see `verification.lineage`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Final, Literal, NamedTuple, get_args
 

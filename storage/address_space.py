@@ -1,7 +1,5 @@
 """Chooses the size of LMDB's memory map, which limits the size of the tables and never grows."""
 
-from __future__ import annotations
-
 import mmap
 from contextlib import ExitStack
 from functools import cache

@@ -3,8 +3,6 @@
 A write transaction must begin and commit in the same thread. Otherwise LMDB blocks the next writer forever.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ The checksum is added when a value is written, and verified at every read. A mis
 table and the key.
 """
 
-from __future__ import annotations
-
 from xxhash import xxh3_64, xxh3_64_digest
 
 from raftq.storage.errors import EnvironmentDamaged

@@ -4,8 +4,6 @@ The record is a file of its own, because the damage may be in the log or may kee
 start on a folder that has the file. Only a repair or a person removes it.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 from datetime import UTC, datetime

@@ -3,8 +3,6 @@
 The files remain a data folder that offline tools can read, to find the cause of the damage.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterable
 from contextlib import suppress

@@ -3,8 +3,6 @@
 Nothing is repaired or converted: a corrupt or torn end of the log stays as it is, and an old folder keeps its format.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -7,8 +7,6 @@ Invariant: a value's checksum is verified whenever it is read. When a key is mis
 are verified. Corruption raises EnvironmentDamaged, and nothing is ever truncated, skipped or recreated to get past it.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from contextlib import suppress

@@ -4,8 +4,6 @@ Snapshots contain the tables in the same serialized form that is hashed here (`p
 transaction, may run in a thread, and changes nothing.
 """
 
-from __future__ import annotations
-
 import struct
 import sys
 from collections.abc import Iterator

@@ -8,8 +8,6 @@ Invariant: the log has the entry at the applied index and all later entries. Not
 copy.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

@@ -4,8 +4,6 @@ No other part of raftq sees LMDB's own errors. Each of these exceptions terminat
 and no data is deleted, truncated or skipped.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import shlex

@@ -1,7 +1,5 @@
 """Reads and migrates data folders of format 1 (raftq 0.1), which stored the Raft log in an LMDB table."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftq.storage.checksums import add_checksum, verify_checksum

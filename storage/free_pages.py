@@ -8,8 +8,6 @@ Invariant: a page counts as free only if the next write transaction may overwrit
 one of the last two commits needs it. LMDB writes such a page before it reads it again.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from collections.abc import Callable, Iterator

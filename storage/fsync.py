@@ -1,7 +1,5 @@
 """Helpers that sync files, directories and preallocated space to disk, on Linux and macOS."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

@@ -3,8 +3,6 @@
 A hole reads as zeros, and the file keeps its size.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

@@ -4,8 +4,6 @@ Its bytes are generated from the tables each time they are read, and equal those
 transaction pins the tables, so LMDB cannot reuse the pages that are freed meanwhile: close the snapshot soon.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable
 from functools import lru_cache

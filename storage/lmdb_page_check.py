@@ -8,8 +8,6 @@ tables, and keeps only the page numbers along one path in memory.
 The layout is data version 1, which LMDB 0.9 writes (`mdb.c`: MDB_page, MDB_meta, MDB_db, MDB_node).
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from collections.abc import Iterator

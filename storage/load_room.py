@@ -3,8 +3,6 @@
 Invariant: the estimate is a lower bound, so a backup that would fit is never refused.
 """
 
-from __future__ import annotations
-
 import mmap
 import shutil
 from contextlib import suppress

@@ -4,8 +4,6 @@ The log is in `log.<number>/`, and LMDB stores that number. A new log is first p
 takes effect when it is durable and LMDB has its number.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 

@@ -5,8 +5,6 @@ whose first record repeats all metadata values, so that old segments can be dele
 newest segment that starts at or below its index.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from pathlib import Path
 from typing import Final

@@ -1,7 +1,5 @@
 """The state machine's `Tables` in memory, for tests and the `Recorder`: a dict and a sorted list of its keys."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterator
 

@@ -7,8 +7,6 @@ Corruption that removes records from a page, such as a lower count in the page h
 scan of the whole table detects that, by the number of records (`digest.pack_chunks`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """Detects an open file that was deleted or replaced. Writes to it still succeed, but no restart would find them."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

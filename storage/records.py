@@ -6,8 +6,6 @@ fits into any free page. The record of a split value is empty, and its parts are
 Invariant: a record and its parts change in the same transaction.
 """
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Mapping

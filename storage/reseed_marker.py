@@ -7,8 +7,6 @@
 Invariant: no file is moved before the marker is on disk, and no new data is written while the marker says `moving`.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final, Literal
 

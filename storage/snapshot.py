@@ -9,8 +9,6 @@ Invariants: a file appears under its final name only when it is complete and dur
 its checksum is verified, and no loaded database before its digest is verified.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from collections.abc import Callable, Iterator

@@ -8,8 +8,6 @@ Invariant: it reports that a key or a key range has no record only after it has 
 because a record with a corrupt key would otherwise just seem to be absent.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Final

@@ -5,8 +5,6 @@ killed process leaves the record's first pages. Everything else is corruption, a
 file and the offset. A record is written only when the previous one is on disk, so no record can follow a torn one.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from pathlib import Path
 

@@ -7,8 +7,6 @@ layers, so a reader sees all applied entries before LMDB has them.
 Only keys with a value are kept sorted. A deleted key is a tombstone that hides the value in the layers below.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator
 from typing import Any, Final

@@ -4,8 +4,6 @@ Invariant: `done(None)` is called only when the whole item is on disk. After a f
 later writes would build on missing data.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from pathlib import Path

@@ -6,8 +6,6 @@ tests of its folder, and those elsewhere that import it directly. A file that ha
 Repairs span several folders, so a change to any of their files also runs all their tests.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from fnmatch import fnmatch

@@ -3,8 +3,6 @@
 A test's time includes its own fixtures and the processes that it waited for, but no fixture that tests share.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Generator
 from typing import Any

@@ -4,8 +4,6 @@ A test that causes a defect on purpose has the mark `plants_defects`, or the wor
 that captures structlog's events checks them itself.
 """
 
-from __future__ import annotations
-
 import pytest
 import structlog
 

@@ -4,8 +4,6 @@ A test of older rules or of an upgrade opts out with the mark `machine_version`,
 `@pytest.mark.machine_version(versions.TIMER_TURNS - 1)`.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import pytest

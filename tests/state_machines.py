@@ -1,7 +1,5 @@
 """Run a Hypothesis state machine. It reports its first failure at once, because shrinking the steps takes minutes."""
 
-from __future__ import annotations
-
 import os
 import re
 

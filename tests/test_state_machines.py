@@ -1,7 +1,5 @@
 """A state machine that fails says so at once, and shrinks its steps when it is asked to."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, rule

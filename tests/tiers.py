@@ -4,8 +4,6 @@ The tier is the mark that is closest to the test: that of its parameter, its fun
 is quick. Nothing outside the test's file decides.
 """
 
-from __future__ import annotations
-
 import pytest
 
 TIERS = {

@@ -3,8 +3,6 @@
 To change a text, edit the handler's docstring, the field's `#:` comment, or `api/openapi/route_metadata.py`.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 from collections.abc import Callable, Iterable

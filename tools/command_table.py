@@ -1,7 +1,5 @@
 """Generates the table of CLI commands in cli.md, for `make docs`. A test checks that the table is up to date."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from pathlib import Path

@@ -3,8 +3,6 @@
 `make docs` writes each table between its marker comments, and a test checks that the tables are up to date.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -3,8 +3,6 @@
 Usage: `python -m tools.folded_statements FOLDER...`. The exit code is 1 if there is a finding.
 """
 
-from __future__ import annotations
-
 import ast
 import os
 import sys

@@ -6,8 +6,6 @@ frames or replace a part of pickle. It misses names without an underscore, and t
 Usage: `python -m tools.foreign_internals`, in the root of the repository. The exit code is 1 if there is a difference.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 import sys

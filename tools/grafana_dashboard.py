@@ -1,7 +1,5 @@
 """Generates deploy/grafana/raftq.json with Grafana's Foundation SDK, whose types come from Grafana's schemas."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from grafana_foundation_sdk.builders import common, dashboard, prometheus, stat, timeseries

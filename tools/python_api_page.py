@@ -3,13 +3,12 @@
 The page decides which names stand under which heading. The link, the signature and the text of each come from the code.
 """
 
-from __future__ import annotations
-
 import inspect
 import pkgutil
 import re
 import sys
 import textwrap
+from annotationlib import Format, get_annotations
 from collections.abc import Mapping
 from functools import cache
 from pathlib import Path
@@ -87,7 +86,7 @@ def _class_stub(owner: Any) -> str:
         if inspect.isfunction(member):
             methods.append(f"{_comment(member)}\n{_definition(name, member)}")
         elif isinstance(member, property):
-            methods.append(f"{_comment(member)}\n{name}: {_type(member.fget.__annotations__['return'])}")
+            methods.append(f"{_comment(member)}\n{name}: {_type(_as_written(member.fget)['return'])}")
         else:
             fields.append(_field(owner, name))
     return "\n\n".join(filter(None, ["\n".join(fields), *methods]))
@@ -105,7 +104,7 @@ def _summary(value: Any) -> str:
 
 def _definition(name: str, function: Any) -> str:
     """Return the signature on one line if it fits, and otherwise with one line for each parameter."""
-    signature = inspect.signature(function)
+    signature = inspect.signature(function, annotation_format=Format.STRING)
     parameters: list[str] = []
     for each in signature.parameters.values():
         if each.kind is each.KEYWORD_ONLY and not any(text.startswith("*") for text in parameters):
@@ -126,7 +125,7 @@ def _definition(name: str, function: Any) -> str:
 
 def _field(owner: Any, name: str) -> str:
     """Return the name and type of a field, and its default if programs create the struct themselves."""
-    annotation = next(filter(None, (inspect.get_annotations(base).get(name) for base in owner.__mro__)), None)
+    annotation = next(filter(None, (_as_written(base).get(name) for base in owner.__mro__)), None)
     text = f"{name}: {_type(annotation, vars(sys.modules[owner.__module__]))}" if annotation else name
     if issubclass(owner, msgspec.Struct) and not hasattr(owner, "keys"):
         for field in _struct_fields(owner):
@@ -136,15 +135,17 @@ def _field(owner: Any, name: str) -> str:
     return text
 
 
-def _type(annotation: Any, names: Mapping[str, Any] = {}) -> str:
+def _as_written(annotated: Any) -> dict[str, str]:
+    return get_annotations(annotated, format=Format.STRING)
+
+
+def _type(annotation: str, names: Mapping[str, Any] = {}) -> str:
     """Return the annotation as the source spells it, but without validation limits.
 
     `names` are the globals of its module, in which a class may have the name of an alias.
     """
     aliases = {name: plain for name, plain in TYPE_ALIASES.items() if not inspect.isclass(names.get(name))}
-    text = getattr(annotation, "__forward_arg__", annotation)
-    assert isinstance(text, str), f"{annotation}: its module needs `from __future__ import annotations`"
-    text = re.sub(r"Annotated\[(.*?), Meta\(.*?\)\]", r"\1", text)
+    text = re.sub(r"Annotated\[(.*?), Meta\(.*?\)\]", r"\1", annotation)
     return re.sub(r"(?<!')\b\w+", lambda word: aliases.get(word[0]) or word[0], text)
 
 

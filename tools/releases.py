@@ -4,8 +4,6 @@
 - `python -m tools.releases check [TAG]` fails unless the working tree is exactly a tagged release.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

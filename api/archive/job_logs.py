@@ -1,7 +1,5 @@
 """The route with which workers send the logs of their attempts to the archive."""
 
-from __future__ import annotations
-
 from typing import Annotated, Final
 
 import msgspec

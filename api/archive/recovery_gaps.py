@@ -1,7 +1,5 @@
 """The gaps that recoveries leave in the archive. No log entry is missing, so `ArchiveReader` cannot see them."""
 
-from __future__ import annotations
-
 from raftq.api.request.context import RequestContext
 
 

@@ -3,8 +3,6 @@
 Invariant: every handler that returns archived messages requires both `admin` and `read` on their queue.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from typing import Any, Final, cast, get_args

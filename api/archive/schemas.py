@@ -1,7 +1,5 @@
 """The request and response bodies of the archive's routes."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

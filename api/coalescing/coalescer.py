@@ -9,8 +9,6 @@ Invariant: a request gets a reply of the shared command, or its unknown outcome.
 has had no effect for the request, whose own command is proposed. So a refusal always describes the request itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Hashable

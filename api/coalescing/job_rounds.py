@@ -6,8 +6,6 @@ coalescers of acks and of leases join the commands and split the replies.
 Invariant: a round refuses nothing. If a shared command has had no effect for a request, the request proposes its own.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Hashable, Sequence

@@ -1,7 +1,5 @@
 """How the commands of concurrent requests are joined into one shared command, and how its reply is split again."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
 from typing import Any, Final, NamedTuple
 

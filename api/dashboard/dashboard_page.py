@@ -5,8 +5,6 @@ API requests. Its content security policy forbids inline scripts and styles, and
 this cluster.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from pathlib import Path
 from urllib.parse import parse_qs, urlsplit

@@ -1,7 +1,5 @@
 """Collects from all nodes which handlers and versions the workers of some queues have named."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from os.path import commonprefix

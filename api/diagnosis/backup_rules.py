@@ -1,7 +1,5 @@
 """The diagnostic rule for nightly backups: report each voter whose machine has missed one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Final
 

@@ -4,8 +4,6 @@ The rules are pure functions: they read no clock and no tables. Their texts name
 may have no scope on it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from raftq.api.diagnosis.cause_types import Finding, format_count, format_duration, format_time, make_finding

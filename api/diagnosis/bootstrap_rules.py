@@ -1,7 +1,5 @@
 """The diagnostic rule for a member that would create its cluster a second time on an empty data folder."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from raftq.api.diagnosis.cause_types import Finding, make_finding

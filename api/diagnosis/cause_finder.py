@@ -4,8 +4,6 @@ The leader runs the search on demand. The state that the rules need is cached fo
 the tables again only when the queue has changed. Idle queues therefore cost almost nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence

@@ -6,8 +6,6 @@ whole history, whichever node was the leader. Invariants: memory does not grow w
 that keeps recurring is one row.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable

@@ -1,7 +1,5 @@
 """The diagnostic rule for certificates: report each member whose chain of certificates expires soon."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Final
 

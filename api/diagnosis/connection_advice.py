@@ -1,7 +1,5 @@
 """Words the advice for a member that does not respond, from what this node knows about its connection."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftq.replication.replica import Status

@@ -1,7 +1,5 @@
 """Collects from all nodes when consumers last requested messages from a queue, and merges the results."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 

@@ -3,8 +3,6 @@
 A queue is counted again only after it has changed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Sequence
 from time import monotonic
 from typing import Final, NamedTuple

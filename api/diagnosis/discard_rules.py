@@ -1,7 +1,5 @@
 """Diagnostic rules for messages that were discarded, or that were removed long after their retention had ended."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator, Sequence
 from datetime import UTC, datetime
 from typing import Final

@@ -5,8 +5,6 @@ messages that fail again and again must not be blamed on the queue or on a worke
 had never failed before, and compare a worker with the other workers of its queue.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 

@@ -2,8 +2,6 @@
 that time out. The trackers in `queues/views/` decide what is unusual, and these rules describe it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 

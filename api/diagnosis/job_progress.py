@@ -3,8 +3,6 @@
 The tables store only a job's latest progress, without a time. So a change is known only by comparing two diagnoses.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import Final, NamedTuple
 

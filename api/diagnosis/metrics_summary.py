@@ -4,8 +4,6 @@ All scrapes within a few seconds get the same summary. A scrape does not wait fo
 background.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Reads which types of causes an operator has muted for a queue."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftq.api.diagnosis.cause_types import TEMPLATES, CauseType

@@ -5,8 +5,6 @@ a node can only report that there is none, and which nodes it cannot reach. The 
 the alerts in `deploy/prometheus/alerts.yml`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 

@@ -5,8 +5,6 @@ refuses a newer suffix. The newer follower then runs the diagnosis itself, and s
 leader does not know.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Gathers the facts on how jobs end, and runs the rules for failures and discards on them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from functools import partial
 

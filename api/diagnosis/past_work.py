@@ -1,7 +1,5 @@
 """Reads from a queue's history how long its jobs usually take, and since when none has finished."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from raftq.api.history.stats_history import QueueCounts, Samples, StatsHistory

@@ -1,7 +1,5 @@
 """Collects the records of discarded messages from all nodes, because a node that has restarted has lost its own."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -4,8 +4,6 @@ Most silence is healthy: nights are quiet, imports end, and replicas come and go
 reported: those that sent on a timer, such as Celery's beat, and busy outbox relays whose heartbeats have ended too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from functools import partial
 from itertools import pairwise

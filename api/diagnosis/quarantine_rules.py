@@ -1,7 +1,5 @@
 """Diagnostic rules about quarantines, and about messages that still wait in a holding queue after one has ended."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftq.api.diagnosis.cause_types import Finding, format_count, make_finding

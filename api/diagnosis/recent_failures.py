@@ -1,7 +1,5 @@
 """Counts the failed attempts that are too few or too new to be a cause, so that `raftq why` does not hide them."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftq.api.http import identifiers

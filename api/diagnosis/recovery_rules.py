@@ -1,7 +1,5 @@
 """Diagnostic rules for the time after `raftq recover`: report that two clusters run."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The diagnostic rule for consumers that release every message at once, so that nothing fails and nothing is done."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import Final
 

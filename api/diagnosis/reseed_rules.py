@@ -1,7 +1,5 @@
 """Diagnostic rules for members that copy the data again: those that wait for it, are copying, or have just finished."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftq.api.diagnosis.cause_types import Finding, Level, make_finding

@@ -1,7 +1,5 @@
 """The diagnostic rule for a namespace whose signal store fills with signals that cannot be forgotten."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

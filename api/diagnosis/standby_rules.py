@@ -4,8 +4,6 @@ A standby never holds up work, so these causes have the level `look`. The except
 the main site may be lost.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Final
 

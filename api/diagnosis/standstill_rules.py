@@ -4,8 +4,6 @@ The rule measures the queue and not its leases, so a redelivery does not reset i
 rejection. A partitioned queue is judged as a whole, because its partitions share their workers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """The diagnostic rule for erasure: report a sweep that does not end."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftq.api.diagnosis.cause_types import Finding, format_duration, make_finding

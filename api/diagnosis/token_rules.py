@@ -1,7 +1,5 @@
 """The diagnostic rule for tokens: report each token that is in use, and expires soon."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from raftq.api.diagnosis.cause_types import Finding, format_duration, format_time, make_finding

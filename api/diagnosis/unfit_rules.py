@@ -1,7 +1,5 @@
 """The diagnostic rule for jobs that workers leave to another release of their program, as after a rollback."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import islice

@@ -1,7 +1,5 @@
 """Diagnostic rules for the nodes' data: report damaged nodes, nodes that differ, and verifications that do not pass."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Collection, Iterator
 from typing import Final

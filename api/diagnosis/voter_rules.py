@@ -1,7 +1,5 @@
 """The diagnostic rule for a cluster that has too few voters to tolerate a failure."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Diagnostic rules for long waits in a queue whose workers succeed: a large backlog, and a priority that starves."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping
 from typing import Final, NamedTuple
 

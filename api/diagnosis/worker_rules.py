@@ -1,7 +1,5 @@
 """Diagnostic rules for workers: report workers that hold leases without a sign of life, or much longer than usual."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from typing import Final, Literal, NamedTuple

@@ -6,8 +6,6 @@ measured on the cluster's shared clock, so the rows of several nodes can be adde
 action twice, even after a restart.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Final
 

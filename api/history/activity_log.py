@@ -5,8 +5,6 @@ when.
 deleted through this node, however many other actions follow.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections import deque

@@ -5,8 +5,6 @@ This node samples the cluster totals every 5 seconds, and the changed queues eve
 how many queues are in use. A file preserves the history across restarts.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict, deque
 from collections.abc import Sequence

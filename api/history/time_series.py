@@ -5,8 +5,6 @@ queue changed. Invariant: a series is immutable, and an update returns a new ser
 while sampling continues.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable, Iterable, Sequence
 from itertools import accumulate, chain

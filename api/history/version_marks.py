@@ -1,7 +1,5 @@
 """The marks of a history that show when workers began to run another version of their application."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Final
 

@@ -2,8 +2,6 @@
 `Accept` headers.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import Final
 

@@ -4,8 +4,6 @@ msgspec reports where an error is. This module adds what is wrong there and what
 decoding has failed, and inspects a bounded part of the request.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from difflib import get_close_matches

@@ -6,8 +6,6 @@ only what is unambiguous: HTTP/1.1 in ASCII, with a body of a stated length. Eve
 `api/DESIGN.md` has measurements.
 """
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 from typing import Any, ClassVar, Final, TypeAlias

@@ -2,8 +2,6 @@
 parse errors.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -8,8 +8,6 @@ The check of a receipt (see `queues.receipt_checks`) precedes the queue number, 
 `48213770000000001.7.0`. The published `RECEIPT_PATTERN` allows no fourth part, and lease ids have no digits to spare.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from contextvars import ContextVar

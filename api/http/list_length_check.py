@@ -4,8 +4,6 @@
 item over the limit.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from itertools import takewhile
 from types import GenericAlias

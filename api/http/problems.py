@@ -5,8 +5,6 @@ says whether the request took effect: `no` is certain. After `unknown`, the clie
 `dedup_id`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Any, Literal

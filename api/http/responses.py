@@ -5,8 +5,6 @@
 that a slow client is not sent more than it reads.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from email.utils import formatdate

@@ -3,8 +3,6 @@
 After an upgrade of the node, browsers see the new files at once. An unchanged file is not sent again.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 from aiohttp import hdrs

@@ -5,8 +5,6 @@ creates the token. The cluster stores only its SHA-256 digest. No slow hash is n
 256 random bits cannot be guessed.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 import secrets

@@ -1,7 +1,5 @@
 """Follows a message id through the archive, across dead-lettering and redrives, to the message's last record."""
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace

@@ -3,8 +3,6 @@
 After an outage, every file has records of most messages. So a search reads only around the times of the attempts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 

@@ -5,8 +5,6 @@ large queue also waits for a pause that keeps the scans at a small share of the 
 are scaled.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import partial
 from time import monotonic

@@ -1,7 +1,5 @@
 """The route handlers that find jobs by their external id."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final, Literal
 

@@ -1,7 +1,5 @@
 """Lists the group keys of a queue, with each group's message counts and the worker that holds its oldest lease."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Sequence

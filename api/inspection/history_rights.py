@@ -4,8 +4,6 @@ A history consists of *stays*: the time in one queue, between two moves. The sta
 remain whole, because the message has brought them into that queue.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import Final, NamedTuple
 

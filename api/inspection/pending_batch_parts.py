@@ -1,7 +1,5 @@
 """Lists the jobs (parts) that a batch workflow still waits for, with their queues, message ids and workers."""
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import islice
 from typing import Final, Literal

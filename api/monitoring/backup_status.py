@@ -3,8 +3,6 @@
 A node cannot know whether a download has reached a disk intact, so a backup counts only when its client reports it.
 """
 
-from __future__ import annotations
-
 from raftq.api.diagnosis.backup_rules import missed_since_ms
 from raftq.api.http import problems, request_schemas
 from raftq.api.http.response_schemas import ResponseStruct

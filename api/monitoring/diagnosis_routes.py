@@ -3,8 +3,6 @@
 Followers query the leader for the causes, and search locally if there is no leader or it does not respond.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress

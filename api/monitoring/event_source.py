@@ -5,8 +5,6 @@ Several changes of a queue between two comparisons become one event. Comparisons
 loop's time.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from contextlib import suppress

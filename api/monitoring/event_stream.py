@@ -5,8 +5,6 @@ events are dropped, and it gets a `lagged` event with the number dropped. With `
 all queues at the start, and again after events were dropped.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

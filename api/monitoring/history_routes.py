@@ -1,7 +1,5 @@
 """Routes for the statistics history of queues (`/history`) and for the log of operator actions (`/v1/activity`)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from datetime import UTC, datetime

@@ -4,8 +4,6 @@
 maintain, so a scrape costs the same for any number of queues.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import accumulate
 from typing import Any, Literal, NamedTuple

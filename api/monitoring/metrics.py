@@ -3,8 +3,6 @@
 The detailed route scans every queue, in small steps.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Container, Iterable

@@ -1,7 +1,5 @@
 """The route that counts the dead letters of a shared dead-letter queue for each of its source queues."""
 
-from __future__ import annotations
-
 from raftq.api.http.responses import Response
 from raftq.api.monitoring.monitoring_state import monitoring_state
 from raftq.api.request.context import RequestContext

@@ -1,7 +1,5 @@
 """Lists the producers that enqueued the most messages in the last hour, merged from all nodes."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import msgspec

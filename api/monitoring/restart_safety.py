@@ -3,8 +3,6 @@
 A restart is safe if, without the node, a majority is reachable and nearly caught up with the leader.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from raftq.api.http import problems

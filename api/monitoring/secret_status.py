@@ -1,7 +1,5 @@
 """Reports which cluster secrets each node has loaded, so that an operator can tell when a rotation may go on."""
 
-from __future__ import annotations
-
 import time
 
 import msgspec

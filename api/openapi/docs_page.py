@@ -5,8 +5,6 @@ policy demands. Requests that users try out go to this node, which proxies them 
 not follow a redirect to another origin.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from functools import cache

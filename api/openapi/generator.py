@@ -6,8 +6,6 @@ provides the error responses. `route_metadata.py` adds the rest: path and query 
 individual routes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import re

@@ -4,8 +4,6 @@ A schema is named after its class, and generated clients take their type names f
 renamed after a release needs an entry here. The class name of any other schema is its published name.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 REF_PREFIX: Final = "#/components/schemas/"

@@ -4,8 +4,6 @@ An identity is a hash of where the original was stored, followed by its sequence
 of one queue are consecutive keys, which keeps the writes of a large repair sequential.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from hashlib import blake2b
 from typing import Final

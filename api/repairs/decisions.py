@@ -1,7 +1,5 @@
 """Decides what a repair may do, from facts that the routes have gathered. Nothing here reads, waits or saves."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 

@@ -3,8 +3,6 @@
 So these requests need the same rights, and pass the same checks, as if the operator had sent them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 from collections.abc import Mapping, Sequence

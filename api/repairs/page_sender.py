@@ -4,8 +4,6 @@ Invariant: the request ids depend only on the page and on the caller's id, and n
 repeated page gets its first results, whichever release has sent it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from http import HTTPStatus
 from typing import Any, Final, NamedTuple

@@ -5,8 +5,6 @@ index is the queue rebuilt from these records, with messages that have only thei
 content of its own page from the archive.
 """
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_right
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The route that enqueues archived messages again, as new messages. `runs` explains how a step is made idempotent."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, Sequence
 from itertools import accumulate

@@ -1,7 +1,5 @@
 """Turns archived messages into the messages of a replay, and keeps the order of their groups."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -5,8 +5,6 @@ normally the number of the target, which a purge changes. Releases up to 0.9.0 c
 asks for it.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftq.api.repairs.restore_schemas import RestorePartition, RestoreTarget

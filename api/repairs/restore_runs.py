@@ -1,7 +1,5 @@
 """The saved states of the restores into a queue, and what other repairs learn from them."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -3,8 +3,6 @@
 The id of a restore is `restore-{digest}-{queue number}`, with an `s` before the backup's digest for stranded messages.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

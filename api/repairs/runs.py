@@ -7,8 +7,6 @@ So a page never changes its bounds, and repeating its enqueue returns the first 
 of repairs, the state machine recognizes each copy by its identity.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import math

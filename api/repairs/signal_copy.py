@@ -1,7 +1,5 @@
 """Copies the stored signals of a queue page by page, for a restore and an undo."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any
 

@@ -5,8 +5,6 @@ Later, the target's counters and the archived purges say how many messages have 
 cancelled, deleted, moved or dead. If there is none, the run may fill the target again. Otherwise it stops.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftq.api.archive.reader import ArchiveReader, Purge

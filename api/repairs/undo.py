@@ -6,8 +6,6 @@ explains, and subscribes the queue last.
 This module has the order of a step's reads, waits and refusals. The modules `undo_*` do its work.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftq.api.archive.reader import ArchiveReader, Purge

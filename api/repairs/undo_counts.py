@@ -3,8 +3,6 @@
 `cli.backups.copy_tracker` does the same for a restore, in memory. The steps of an undo share only their saved state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from raftq.api.repairs.page_sender import Outgoing

@@ -1,7 +1,5 @@
 """The first and last steps of an undo, which give the target its definition, its limits and its subscriptions."""
 
-from __future__ import annotations
-
 from raftq.api.repairs import undo_signals
 from raftq.api.repairs.purge_cache import PurgedQueue
 from raftq.api.repairs.queue_copy import DefinitionCopier

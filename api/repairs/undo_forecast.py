@@ -1,7 +1,5 @@
 """Tells the dry run of an undo which messages the undo will skip, by the rule that the undo itself applies."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Builds the state of the pass that a request of an undo works on. Nothing here waits or saves."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """The saved state of the undo of one purge or deletion."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

@@ -1,7 +1,5 @@
 """Copies the stored signals of an undo's queue, before its messages, which may wait for them."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 from functools import partial
 

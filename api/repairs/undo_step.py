@@ -1,7 +1,5 @@
 """The shared state of an undo during one request."""
 
-from __future__ import annotations
-
 from functools import cached_property
 from typing import Final
 

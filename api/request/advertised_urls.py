@@ -8,8 +8,6 @@ A single node may advertise `http://0.0.0.0:7701`, for example in a container wh
 numbers. This URL is replaced by the host and port that each client used.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from urllib.parse import urlsplit
 

@@ -5,8 +5,6 @@
 Invariant: when a client gets a handler's verdict on a repeated write, the earlier attempts are revoked.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from functools import lru_cache

@@ -9,8 +9,6 @@ Invariant: a client without a token cannot flood the log. For each status, at mo
 get their own line. The other refusals of that second share one summary line.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence

@@ -8,8 +8,6 @@ Invariant: a node that requires tokens reads, does and reveals nothing for a req
 that requires no tokens only refuses requests from web pages of other origins.
 """
 
-from __future__ import annotations
-
 import hmac
 from collections.abc import Iterable
 from functools import lru_cache

@@ -7,8 +7,6 @@ Until a node is a recorded member, as in the first moments of a cluster, it resp
 `none`, and the folders of the nodes that it has met. A client that starts then can thus tell other clusters apart too.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import Final
 

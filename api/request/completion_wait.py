@@ -1,7 +1,5 @@
 """Long polling for completion: lets a request wait until a message or a batch has completed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import TypeVar

@@ -6,8 +6,6 @@ Only public methods of aiohttp are used. Pipelined bytes, which arrive while a r
 up to `_PIPELINE_BYTES_MAX`, so that a client cannot exhaust the memory by sending without reading responses.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

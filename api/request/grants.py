@@ -1,7 +1,5 @@
 """Decides whether a token is valid and what its grants permit, using this node's local tables."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from raftq.api.http import identifiers, problems

@@ -4,8 +4,6 @@ A handshake blocks the event loop, but costs the client nothing, so handshakes m
 iteration of the loop would starve them on a busy node, whose iterations are long. So other work earns handshakes.
 """
 
-from __future__ import annotations
-
 import ssl
 import time
 from collections.abc import Callable

@@ -4,8 +4,6 @@ The owner of a public name can let it resolve to 127.0.0.1. A browser then takes
 page, so the check of origins passes. Only `Host` still shows the name.
 """
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final

@@ -5,8 +5,6 @@ connection. It does the same if all nodes are behind one URL, since a redirect w
 is, and if a recovery has stopped the leader, which would refuse the client.
 """
 
-from __future__ import annotations
-
 from urllib.parse import quote
 
 from aiohttp import hdrs

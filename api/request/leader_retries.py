@@ -4,8 +4,6 @@ Invariant: only the command or the read is retried, never the whole handler, who
 committed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TypeVar

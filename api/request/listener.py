@@ -1,7 +1,5 @@
 """Listens on the API socket, accepts client connections, and limits their number."""
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import socket

@@ -4,8 +4,6 @@ The state, the progress and the result follow the id. Names of queues, workers, 
 the queue in which they arose. A dead letter's error and content arose in the queue that it has left.
 """
 
-from __future__ import annotations
-
 from raftq.api.http import identifiers
 from raftq.api.http.problems import Problem
 from raftq.api.request import auth, grants

@@ -1,7 +1,5 @@
 """The registry of a node's open client connections: their shared settings, and one timer for all their timeouts."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable

@@ -3,8 +3,6 @@
 It notifies them of leader changes and of shutdown, and closes each one when its token is revoked or expires.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """Sends one monitoring request to all other nodes in parallel. `peer_handlers` handles it on each node."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import NamedTuple
 

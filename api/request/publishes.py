@@ -1,7 +1,5 @@
 """Proposes a publish. The body filters of a large one are matched first, in steps that do not block the loop."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import Final

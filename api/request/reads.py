@@ -1,7 +1,5 @@
 """Helpers for handlers that read: views of the tables at several consistency levels, and query parameter parsing."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Iterable

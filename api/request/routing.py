@@ -4,8 +4,6 @@
 another method gets 405.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
 from dataclasses import dataclass, field
 from difflib import get_close_matches

@@ -1,7 +1,5 @@
 """Prepares the query parameter `text` for a search in stored messages."""
 
-from __future__ import annotations
-
 from raftq.api.http import problems
 
 TEXT_CHARACTERS_MAX = 200

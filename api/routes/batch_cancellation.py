@@ -8,8 +8,6 @@ is done, or until a whole pass finds nothing to cancel. The passes end because a
 Parts in a quarantined queue cannot be cancelled. They fail the request only after all other parts are cancelled.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from enum import IntEnum

@@ -5,8 +5,6 @@ definition, because a retried job has another span and must still get the same b
 whole commands, including the trace. So a repeated request is proposed with the trace that the batch has stored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Route handlers that create, close, read and list batches: workflows in which many jobs (parts) complete together."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 
 from raftq.api.http import identifiers, problems, request_schemas, response_schemas

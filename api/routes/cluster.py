@@ -1,7 +1,5 @@
 """Route handlers for the cluster (members, leader, digest, backup) and for this node's health and readiness."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import secrets

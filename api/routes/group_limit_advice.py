@@ -1,7 +1,5 @@
 """Explains how to add or remove `max_leased_per_group` for a queue with messages: by moving them to a new queue."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Pauses and resumes one message group, for the routes `pause`, `resume` and `release`."""
 
-from __future__ import annotations
-
 from http import HTTPStatus
 
 from msgspec.structs import replace

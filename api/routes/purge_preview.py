@@ -1,7 +1,5 @@
 """The route that counts what the purge or deletion of a queue would do to chains and batches."""
 
-from __future__ import annotations
-
 from functools import partial
 from time import monotonic
 

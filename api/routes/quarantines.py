@@ -1,7 +1,5 @@
 """Route handlers that list quarantines and lift them."""
 
-from __future__ import annotations
-
 from typing import get_args
 
 from raftq.api.http import identifiers, problems

@@ -1,7 +1,5 @@
 """The route that moves all messages of a queue to another queue, for example out of a quarantined queue."""
 
-from __future__ import annotations
-
 from raftq.api.http import identifiers, problems, request_schemas
 from raftq.api.http.response_schemas import MoveStep
 from raftq.api.http.responses import Response

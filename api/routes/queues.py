@@ -1,7 +1,5 @@
 """Route handlers that define, read, change, pause, purge, delete and list queues."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any, Literal

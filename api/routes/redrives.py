@@ -1,7 +1,5 @@
 """Route handlers that start, read and cancel redrives, which move dead letters back into queues."""
 
-from __future__ import annotations
-
 from typing import Literal, cast
 
 import msgspec

@@ -4,8 +4,6 @@ A tick is one firing of a schedule. The time of the first tick is computed here.
 ticks (`queues/features/schedules/tick_proposer.py`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import cast

@@ -1,7 +1,5 @@
 """The routes that send a signal to the messages that wait for it, and that list, delete and copy stored signals."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Annotated, Any, Final, Literal
 

@@ -3,8 +3,6 @@
 The state machine maintains the sums over all queues, so no request has to read every queue.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Route handlers that create, list, read and revoke API tokens."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

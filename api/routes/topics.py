@@ -1,7 +1,5 @@
 """Route handlers that define, read, remove and list topics and their subscriptions, and that publish messages."""
 
-from __future__ import annotations
-
 import msgspec
 from msgspec import UNSET
 

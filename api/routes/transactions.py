@@ -1,7 +1,5 @@
 """The route handler for transactions: enqueues and settlements in several queues that are applied atomically."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

@@ -5,8 +5,6 @@ An AWS account corresponds to a namespace. SDKs and tools expect an account of 1
 with such accounts.
 """
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 from hashlib import sha256

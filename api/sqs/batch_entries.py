@@ -1,7 +1,5 @@
 """Helpers for SQS batch operations, which carry up to ten entries in one request and report an outcome for each."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, TypeVar

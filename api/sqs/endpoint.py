@@ -5,8 +5,6 @@ Every node serves this API. AWS clients send all operations to one path, and nam
 the query string.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import cache, partial
 from typing import Final

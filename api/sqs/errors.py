@@ -3,8 +3,6 @@
 Each error has a name, a code by which older SDKs know it, and an HTTP status.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftq.api.http.problems import Problem

@@ -4,8 +4,6 @@ A form can have 8 MiB of percent escapes, or millions of fields. `parse_qsl` wou
 take 80 times the form's size in memory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Final
 from urllib.parse import parse_qsl, unquote_to_bytes

@@ -1,7 +1,5 @@
 """Decodes a request of the JSON protocol in steps, because its lists and maps may have a million elements."""
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Any, Final, get_args
 

@@ -6,8 +6,6 @@ one extra attribute, `AWS.sqs`, and the data of SNS is in `AWS.sns`. SQS forbids
 so the names cannot collide.
 """
 
-from __future__ import annotations
-
 import re
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Mapping

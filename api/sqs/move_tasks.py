@@ -3,8 +3,6 @@
 The last ten redrives of a queue are its tasks.
 """
 
-from __future__ import annotations
-
 from base64 import b64decode, b64encode
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Describes one SQS or SNS operation: its input type, its handler, and its entry in the audit log."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 

@@ -6,8 +6,6 @@ or as in `_ELEMENT_NAMES`: `Tag.1.Key`. A map is a list of names and values. SNS
 `Tags.member.1.Key`, `Attributes.entry.1.key`.
 """
 
-from __future__ import annotations
-
 import re
 from base64 import b64encode
 from collections.abc import Callable

@@ -2,8 +2,6 @@
 permissions.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """The SQS operations of consumers: ReceiveMessage, DeleteMessage and ChangeMessageVisibility, and their batch forms."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any, Final
 

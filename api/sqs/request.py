@@ -1,7 +1,5 @@
 """The context that an SQS or SNS handler gets for one request, independent of the wire protocol (JSON or query)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from aiohttp import hdrs

@@ -1,7 +1,5 @@
 """Recognises requests from AWS clients and routes them to the SQS endpoint. Also serves a token's AWS keys."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 from typing import Final
 

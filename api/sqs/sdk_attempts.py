@@ -5,8 +5,6 @@ AWS's SDKs number the attempts of a call in the header `amz-sdk-request`. Withou
 node handles late could delete a queue that was created again, or shorten a visibility timeout that was extended.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final
 

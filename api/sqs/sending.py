@@ -1,7 +1,5 @@
 """The SQS operations of producers: SendMessage and SendMessageBatch."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

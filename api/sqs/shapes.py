@@ -3,8 +3,6 @@
 A test compares them with AWS's model.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 

@@ -6,8 +6,6 @@ is verified, a node does nothing but read the request, and it reads the body onl
 token and a current time.
 """
 
-from __future__ import annotations
-
 import hmac
 import re
 from base64 import urlsafe_b64encode

@@ -1,7 +1,5 @@
 """The attributes that a ReceiveMessage asks for. Its lists of names may be huge, so they are read once, in steps."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftq.api.sqs.shapes import MessageAttributeValue, ReceiveMessageRequest

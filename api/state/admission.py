@@ -5,8 +5,6 @@ refused with 429. While several clients are active, their requests are admitted 
 between large ones.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections import defaultdict, deque

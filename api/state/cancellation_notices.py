@@ -4,8 +4,6 @@ A notice is only a hint, and lives in memory: a worker confirms it by extending 
 in a restart, only delays the cancellation until the next renewal.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 from itertools import takewhile

@@ -3,8 +3,6 @@
 Each node wakes the requests that it serves when it applies the log entry that completes the message.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager

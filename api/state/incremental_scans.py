@@ -8,8 +8,6 @@ a busy machine a wake-up of the process. A node has two scanners: one for reques
 A scan is cancelled when its last client disconnects. A client that starts too many scans is refused with 429.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager

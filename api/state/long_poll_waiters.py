@@ -23,8 +23,6 @@ as leases are free, and serves their wait queues round robin. The invariant then
 Each node wakes its own waiters for jobs that wait for another release, see `routes/messages/unfit_offers.py`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_left, insort
 from collections import Counter, OrderedDict, deque

@@ -4,8 +4,6 @@ The throttle matters when thousands of clients connect or disconnect at once. Be
 sockets and timers, so a leader can still send its heartbeats.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Generator

@@ -1,7 +1,5 @@
 """Caches the response to `GET /v1/cluster` for probes, which each waiting client sends once a second."""
 
-from __future__ import annotations
-
 from time import monotonic
 from typing import Final
 

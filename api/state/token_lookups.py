@@ -3,8 +3,6 @@
 Anyone can send an unknown id. So all such requests share their reads: one is in flight at most, and a pause follows it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Final

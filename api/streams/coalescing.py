@@ -7,8 +7,6 @@ A refused command cannot be split into its enqueues afterwards, because later en
 enqueues share a command only if the state machine would refuse either all of them or none.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Sequence
 from itertools import islice
 from operator import attrgetter

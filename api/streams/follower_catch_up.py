@@ -4,8 +4,6 @@ Enqueues must keep their order, so no single operation can wait for the leader. 
 dispatches the operations of a frame.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -4,8 +4,6 @@ A frame is decoded in one call, into the same structs that the HTTP routes use. 
 separately: the invalid operations are refused under their own ids, and the others are executed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Annotated, Any

@@ -1,7 +1,5 @@
 """Adapts one operation of a stream to a `RequestContext`, so that the HTTP route handlers can execute it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, TypeVar

@@ -11,8 +11,6 @@ no response written to the socket. When the leader changes, or an outcome is unk
 operations in flight and closes with 1012. So no enqueue overtakes an earlier one that its client may retry.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Hashable, Sequence
 from contextlib import nullcontext, suppress

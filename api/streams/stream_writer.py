@@ -1,7 +1,5 @@
 """The sending half of a stream: buffers encoded responses and pushes, writes them as frames, and tracks long polls."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import nullcontext

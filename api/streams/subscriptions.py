@@ -6,8 +6,6 @@ read. If a lease fails because the node is overloaded or has lost the leader, or
 retried after the problem's Retry-After.
 """
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 from contextlib import suppress

@@ -4,8 +4,6 @@ A handler that accepts a WebSocket returns `UpgradedResponse` after it has close
 to send.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine
 from contextlib import suppress

@@ -4,8 +4,6 @@ A leader stays in office if its majority needs a voter that responds but stores 
 for its copy of the data.
 """
 
-from __future__ import annotations
-
 import asyncio
 from time import monotonic
 from typing import Final

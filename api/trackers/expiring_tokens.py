@@ -1,7 +1,5 @@
 """Remembers which of the tokens that expire soon were used on this node, for `raftq why`."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftq.queues.features.tokens import TokenRecord

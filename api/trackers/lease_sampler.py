@@ -5,8 +5,6 @@ shows how long a handler's jobs usually take. Each node samples its own tables, 
 the old leader. Nothing is stored, and no lease or ack runs this code.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Sequence

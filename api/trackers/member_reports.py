@@ -4,8 +4,6 @@ The leader polls all members in the background, so `raftq why` never waits for a
 only the leader, from which they learn of the cluster's recoveries, and that a recovery has stopped the cluster.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress

@@ -4,8 +4,6 @@ The file is optional: a node runs without it. Invariant: neither a disk error no
 damaged file ever fails a request or the start of the node.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Finds the enqueue time of the oldest ready message in all queues, for `GET /v1/stats` and the metrics."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from contextlib import suppress

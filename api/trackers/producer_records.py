@@ -1,7 +1,5 @@
 """Tracks how many messages each producer has enqueued through this node in the last hour, and when."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Iterator
 

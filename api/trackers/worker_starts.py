@@ -4,8 +4,6 @@ A *deployment* is a start whose version differs from that of the queue's previou
 deployment, a rollback is another, and a restart is none.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from itertools import groupby

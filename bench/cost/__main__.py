@@ -3,8 +3,6 @@
 Exits with 1 if a count has grown by more than 5 %. Needs Linux. Nodes need a C compiler, and valgrind with its headers.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 import signal

@@ -1,7 +1,5 @@
 """Stores counts, and compares new counts with them."""
 
-from __future__ import annotations
-
 import json
 import platform
 import sys

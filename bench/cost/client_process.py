@@ -7,8 +7,6 @@ the clock stands still while the process works, and an event loop continues only
 has nothing left to do, the responses to all its requests arrive together, one round trip later.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import itertools

@@ -1,7 +1,5 @@
 """Counts the bytecodes of the Python client and worker, with a new process for each load."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

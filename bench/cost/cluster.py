@@ -4,8 +4,6 @@ The nodes' clock stands still until this module advances it. The leader is stopp
 sent, so that it reads them in one pass, and the next round begins when all threads sleep.
 """
 
-from __future__ import annotations
-
 import json
 import mmap
 import os

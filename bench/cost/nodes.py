@@ -4,8 +4,6 @@ It prints the nodes' process ids, and exits when a node does. It runs as a scrip
 because the nodes may come from another checkout.
 """
 
-from __future__ import annotations
-
 import gc
 import importlib
 import itertools

@@ -1,7 +1,5 @@
 """Measures the three systems in alternating rounds, and builds the table and its method."""
 
-from __future__ import annotations
-
 import multiprocessing
 import tempfile
 from collections import defaultdict

@@ -3,8 +3,6 @@
 A record needs no system call, so it adds little to an empty job, and the same in each system.
 """
 
-from __future__ import annotations
-
 import mmap
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Puts each load on one system, and checks that every job ran once."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

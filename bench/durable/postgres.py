@@ -3,8 +3,6 @@
 Unlike `temporary_postgres.py`, the servers use the same disk as raftq's nodes, and TCP as they do.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

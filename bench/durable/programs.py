@@ -3,8 +3,6 @@
 Only the benchmark installs the other systems, so each program imports its libraries itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -1,7 +1,5 @@
 """Runs the producers and workers of `programs.py` against a system, and measures what a job costs."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

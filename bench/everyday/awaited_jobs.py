@@ -1,7 +1,5 @@
 """The rows `results` of `make bench NAME=versus`: how long a caller waits for a job, and what that costs the nodes."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -4,8 +4,6 @@ It runs with the client of any checkout, so it imports nothing from `raftq.bench
 its arguments from each line, and prints that load's result.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

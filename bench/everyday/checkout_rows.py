@@ -1,7 +1,5 @@
 """The rows of `make bench NAME=versus` that measure no rate: a process's start, light loads, and results."""
 
-from __future__ import annotations
-
 import resource
 import subprocess
 from collections.abc import Callable, Iterator

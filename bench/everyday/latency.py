@@ -1,7 +1,5 @@
 """A part of `make bench NAME=workers`: how long an enqueue blocks its caller, and how soon the function starts."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path

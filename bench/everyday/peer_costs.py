@@ -1,7 +1,5 @@
 """`make bench NAME=costs`, a part of `sizing`: the CPU time and disk writes of a job in raftq, RabbitMQ and NATS."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping, Sequence
 from pathlib import Path

@@ -3,8 +3,6 @@
 It runs with the client of any checkout, so it imports nothing from `raftq.bench`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

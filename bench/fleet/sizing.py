@@ -1,7 +1,5 @@
 """Measures what a node needs for steady rates of jobs, and the disk space of a waiting message."""
 
-from __future__ import annotations
-
 import secrets
 import sys
 import time

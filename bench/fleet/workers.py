@@ -1,7 +1,5 @@
 """Runs many real workers in one process, each with its own client and connections."""
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import gc

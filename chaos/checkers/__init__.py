@@ -5,8 +5,6 @@ and `verdict.py` define the common types. A checker reads only the `HistoryDb` a
 so any history can be checked again later.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final

@@ -4,8 +4,6 @@
 the queues are empty, either all of their messages were delivered and all of their receipts settled, or none.
 """
 
-from __future__ import annotations
-
 import random
 from functools import partial
 from typing import Final

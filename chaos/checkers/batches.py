@@ -2,8 +2,6 @@
 only after all parts were acked, unless the batch was cancelled.
 """
 
-from __future__ import annotations
-
 import random
 from functools import partial
 from itertools import islice

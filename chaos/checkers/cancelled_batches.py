@@ -2,8 +2,6 @@
 and that no part is delivered after the cancellation has returned. `batches.py` checks that each batch ends once.
 """
 
-from __future__ import annotations
-
 import random
 from functools import partial
 from itertools import islice

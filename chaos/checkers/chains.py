@@ -5,8 +5,6 @@ In the workload, steps are acked, rejected, or fail until they are dead letters.
 others are acked in the dead-letter queue, which does not count as success.
 """
 
-from __future__ import annotations
-
 import random
 from functools import partial
 from itertools import groupby

@@ -2,8 +2,6 @@
 logs are clean.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from statistics import median

@@ -3,8 +3,6 @@
 In the workload, clients retry each request until it succeeds, and sometimes repeat it after that.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Generator
 from typing import Any, Final

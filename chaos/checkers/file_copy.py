@@ -3,8 +3,6 @@
 `raftq write` puts a file into a queue while `raftq read` copies it to another file. Both are killed repeatedly.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import random

@@ -2,8 +2,6 @@
 whatever workers do.
 """
 
-from __future__ import annotations
-
 import random
 from itertools import chain
 from typing import Any, Final

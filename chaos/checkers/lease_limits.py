@@ -1,7 +1,5 @@
 """Checks that a queue with `max_leased` never has more leased messages than that."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ Also checks that the fencing token (`fence`) increases with every lease in the c
 every lease of a message.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftq.chaos.checkers.order import conflicts

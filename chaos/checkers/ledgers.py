@@ -4,8 +4,6 @@ Each group is the ledger of an account. Its entries fail, are rejected or expire
 redrives the dead letters, and another skips the failed entries of one account.
 """
 
-from __future__ import annotations
-
 import random
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Checks that first deliveries follow priority and then enqueue order, and that the log order agrees with real time."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 

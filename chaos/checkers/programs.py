@@ -2,8 +2,6 @@
 job runs, and no attempt of a call takes effect after the call has returned. `chaos/programs.py` has the programs.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from itertools import pairwise

@@ -4,8 +4,6 @@ A queue's counters of enqueued, delivered and acked messages only grow. So a rea
 clients already knew must have seen an earlier state.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from typing import Final, NamedTuple

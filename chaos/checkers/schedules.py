@@ -1,7 +1,5 @@
 """Checks that each tick of a schedule enqueues exactly one message, even while leaders are killed."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Final
 

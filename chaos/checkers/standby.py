@@ -4,8 +4,6 @@ A recovery may lose the last changes, so the usual checkers do not apply. `raftq
 that was acknowledged before that time must survive. `chaos/standby_drill.py` performs the steps of the drill.
 """
 
-from __future__ import annotations
-
 import random
 from typing import Final
 

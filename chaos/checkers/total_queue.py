@@ -6,8 +6,6 @@ setting `dead_letter_queue`. Workers ack, nack, release and extend messages, are
 request with the next lease.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Generator
 from functools import partial

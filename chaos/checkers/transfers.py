@@ -3,8 +3,6 @@
 `chaos/transfers.py` has the programs.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Final
 

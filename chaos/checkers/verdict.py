@@ -1,7 +1,5 @@
 """The result of a checker: an outcome, and each violation with the slice of the history that shows it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Final, Literal
 

@@ -4,8 +4,6 @@ A script is a generator: it yields operations (`Op`) and pauses (`Sleep`), and r
 cluster, clock or network, and takes all random choices from the given `Random`.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Generator, Iterator, Mapping
 from typing import Any, Final

@@ -4,8 +4,6 @@ Every method may be called at any time: killing a dead node or resuming a runnin
 reports before a run which faults a cluster cannot inject.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from pathlib import Path

@@ -5,8 +5,6 @@ defect. FILE holds `command QUEUE` or `timer QUEUE`, or nothing. It is the same 
 while that queue does not exist or is quarantined, so that the state machine stays deterministic.
 """
 
-from __future__ import annotations
-
 import runpy
 import sys
 from collections.abc import Callable

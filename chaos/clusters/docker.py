@@ -3,8 +3,6 @@
 All containers and networks that it creates have the label `raftq.chaos`, and are removed by `close`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -3,8 +3,6 @@
 The monotonic clock is unchanged, as when an administrator sets a machine's clock.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 _NAME = "libfaketimeMT.so.1"

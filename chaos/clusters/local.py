@@ -3,8 +3,6 @@
 All traffic goes through `tcp_proxy.py`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -1,7 +1,5 @@
 """A small loop-mounted ext4 file system for one node, which can be filled or frozen. Needs root."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

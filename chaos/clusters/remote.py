@@ -1,7 +1,5 @@
 """A cluster under test that runs on other machines. Shell commands supplied by the user inject and undo each fault."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -6,8 +6,6 @@ on a cut link is held until the link is restored or a side closes the connection
 real TCP.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import defaultdict

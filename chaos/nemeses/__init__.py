@@ -5,8 +5,6 @@ partitions and slow links, and `data_loss.py` has damaged data folders and membe
 `self_repair.py` test the containment of a defect and the repair of a damaged node, each on a `victim_queue.py`.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack

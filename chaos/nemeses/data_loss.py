@@ -4,8 +4,6 @@ The node returns as with `raftq cluster replace`. Only one node is affected at a
 once a majority has lost data. A node must refuse to run on a damaged folder.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

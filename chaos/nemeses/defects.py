@@ -1,7 +1,5 @@
 """The nemesis that plants a defect in the state machine, for one queue, and then acts as the operator."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from typing import Final

@@ -1,7 +1,5 @@
 """Nemeses for machine faults: they kill, pause, restart or starve nodes, and disturb their clocks and disks."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress

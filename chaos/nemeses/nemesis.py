@@ -1,7 +1,5 @@
 """The interface of a nemesis, which injects one kind of fault: its context, and how it chooses target nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator

@@ -3,8 +3,6 @@
 Each kind of partition is a list of (source, target) links to cut.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence

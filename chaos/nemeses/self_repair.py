@@ -1,7 +1,5 @@
 """The nemesis that flips bits in stored messages of one node, which must notice that and repair itself."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import mmap

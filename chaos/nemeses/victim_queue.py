@@ -1,7 +1,5 @@
 """A queue that a nemesis creates in order to harm it. Its messages are in the history, so the checkers cover them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress

@@ -3,8 +3,6 @@
 A second fault is aimed at each. The follower must be re-seeded, and no entry may get the time of the wrong clocks.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import Final
 

@@ -2,8 +2,6 @@
 once.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 from typing import Any, Final

@@ -8,8 +8,6 @@ other failure is `unknown`.
 Clients depend only on the protocol `Cluster`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Coroutine, Sequence

@@ -4,8 +4,6 @@ The steps from a failure to its repair take milliseconds, so random faults rarel
 therefore waits for one of these steps, and then injects another fault. `containment_nemesis` injects them all.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any, Final
 

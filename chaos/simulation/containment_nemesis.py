@@ -4,8 +4,6 @@ Until a damaged data folder is replaced, its node may raise any exception, and e
 give wrong replies. On all other nodes, only a planted defect may raise. Without damage, no verification may fail.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 
 from raftq.chaos.simulation.checkers import table_digests

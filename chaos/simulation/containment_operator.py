@@ -5,8 +5,6 @@ Unlike a real person, the operator knows whether a node has applied the failed e
 must lose nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, Protocol

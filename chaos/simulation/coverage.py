@@ -4,8 +4,6 @@ A branch is the body of a function, an `if`, an `else`, a loop or an exception h
 `module:line condition`.
 """
 
-from __future__ import annotations
-
 import ast
 from importlib.util import find_spec
 from pathlib import Path

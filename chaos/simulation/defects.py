@@ -4,8 +4,6 @@ Like a real defect, a lasting one depends only on the log. It spares the entries
 planted, so an entry that has passed on a node passes again when that node replays it.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, Literal
 

@@ -12,8 +12,6 @@ The writer threads run between the steps of the event loop, and in the middle of
 - A failed write makes the node exit. The data is either lost or written after all, as with a real I/O error.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

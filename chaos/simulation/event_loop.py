@@ -8,8 +8,6 @@ The order of events depends only on the calls made to this module. Of two events
 first runs first.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import struct

@@ -10,8 +10,6 @@ before the fault for the peers to know the node, and long enough after it for th
 and for an operator to replace it.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ The simulation calls an `Observer`, with nodes as `NodeView`s and client operati
 committed log, and checks that all nodes agree on it.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, Literal, NamedTuple, Protocol
 
 import msgspec

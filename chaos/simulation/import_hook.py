@@ -4,8 +4,6 @@ Text transformers (mutations) run first, then syntax tree transformers (branch c
 imported cannot be changed.
 """
 
-from __future__ import annotations
-
 import ast
 import importlib.abc
 import importlib.machinery

@@ -4,8 +4,6 @@ It leaves out large chunks of faults first, then smaller ones (Zeller's delta de
 seed. Clients and network change as little as possible between tries, since each has its own random number generator.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from raftq.chaos.simulation.run_results import Result

@@ -7,8 +7,6 @@ each failure was caused by its mutation. Each trial runs in its own process, whi
 it.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import sys
 import time

@@ -5,8 +5,6 @@ The nemesis tracks which faults are active, and how to repair each. It uses rand
 lost its data.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Coroutine, Sequence
 from functools import partial

@@ -10,8 +10,6 @@ messages, or delivers them when the cut ends. Each end closes the connection som
 acknowledged.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 

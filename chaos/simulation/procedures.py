@@ -5,8 +5,6 @@ random order and beside a few faults. The seed decides how far back the logs rea
 earlier configurations, some of them, or none.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from random import Random
 from typing import Final

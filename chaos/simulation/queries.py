@@ -3,8 +3,6 @@
 Each runs twice for comparison: on a node's `View`, and on the model at the same index.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

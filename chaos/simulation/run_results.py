@@ -4,8 +4,6 @@ This module imports none of the cluster's code, so that a process can still rewr
 `import_hook`).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -4,8 +4,6 @@ A deliberate bug (mutation) and coverage counters are put into the replication e
 process imports it only once, so all runs in one process have the same mutation and counters.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import signal
 from collections.abc import Callable, Iterable, Iterator

@@ -8,8 +8,6 @@ repair. The short runs that concentrate on those faults have no persistent fault
 Safety is checked after every step of every node, and the first violation ends the run.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

@@ -4,8 +4,6 @@ The weather is a short run with defects, as in `containment_faults`. Most of its
 standby could apply an entry that the voters void. Promotions and demotions are also aimed at the steps of a halt.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Writes a readable trace of a simulated run: one line per event, with time, node, role and term."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

@@ -4,8 +4,6 @@ With `make site URL=https://...`, the site describes a published release: its co
 and clone the repository from that URL.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -1,7 +1,5 @@
 """Finds the public names of the Python API, for `docs/reference/python-api.md` and for the reference of the site."""
 
-from __future__ import annotations
-
 import inspect
 import re
 import typing

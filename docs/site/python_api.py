@@ -4,8 +4,6 @@ On GitHub, that page lists each public name with its signature and one line. On 
 the docstrings of that name, which Sphinx's autodoc reads.
 """
 
-from __future__ import annotations
-
 import builtins
 import inspect
 import pkgutil

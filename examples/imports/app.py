@@ -1,7 +1,5 @@
 """The web server: starts an import, streams its progress with server-sent events, and cancels it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import textwrap

@@ -1,7 +1,5 @@
 """Stands in for an embedding API. It is slow, and responds with 429 when a customer has used up their quota."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import time

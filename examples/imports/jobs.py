@@ -1,7 +1,5 @@
 """The worker: embeds the chunks of documents, and stores the vectors of each complete document."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Defines the queues, and creates one token for the web server and one for the worker. Needs an admin token."""
 
-from __future__ import annotations
-
 from examples.imports.jobs import CALL_SIZE, CHUNKS, DEAD, DOCUMENTS
 from raftq import Client, Grant
 

@@ -1,7 +1,5 @@
 """Tests of the import service. `pytest examples/imports` runs them, and only the last one starts a node."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

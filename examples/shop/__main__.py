@@ -1,7 +1,5 @@
 """`manage.py` of the shop."""
 
-from __future__ import annotations
-
 import os
 import sys
 

@@ -1,7 +1,5 @@
 """A fake payment partner. It charges once for each idempotency key, as real ones do, and declines over 10,000 cents."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from fastapi import FastAPI, Header, HTTPException

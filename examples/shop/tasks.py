@@ -1,7 +1,5 @@
 """Django's own tasks, as a reusable app would have them. The shop's worker also runs the tasks in `worker.py`."""
 
-from __future__ import annotations
-
 import csv
 from io import StringIO
 from uuid import uuid4

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from django.conf import settings
 from django.conf.urls.static import static
 from django.urls import path

@@ -1,7 +1,5 @@
 """The shop's worker and its tasks. The setting `RAFTQ_WORKER` names the worker."""
 
-from __future__ import annotations
-
 import csv
 from collections.abc import Iterator
 from http import HTTPStatus

@@ -4,8 +4,6 @@ A plain payload is a msgpack array, and no zlib stream begins like one. So one f
 without compression need no migration. A chunk's size and checksum refer to the stored bytes.
 """
 
-from __future__ import annotations
-
 import zlib
 from typing import Final
 

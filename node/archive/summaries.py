@@ -4,8 +4,6 @@ Summaries stay on disk, because their size grows with the number of queues. Memo
 file, with which most files that lack a queue are skipped.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 from typing import Final

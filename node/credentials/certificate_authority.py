@@ -5,8 +5,6 @@ who can read the folder can impersonate a node.
 Invariant: the files are never readable by anyone but their owner.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta

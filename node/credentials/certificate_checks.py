@@ -1,7 +1,5 @@
 """The checks of `raftq doctor` that connect to a node's certificates in memory, as a client and as a peer would."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Iterator
 from pathlib import Path

@@ -5,8 +5,6 @@ Invariant: the certificate, key and CA in use always match each other. Unusable 
 they are fixed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

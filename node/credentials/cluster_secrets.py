@@ -12,8 +12,6 @@ each stage, a node uses a secret that nodes in the stages before and after it ac
 partly copied file is invalid.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

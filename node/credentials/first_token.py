@@ -7,8 +7,6 @@ The token's secret is shown once and stored nowhere. The cluster accepts each id
 does not come back.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import stat

@@ -4,8 +4,6 @@ secret.
 A world-readable file is refused, with a message that names the file and the fix.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import stat

@@ -4,8 +4,6 @@ the first token.
 The files are read at startup, where an unusable file is fatal. A running node reloads each of them when it changes.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 

@@ -1,7 +1,5 @@
 """Spawns the node processes of a local cluster (`raftq up`), with their flags, log files and port checks."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

@@ -6,8 +6,6 @@ The file is replaced atomically, so readers always find a valid one. Writers (`r
 the supervisor, starts and stops nodes to match the file.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

@@ -3,8 +3,6 @@
 It uses only the standard library, and does not follow redirects.
 """
 
-from __future__ import annotations
-
 import functools
 import http.client
 from collections.abc import Mapping

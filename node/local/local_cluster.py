@@ -4,8 +4,6 @@ A lock on the folder ensures that only one process runs the cluster. `cluster.js
 run where. This module never restarts a node by itself.
 """
 
-from __future__ import annotations
-
 import itertools
 import signal
 import subprocess

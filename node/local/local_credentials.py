@@ -7,8 +7,6 @@ only its owner can read the folder, and the first token itself is not stored in 
 file names.
 """
 
-from __future__ import annotations
-
 import functools
 import secrets
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Polls a condition with a timeout, to wait for other processes."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import TypeVar

@@ -8,8 +8,6 @@ Invariant: the result depends only on the tables, the two times and the time zon
 these between nodes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from typing import Final

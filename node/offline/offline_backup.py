@@ -8,8 +8,6 @@ Invariants: with the intact folders of a majority, the backup has every acknowle
 apply. It has no command that a `Void` in the replayed log has cancelled.
 """
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from collections.abc import Iterator, Sequence

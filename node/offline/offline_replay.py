@@ -4,8 +4,6 @@ The replay ends at the first entry that the state machine cannot apply. Invarian
 an effect of a command that raised, or of any later command.
 """
 
-from __future__ import annotations
-
 import traceback
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing

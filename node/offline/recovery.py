@@ -9,8 +9,6 @@ come back with conflicting data. Lease receipts from before the recovery can no 
 messages get no old id.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path

@@ -3,8 +3,6 @@
 They are not part of the replicated state, so they outlast a re-seed, and releases that do not know them ignore them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, TypeVar

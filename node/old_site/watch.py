@@ -9,8 +9,6 @@ Invariant: a node stops serving only for a refusal or a report that the cluster 
 and its place in Raft, so an operator can undo the stop, and a node that serves again can use a stopped leader.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Sequence

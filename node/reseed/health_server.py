@@ -4,8 +4,6 @@
 that clients retry at another node. No token can be checked without the data, so the responses contain no details.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncIterator

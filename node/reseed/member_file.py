@@ -4,8 +4,6 @@ A node needs both to ask for a re-seed, and damage can make the originals unread
 seed in LMDB. The copy is never used to take part in the cluster.
 """
 
-from __future__ import annotations
-
 from contextlib import closing, suppress
 from pathlib import Path
 

@@ -4,8 +4,6 @@ Invariant: an excluded node deletes its files only if it has asked for that, whi
 only if the copy fits afterwards. Any other excluded node exits, and keeps its files.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import time

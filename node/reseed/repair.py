@@ -4,8 +4,6 @@ The node asks the leader until the cluster has excluded the damaged folder. Only
 then starts again as a learner with an empty folder, and the cluster does the rest.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import shutil

@@ -2,8 +2,6 @@
 keeps `member_file` current, and gives up data that is outdated, or to which only this node cannot apply an entry.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Parses and validates `host:port` addresses and member lists, and recognizes addresses that peers cannot dial."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Mapping

@@ -4,8 +4,6 @@ The TOML key, the variable RAFTQ_<NAME>, the flag --<name> and the table in conf
 (`node.config_sources`). This module does no I/O.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Annotated, Any, Literal

@@ -3,8 +3,6 @@
 Error messages name the faulty line and say how to fix it.
 """
 
-from __future__ import annotations
-
 import difflib
 import re
 import tomllib

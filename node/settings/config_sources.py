@@ -3,8 +3,6 @@
 A later source overrides an earlier one. An error message is one line that names the source of the invalid value.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from pathlib import Path

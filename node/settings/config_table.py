@@ -1,7 +1,5 @@
 """Describes each node setting as a table row, for docs/reference/configuration.md and `raftq node --help`."""
 
-from __future__ import annotations
-
 import re
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Encodes and decodes a `ReplicaError` as (class name, message), to send it from one node to another."""
 
-from __future__ import annotations
-
 from raftq.replication import replica
 from raftq.replication.replica import NotLeader, OutcomeUnknown, ReplicaError
 

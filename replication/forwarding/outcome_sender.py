@@ -6,8 +6,6 @@ smaller entry is in flight, and omits all replies while the follower leaves too 
 neither the reply nor the entry, the leader reports the outcome as unknown.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple

@@ -4,8 +4,6 @@ Each call completes exactly once: with the result, with the error that the other
 when the connection breaks or the call times out.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from itertools import count

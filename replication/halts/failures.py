@@ -4,8 +4,6 @@ The message of an exception may quote a message body, so it is never stored, sen
 places in the code are.
 """
 
-from __future__ import annotations
-
 import traceback
 from collections import Counter
 from typing import Any, Final

@@ -4,8 +4,6 @@ The advice promises that the cluster continues only if nothing else is in the wa
 if waiting does not end the halt, and always together with its risk.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """A node's promises not to apply an entry, and the entries of the log that end them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 
 import msgspec

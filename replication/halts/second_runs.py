@@ -1,7 +1,5 @@
 """Tries a failed entry once more, and handles what follows: a halt, or a request for a digest or a quarantine."""
 
-from __future__ import annotations
-
 from typing import Any, Final, Protocol
 
 from raftq.replication.extended_raft import ExtendedRaft

@@ -8,8 +8,6 @@ Invariants: the refusal is never final, because neither node knows which of them
 every other. A node without an identity stores its leader's no later than the first entry from that leader.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import structlog

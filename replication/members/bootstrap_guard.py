@@ -8,8 +8,6 @@ The guard only withholds candidacies and votes, so it cannot break Raft's safety
 candidate that has entries: a node that was absent at the first start must be able to join the others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import structlog

@@ -7,8 +7,6 @@ believes the leader, whose AppendEntries list the silent members. So a healthy n
 Invariant: time during which this process was stalled and could not read does not count as a peer's silence.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

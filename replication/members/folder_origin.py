@@ -4,8 +4,6 @@ The first configuration of a cluster lists its voters without uuids. Only a foun
 itself. The setting `join` cannot decide that, because operators change it later.
 """
 
-from __future__ import annotations
-
 from raftq.replication.raft import membership, metadata_keys
 from raftq.replication.raft.journal import FIRST_INDEX
 from raftq.replication.registry import Registry, StoredState

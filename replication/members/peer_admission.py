@@ -6,8 +6,6 @@ twice. A data folder that breaks these rules was emptied or restored from an old
 acknowledged entries, so it must not take part under its old name.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from raftq.replication.members.peer_roster import RosterEntry

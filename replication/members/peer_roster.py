@@ -4,8 +4,6 @@ The leader broadcasts its roster, and sends its own durable index with each Appe
 this knowledge when the leader is gone. `peer_admission` compares the roster with the handshake of a connecting node.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

@@ -4,8 +4,6 @@ That happens once the cluster has removed or replaced the node, or has found tha
 node learns this from its own log, or from peers that refuse its connections.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from raftq.replication.members.peer_admission import ADD_AGAIN, PERMANENT, confirmed_reason, is_other_folder

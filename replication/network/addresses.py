@@ -1,7 +1,5 @@
 """Parses peer addresses, `host:port` or `[v6]:port`, and connects to them."""
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import socket

@@ -9,8 +9,6 @@ Invariant: per peer, lane and direction only the newest connection counts. Messa
 lane exists only next to a main connection between the same two processes, and closes with it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from abc import ABC, abstractmethod

@@ -6,8 +6,6 @@ except that the extra connections for snapshots and forwarded commands (the side
 handshake.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import Any, Final

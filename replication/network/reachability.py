@@ -4,8 +4,6 @@ Nodes that start together briefly wait for each other, so the first warning come
 repeated every `REPEAT_WARNING_SECONDS`, and immediately for a new reason.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import socket

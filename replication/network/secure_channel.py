@@ -7,8 +7,6 @@ Invariant: until the required authentication has succeeded, no frame is accepted
 authentication handshake. At most one partial frame is buffered.
 """
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Callable
 from typing import Any, Final, Protocol

@@ -28,8 +28,6 @@ node stops accepting a secret, it closes every connection whose other end has la
 encoded as a message of an unknown type, so that a release without rotation ignores it.
 """
 
-from __future__ import annotations
-
 import hmac
 import secrets
 import ssl

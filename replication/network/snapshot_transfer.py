@@ -11,8 +11,6 @@ digest, and the follower requests missing chunks again.
     snapshot_size    {tables_bytes}                       leader to a follower that lacks room
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

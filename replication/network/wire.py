@@ -8,8 +8,6 @@ well-formed value of the expected type raise Malformed, and no other exception. 
 replication loop has all its fields, each of the right type. Nothing is ever unpickled.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterator
 from typing import Annotated, Final, Literal, NoReturn, TypeVar

@@ -9,8 +9,6 @@ Invariant: a majority has stored each change of the jump before an entry with th
 leader appends an entry for each change, so that no node with an outdated value can be elected.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -11,8 +11,6 @@ as lease time. A new leader continues from the timestamps of the last entry in i
 it received from the previous leader.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from raftq.replication.entries import Clocks

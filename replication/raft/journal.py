@@ -9,8 +9,6 @@ known to be committed when the node started. Earlier entries are read from disk.
 of the current log that is on disk.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from raftq.replication.raft.term_cache import TermCache

@@ -2,8 +2,6 @@
 node shuts down.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

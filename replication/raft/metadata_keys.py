@@ -1,7 +1,5 @@
 """The keys and formats of the metadata values that replication persists in the data folder."""
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

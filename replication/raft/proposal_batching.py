@@ -1,7 +1,5 @@
 """Delays proposals briefly while more keep arriving, so that they share one log entry or one frame to the leader."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

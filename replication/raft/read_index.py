@@ -7,8 +7,6 @@ read arrived, so that index covers every write that was acknowledged before the 
 Invariant: every future passed in is completed exactly once.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

@@ -5,8 +5,6 @@ one of them should lead instead. If all disks are slow, as on a busy machine, an
 election would take seconds. So the leader also remembers which followers were slow.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from raftq.replication.peer_messages import Incoming

@@ -9,8 +9,6 @@ transactions open, because LMDB has a limited number of readers. LMDB cannot reu
 open, so a node drops a digest when its disk runs low. A digest for a repair goes on until it would fill the disk.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

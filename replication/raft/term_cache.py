@@ -4,8 +4,6 @@ Each heartbeat to a lagging follower carries the term of an old entry, and the r
 Terms never decrease along the log, so all entries between two entries of one term have that term too.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from operator import itemgetter
 

@@ -4,8 +4,6 @@ Re-seeding excludes the member's old data folder permanently. That is safe for t
 same cluster, are healthy, and agree. Each refusal has a reason that the log and `raftq why` show to operators.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable, Collection, Mapping
 from typing import Final, NamedTuple

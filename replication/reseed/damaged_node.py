@@ -4,8 +4,6 @@ The node dials its peers with a handshake that has the request and no folder uui
 refusal brings a decision. The connections are authenticated like all others.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from contextlib import suppress

@@ -4,8 +4,6 @@ The request is part of the node's normal handshake. Once the leader or an operat
 name, the same handshake is admitted, and the node is a learner like any other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -5,8 +5,6 @@ committed the change, the member is excluded like any replaced folder. It then c
 does, before it deletes anything.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final

@@ -4,8 +4,6 @@ Invariant: the read transaction is closed once, and never while a thread uses it
 without the help of the backup's reader.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from typing import Final

@@ -3,8 +3,6 @@
 Invariant: failures repeat only with a growing pause. After a lack of room, the follower also waits for more room.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from raftq.common import disk_errors

@@ -5,8 +5,6 @@ A download resumes after any interruption. This module neither steps Raft nor ch
 snapshot when it is ready.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Callable, Coroutine, Iterator

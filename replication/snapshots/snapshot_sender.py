@@ -5,8 +5,6 @@ This module neither steps Raft nor changes the tables. At most one snapshot exis
 of the data folder, or as a `LiveSnapshot` if the disk has no room for the file.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from collections.abc import Callable, Collection

@@ -7,8 +7,6 @@ clock, so a wrong clock does not affect the result.
 Invariant: a recovery point is stored in the same log record as the entries that it covers, or in a later record.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final
 

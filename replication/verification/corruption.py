@@ -7,8 +7,6 @@ Invariant: a scan never takes away the majority. Of two voters that find corrupt
 an intact digest from the other. Nothing is stored: after a restart, the next scan finds the corruption again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

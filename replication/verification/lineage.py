@@ -7,8 +7,6 @@ Invariants: the sources are stored atomically with the snapshot. They are droppe
 that all voters agree with this node. They never affect elections, commits or the transfer of snapshots.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

@@ -4,8 +4,6 @@ The first two are derived from the last result, which every node stores. So a re
 repeats a verification. Only the backoff is forgotten at a restart.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

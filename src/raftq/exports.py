@@ -1,7 +1,5 @@
 """Names that programs import from `raftq`: `from raftq import AsyncClient`."""
 
-from __future__ import annotations
-
 from raftq.client.client import AsyncClient, Queue
 from raftq.client.connection.request_retries import Patience
 from raftq.client.consuming.consumer import Consumer

@@ -4,8 +4,6 @@ kombu has no entry points for transports, but it loads those for serializers whe
 uses kombu runs this module, which must stay cheap, and must never raise.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final
 

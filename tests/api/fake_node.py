@@ -4,8 +4,6 @@ Each command is its own log entry, and is applied in the next iteration of the e
 `later`. The state machine starts at the newest version, see `tests/machine_version.py`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections import Counter

@@ -1,7 +1,5 @@
 """Makes a test node a follower whose tables stay behind those of its leader until it does a linearizable read."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Lets the fake node apply commands as a real node does, so that the observers of the state machine see them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftq.queues.replicated_machine import QueueMachine

@@ -4,8 +4,6 @@ A node serves only at `VERSION_MIN` or higher. A test of old data starts its fak
 data, raises the version, and only then checks how the node serves.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Checks every response in the API tests against the OpenAPI document."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """A test client that writes and reads HTTP as raw bytes, so that it can violate the protocol."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """A node shuts down when it reads damaged data, also outside an HTTP request."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock, patch
 
 import pytest

@@ -8,8 +8,6 @@ Large messages are processed by a few calls of native code, so those tests measu
 garbage collection. They are long tests, and to rule out chance they repeat a request with a long iteration.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import http.client

@@ -4,8 +4,6 @@ Some requests are nearly valid (every route, valid bodies with a few bytes chang
 a leader, and to a follower that redirects or proxies to it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A node of a replaced cluster serves no clients, and a recovered cluster reports its recovery."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

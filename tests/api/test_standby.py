@@ -1,7 +1,5 @@
 """A standby serves no clients, no client is sent to it, and monitoring reports its lag without waiting for it."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Creates tokens in the state machine of a test node, and headers for them."""
 
-from __future__ import annotations
-
 from raftq.api.http import token_format
 from raftq.queues import commands
 from raftq.queues.commands import Grant

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from raftq.bench import broker_comparison
 
 

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import datetime
 
 from raftq.bench import system_stats, throughput

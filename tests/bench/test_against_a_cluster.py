@@ -1,7 +1,5 @@
 """The loads work with real nodes, and the cluster holds what they count."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Small runs of `durable` on the real systems, its checks, and the evaluation of the rounds."""
 
-from __future__ import annotations
-
 import tempfile
 from itertools import product
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Small runs of `make bench NAME=sizing`: it works, whatever its speed."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """The load generator counts every response, and notices every pause of the server."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable

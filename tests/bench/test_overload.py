@@ -1,7 +1,5 @@
 """A small run of `overload`: it works, whatever its speed."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A result replaces only its own section of the page."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Measurements read from the system."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A threshold passes exactly when the measured value is within its limit."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.bench.thresholds import Threshold, at_least, at_most, format_number, format_ratio

@@ -1,7 +1,5 @@
 """A small run of `workers` with only raftq, and the evaluation of the rounds."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

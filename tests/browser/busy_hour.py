@@ -4,8 +4,6 @@ Its messages are sent within a minute, and the charts show them over an hour: ea
 that the cluster had after each step.
 """
 
-from __future__ import annotations
-
 import math
 import random
 import time

@@ -1,7 +1,5 @@
 """Takes the manual's picture of a chain, from a real worker. `make screenshots` runs it."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import tempfile

@@ -1,7 +1,5 @@
 """A browser in front of a cluster of real processes: Debian's Chromium, driven by Playwright."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from pathlib import Path

@@ -3,8 +3,6 @@
 Without a folder, it writes those that the documents show.
 """
 
-from __future__ import annotations
-
 import sys
 import tempfile
 import threading

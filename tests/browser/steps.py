@@ -1,7 +1,5 @@
 """Steps that people take on the pages."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """People see what operators did, on a real cluster."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 from urllib.parse import parse_qs, urlsplit

@@ -1,7 +1,5 @@
 """People follow batches, on a real cluster."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """People follow a chain from the panel of its first step, on a real cluster."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """People read the charts of the dashboard. The node's answers are made up where a test needs the figures of hours."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """People use the dashboard, on a real cluster."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

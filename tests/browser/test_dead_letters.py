@@ -1,7 +1,5 @@
 """A shared dead-letter queue: its dead letters are counted by origin, told apart, corrected, redriven and deleted."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

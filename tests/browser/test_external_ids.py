@@ -1,7 +1,5 @@
 """The search finds jobs by their external id, and the page of a finished job begins with its call."""
 
-from __future__ import annotations
-
 from typing import Any
 from uuid import uuid4
 

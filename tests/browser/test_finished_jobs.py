@@ -1,7 +1,5 @@
 """People see the finished jobs of a queue, on a real cluster."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

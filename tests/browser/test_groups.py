@@ -1,7 +1,5 @@
 """People find the group that is blocked, and mute causes that are as they want them, on a real cluster."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What the overview says while the cluster has halted."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

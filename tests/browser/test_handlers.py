@@ -1,7 +1,5 @@
 """People see which handlers make up a backlog, and which take the workers' time."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The overview begins with the worst."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

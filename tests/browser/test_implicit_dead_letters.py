@@ -1,7 +1,5 @@
 """The dead letters of a queue without `dead_letter_queue` are shown and redriven like any others."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

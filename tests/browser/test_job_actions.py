@@ -1,7 +1,5 @@
 """People act on jobs where the dashboard shows them, and nothing else moves."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections import Counter

@@ -1,7 +1,5 @@
 """Lists and panels show a job as a call, and the Jobs page opens a job's panel beside its list."""
 
-from __future__ import annotations
-
 import json
 from decimal import Decimal
 from uuid import UUID

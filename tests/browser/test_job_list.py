@@ -1,7 +1,5 @@
 """People find jobs by state, the runs of a schedule, and the version with which failures began, on a real cluster."""
 
-from __future__ import annotations
-
 import re
 import time
 from typing import Any

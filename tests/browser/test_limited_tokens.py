@@ -1,7 +1,5 @@
 """The pages do not present what a token cannot see as absent."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """An open page follows a purge, an undo and a redrive."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

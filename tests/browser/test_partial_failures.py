@@ -1,7 +1,5 @@
 """The pages answer an operator's questions while a part of the jobs fails, and waits for signals time out."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """The prompts of a purge, a deletion and an undo say what is lost, what remains, and what returns."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import count
 from typing import Any

@@ -3,8 +3,6 @@
 One cluster has all troubles. The last test kills two of its nodes.
 """
 
-from __future__ import annotations
-
 import re
 import signal
 import time

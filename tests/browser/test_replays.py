@@ -1,7 +1,5 @@
 """People replay finished jobs and undo a purge, on a real cluster."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

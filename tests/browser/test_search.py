@@ -1,7 +1,5 @@
 """People find queues, workers and messages with the field of the header, on a real cluster."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """People see what they need on a small screen, and find their way with the keyboard."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

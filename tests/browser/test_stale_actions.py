@@ -1,7 +1,5 @@
 """An action changes only what its dialog has promised, even if a response is lost or the page is out of date."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

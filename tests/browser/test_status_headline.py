@@ -1,7 +1,5 @@
 """Which queues the overview's headline counts, and which of them keep up."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

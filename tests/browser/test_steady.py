@@ -1,7 +1,5 @@
 """Lists stay readable while a real cluster works: nothing jumps, and each text says what it is."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from collections.abc import Iterator

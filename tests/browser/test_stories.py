@@ -1,7 +1,5 @@
 """The page that says what has happened to one message, on a real cluster."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

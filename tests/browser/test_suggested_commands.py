@@ -1,7 +1,5 @@
 """The commands in a node's advice act on the namespace and the cluster of the page."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """With realistic data, no page hides an action on a laptop or a phone. `SCREENSHOTS=FOLDER` saves each page."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from typing import Any

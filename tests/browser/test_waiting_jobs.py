@@ -1,7 +1,5 @@
 """The views that say why a job waits, and who runs it."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq import NewMessage, NextMessage, __version__

@@ -1,7 +1,5 @@
 """People see what the workers of all queues do, on a real cluster."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

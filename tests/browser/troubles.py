@@ -3,8 +3,6 @@
 Some causes appear only after minutes, so the clocks of its nodes begin in the past, and are set to the present later.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Mapping

@@ -3,8 +3,6 @@
 Tests with the mark `cluster` share a real node with TLS instead. In `make test SUITE=celery`, all tests do.
 """
 
-from __future__ import annotations
-
 import os
 import uuid
 from contextlib import ExitStack

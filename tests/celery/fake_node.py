@@ -1,7 +1,5 @@
 """The fake node in a thread of its own, because Celery's calls block."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from billiard.einfo import ExceptionInfo
 from celery.concurrency.base import BasePool
 from kombu import Exchange

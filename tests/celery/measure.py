@@ -1,7 +1,5 @@
 """Measures Celery on three nodes: `python -m tests.celery.measure rate|idle|faults`. `rate` needs Redis."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

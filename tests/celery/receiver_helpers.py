@@ -1,7 +1,5 @@
 """A receiver in virtual time, for tests that play the part of Celery."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import asynccontextmanager
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Commands, replies and events, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import zlib
 from contextlib import asynccontextmanager

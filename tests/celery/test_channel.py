@@ -1,7 +1,5 @@
 """The methods of a channel and a connection, as kombu and applications call them."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import stat

@@ -1,7 +1,5 @@
 """Many bindings, temporary queues and priorities."""
 
-from __future__ import annotations
-
 import ssl
 
 import aiohttp

@@ -1,7 +1,5 @@
 """A task keeps all its parts on the way through a queue, and shows its name to operators."""
 
-from __future__ import annotations
-
 import math
 import random
 import zlib

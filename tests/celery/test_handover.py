@@ -1,7 +1,5 @@
 """Tasks that wait in a worker's memory are neither doubled nor lost."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

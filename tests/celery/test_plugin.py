@@ -1,7 +1,5 @@
 """A broker URL is enough: an application needs no import. `make test SUITE=celery` runs these."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A proxy's refusal never makes the transport skip a queue, give up on a task, or stop receiving."""
 
-from __future__ import annotations
-
 import re
 from contextlib import closing
 from types import SimpleNamespace

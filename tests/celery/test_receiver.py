@@ -1,7 +1,5 @@
 """How a channel holds and settles its received tasks, in virtual time. The tests play the part of Celery."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

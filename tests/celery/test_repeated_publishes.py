@@ -1,7 +1,5 @@
 """Only the repetition of a failed publish is a retry."""
 
-from __future__ import annotations
-
 import pytest
 from kombu.exceptions import OperationalError
 

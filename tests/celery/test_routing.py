@@ -1,7 +1,5 @@
 """Bindings and temporary queues, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 

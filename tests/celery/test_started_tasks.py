@@ -1,7 +1,5 @@
 """A task that Celery acks early keeps its lease while it runs, and never starts again. In virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import contextmanager
 from random import Random

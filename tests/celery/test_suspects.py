@@ -1,7 +1,5 @@
 """A task that crashes have brought close to `max_failures` runs alone."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Celery's producers and kombu's consumers against a node."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

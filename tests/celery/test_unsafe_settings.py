@@ -1,7 +1,5 @@
 """A worker says at its start if `reject_failures` would miss its tasks."""
 
-from __future__ import annotations
-
 import re
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """Real Celery workers, with the smallest grants that the manual names. `make test SUITE=celery` runs these."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

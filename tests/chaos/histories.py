@@ -4,8 +4,6 @@ Each operation takes effect at one moment between its beginning and its end. A c
 history is wrong, and must complain once a line is changed.
 """
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 from typing import Any

@@ -1,8 +1,6 @@
 """A fault that cuts the power of all nodes, so that data that was not synced is lost. It needs FUSE for the file system
 of `tests.power`, so it is not part of raftq."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager

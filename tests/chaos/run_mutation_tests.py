@@ -1,8 +1,6 @@
 """`make chaos NAME=mutations`: run nodes with deliberate bugs until a checker finds each, and the same runs without
 bugs, which must pass. Writes a table to chaos/DESIGN.md."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -1,7 +1,5 @@
 """The search for alarms in the logs of nodes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

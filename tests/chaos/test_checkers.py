@@ -1,7 +1,5 @@
 """Each check accepts the history of a correct cluster, and finds the one error that it is for."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from contextlib import closing

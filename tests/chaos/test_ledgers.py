@@ -1,7 +1,5 @@
 """The checker of strict order, on histories in which the first of two jobs of a group is rejected."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Every deliberate bug still fits the source that it changes."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Plans of chaos runs, and what may be combined in them."""
 
-from __future__ import annotations
-
 import itertools
 import random
 import shlex

@@ -3,8 +3,6 @@
 porcupine/ has a stand-in for the checker, since tests download nothing.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import re

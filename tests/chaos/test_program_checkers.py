@@ -1,7 +1,5 @@
 """The checkers of the workloads `programs` and `transfers`, on small histories."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import msgspec

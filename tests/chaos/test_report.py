@@ -1,7 +1,5 @@
 """The report of a run is one page without external parts, and shows all findings."""
 
-from __future__ import annotations
-
 import json
 import random
 import re

@@ -1,7 +1,5 @@
 """Short chaos runs on real processes."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

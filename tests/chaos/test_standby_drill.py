@@ -1,7 +1,5 @@
 """The standby drill passes on real nodes, and its checkers find a recovery that loses too much or reuses ids."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

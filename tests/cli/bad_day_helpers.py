@@ -3,8 +3,6 @@
 The seed decides everything. The oracle knows each confirmed message by its body, which is a number.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """A bad day of `raftq write` and `raftq read`: the command is interrupted, its queue changes, and it runs again."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from raftq import NewMessage

@@ -4,8 +4,6 @@ The seed decides everything. The oracle knows each confirmed message by its body
 true order. It sees only the bodies in the queue and the output of the commands, and no identity or time of raftq.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from contextlib import nullcontext
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """`raftq` commands against a node in this process (`tests.client.fake_nodes`)."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """A stand-in for the routes with which `raftq setup` manages nightly backups and their tokens."""
 
-from __future__ import annotations
-
 import json
 
 from raftq.api.http import token_format

@@ -1,7 +1,5 @@
 """A stand-in for the machine on which `raftq setup` installs a node."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Runs a command while a proxy replaces one of its responses, and compares the effect with an undisturbed run."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import sys

@@ -1,7 +1,5 @@
 """Runs a `raftq` command in a pseudo-terminal, reads its output and presses keys."""
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import os

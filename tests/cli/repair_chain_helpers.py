@@ -4,8 +4,6 @@ Nothing else runs during a repair, so the oracle is exact. Each message of a bac
 counted for a true reason. And in an existing queue of another name, no copy makes the queue drop a producer's job.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
 from contextlib import nullcontext

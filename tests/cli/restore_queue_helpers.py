@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from tests.storage.helpers import MADE
 
 BACKUP = MADE[-1] / "backup.raftq"

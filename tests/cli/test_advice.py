@@ -1,7 +1,5 @@
 """Each command that raftq advises touches only its subject, beside another queue and a shared dead-letter queue."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from typing import Any

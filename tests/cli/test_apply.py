@@ -1,7 +1,5 @@
 """`raftq apply` and `raftq export` against a node in this process."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from collections.abc import AsyncIterator

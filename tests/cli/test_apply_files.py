@@ -1,7 +1,5 @@
 """The files of `raftq apply`: the ways in which people save them, their errors, and their merging."""
 
-from __future__ import annotations
-
 import codecs
 import subprocess
 import sys

@@ -1,8 +1,6 @@
 """After random files and an interruption at any request, a second run of `raftq apply` succeeds, a third has an empty
 plan, and no message is lost."""
 
-from __future__ import annotations
-
 import random
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`raftq backup -` and `raftq restore -`, for pipes such as `raftq backup - | gzip > FILE`."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`raftq batches` with a node."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import nullcontext
 from unittest import mock

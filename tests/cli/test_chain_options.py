@@ -1,7 +1,5 @@
 """--then and --when."""
 
-from __future__ import annotations
-
 from raftq import AsyncClient
 from tests.cli.conftest import Raftq
 

@@ -1,7 +1,5 @@
 """`raftq messages show` lists the later steps of a chain."""
 
-from __future__ import annotations
-
 from raftq import AsyncClient, NextMessage
 from tests.cli.conftest import Raftq
 

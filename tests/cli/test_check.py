@@ -1,7 +1,5 @@
 """`raftq check` against a node in this process."""
 
-from __future__ import annotations
-
 import random
 import re
 import sys

@@ -1,7 +1,5 @@
 """How `raftq check` describes a body: with the paths of its fields, and without its values."""
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass, field
 from typing import Annotated, Any, Literal, NotRequired

@@ -1,7 +1,5 @@
 """`raftq cluster ...` and `raftq backup` against a node, as scripts use them."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """`raftq cluster` and `raftq cluster void` on a cluster that has halted."""
 
-from __future__ import annotations
-
 from raftq.node.exit_codes import Exit
 from tests.api.routes.halted_node_helpers import COMMAND, halt
 from tests.cli.conftest import Raftq

@@ -1,7 +1,5 @@
 """`raftq cluster add --standby`, `promote` and `demote`, through the client and the routes."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 import click

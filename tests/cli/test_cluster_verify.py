@@ -1,7 +1,5 @@
 """`raftq cluster verify`, and how `raftq cluster` and `raftq why` show its result."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.cli.cluster import cluster_verify

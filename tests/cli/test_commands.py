@@ -1,7 +1,5 @@
 """Names and help of the commands, and errors of the command line."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

@@ -1,7 +1,5 @@
 """An edit keeps the format, the kind, the types and the encryption of the old body."""
 
-from __future__ import annotations
-
 import sys
 from dataclasses import dataclass
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """A restore refuses a backup that it cannot use, and a node does not start empty afterwards."""
 
-from __future__ import annotations
-
 import io
 import sys
 from contextlib import closing

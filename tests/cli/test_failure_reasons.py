@@ -1,7 +1,5 @@
 """Why messages failed, and what the command line does with all that failed for one reason."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from itertools import count

@@ -1,7 +1,5 @@
 """Which files `raftq write` refuses or warns about before it sends a line."""
 
-from __future__ import annotations
-
 import gzip
 from pathlib import Path
 

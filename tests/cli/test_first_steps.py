@@ -1,7 +1,5 @@
 """Commands say at once what is missing on a machine that is not set up yet."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import runpy

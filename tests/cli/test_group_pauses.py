@@ -1,7 +1,5 @@
 """`raftq queues pause|resume --group`, and the way to the limit that they need."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from typing import Any

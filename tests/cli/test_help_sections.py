@@ -1,7 +1,5 @@
 """The sections of `raftq --help` and the examples of command groups are correct."""
 
-from __future__ import annotations
-
 import shlex
 
 import click

@@ -1,7 +1,5 @@
 """The commands know `QUEUE.dead` of a queue without `dead_letter_queue`."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import Any
 

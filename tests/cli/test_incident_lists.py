@@ -1,7 +1,5 @@
 """The lists answer an operator's questions about dead letters, retries, redriven jobs, timeouts and workers."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`raftq jobs`, and the runs in `raftq schedules show`."""
 
-from __future__ import annotations
-
 import re
 
 from tests.cli.conftest import Raftq

@@ -1,7 +1,5 @@
 """What a restore, a replay and an undo print about the data that they have left out."""
 
-from __future__ import annotations
-
 from raftq.cli.common.left_out import left_out_lines
 
 

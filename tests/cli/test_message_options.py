@@ -1,7 +1,5 @@
 """Options that few messages have, from the command line and from files."""
 
-from __future__ import annotations
-
 from tests.cli.conftest import Raftq
 
 

@@ -2,8 +2,6 @@
 
 # ruff: noqa: F811 - imported fixtures
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """`raftq move`: the messages of a quarantined queue go to another queue."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The command that the backup timer runs."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """Durations, sizes and paths on the command line."""
 
-from __future__ import annotations
-
 import sys
 from datetime import UTC, datetime, timedelta, timezone
 from pathlib import Path

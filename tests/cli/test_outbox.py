@@ -1,7 +1,5 @@
 """`raftq outbox` and `raftq worker --outbox`: the table that is printed, and errors at the start."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 

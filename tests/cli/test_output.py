@@ -1,7 +1,5 @@
 """Users' text cannot control the terminal, and output for programs stays exact."""
 
-from __future__ import annotations
-
 import json
 import logging
 import sys

@@ -1,7 +1,5 @@
 """An undo or a restore after a job's timeout gives the job the outcome that it would have had in its queue."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.queues import versions

@@ -1,7 +1,5 @@
 """Long lists, printed page by page."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 

@@ -1,7 +1,5 @@
 """Where `raftq restore -` keeps its copy of the backup."""
 
-from __future__ import annotations
-
 import io
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """`raftq quarantine`: listing and lifting quarantines."""
 
-from __future__ import annotations
-
 from raftq.node.exit_codes import Exit
 from raftq.replication.commands import Void
 from tests.cli.conftest import Raftq

@@ -1,7 +1,5 @@
 """`raftq queues`, `topics` and `schedules` with a node."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from datetime import UTC, datetime, timedelta

@@ -3,8 +3,6 @@
 `python -m tests.storage.formats.real_cluster` has recorded the folders.
 """
 
-from __future__ import annotations
-
 import tarfile
 from datetime import UTC, datetime
 from pathlib import Path

@@ -5,8 +5,6 @@ Redrives, edits and replays copy single messages. `tests/pairs/test_copies.py` c
 
 # ruff: noqa: F811 - imported fixtures
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 

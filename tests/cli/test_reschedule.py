@@ -1,7 +1,5 @@
 """`raftq messages lookup` finds a job, and `raftq messages reschedule` moves it."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

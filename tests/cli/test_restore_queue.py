@@ -1,7 +1,5 @@
 """`raftq restore --queue`: a queue that somebody deleted comes back from a backup."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Sequence
 from typing import Any

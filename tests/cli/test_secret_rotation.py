@@ -1,7 +1,5 @@
 """`raftq secret add`, `switch` and `retire` refuse a step that comes too early, and leave the file as it was."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

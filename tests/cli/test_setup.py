@@ -3,8 +3,6 @@
 tests/docker/test_machines.py and tests/drill run the same commands with real users and nodes.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

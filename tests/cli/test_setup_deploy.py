@@ -5,8 +5,6 @@ tests/drill runs the same commands with a real sshd and real nodes.
 
 # ruff: noqa: F811 - imported fixtures
 
-from __future__ import annotations
-
 import shutil
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

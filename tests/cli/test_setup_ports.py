@@ -1,7 +1,5 @@
 """The port checks of `raftq setup deploy`, with real sockets."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Shell completion, through the variables that the scripts of `raftq completion` set, and in bash."""
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """`raftq messages show` begins with a job's call, and finds a job by its external id."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq import AsyncClient, NewMessage, NextMessage

@@ -1,7 +1,5 @@
 """A move, an undo and a restore copy stored signals before the messages, and wake no job of the target's own."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Small slips in names, URLs and files are tolerated, or get advice that fits."""
 
-from __future__ import annotations
-
 import tomllib
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Commands with the standard streams, locales and working directories of cron jobs, pipes and containers."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import shlex

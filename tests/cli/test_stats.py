@@ -1,7 +1,5 @@
 """`raftq stats`: the counts of queues."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.cli.monitoring.stats import estimate_drain_time, format_percentiles

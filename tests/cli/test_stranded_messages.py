@@ -1,7 +1,5 @@
 """`raftq restore --stranded` brings over the old site's messages that the recovered cluster lacks, and no others."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

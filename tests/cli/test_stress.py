@@ -1,7 +1,5 @@
 """`raftq stress`: its results, and the ledger of missing messages."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 

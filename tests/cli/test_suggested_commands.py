@@ -1,7 +1,5 @@
 """The commands that raftq prints for copying."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import subprocess

@@ -1,7 +1,5 @@
 """The supervisor of `raftq up`, step by step, with a cluster that has no processes."""
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 
 from raftq.cli.common.table_output import Table, format_rows, format_seconds

@@ -1,7 +1,5 @@
 """`raftq tail` while messages are enqueued, leased and deleted."""
 
-from __future__ import annotations
-
 import signal
 
 import msgspec

@@ -1,7 +1,5 @@
 """`raftq tokens`, `tls` and `secret`: the created files, and secrets that must not be printed."""
 
-from __future__ import annotations
-
 import re
 import ssl
 import sys

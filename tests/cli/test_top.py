@@ -1,7 +1,5 @@
 """`raftq top`: its lines for terminals of any size, its keys, and the command in a terminal."""
 
-from __future__ import annotations
-
 import itertools
 import re
 import signal

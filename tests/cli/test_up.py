@@ -1,7 +1,5 @@
 """`raftq up` before it starts a node, and its last line. tests/cluster/test_up.py runs whole clusters."""
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 import shutil

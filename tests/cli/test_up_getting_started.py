@@ -1,7 +1,5 @@
 """The first steps that `raftq up` prints."""
 
-from __future__ import annotations
-
 import shlex
 from pathlib import Path
 from types import SimpleNamespace

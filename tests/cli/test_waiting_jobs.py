@@ -1,7 +1,5 @@
 """All commands give the same answer to why a job waits."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq import AsyncClient, NewMessage, NextMessage

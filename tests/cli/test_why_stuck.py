@@ -1,7 +1,5 @@
 """`raftq why`: why work is stuck, for people and scripts."""
 
-from __future__ import annotations
-
 import re
 from typing import Any, cast
 from unittest import mock

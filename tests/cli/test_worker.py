@@ -1,7 +1,5 @@
 """`raftq worker`: its errors at the start, and how it ends."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,8 +1,6 @@
 """Test doubles for the client: a node with the real HTTP API and state machine but without Raft, and transports that
 simulate faults. The node is built on `tests.api.fake_node`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Every operation, against the real front end and state machine."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import UTC, datetime
 

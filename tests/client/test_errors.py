@@ -1,7 +1,5 @@
 """An error names the cause, and says what to do in the words of the reader."""
 
-from __future__ import annotations
-
 import pickle
 
 import pytest

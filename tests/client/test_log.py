@@ -1,7 +1,5 @@
 """raftq's log records reach the program's log, however the program configures logging."""
 
-from __future__ import annotations
-
 import logging
 import logging.config
 from collections.abc import Callable, Iterator

@@ -4,8 +4,6 @@ Both sides declare the responses: a node sends every field, and the client has d
 lack.
 """
 
-from __future__ import annotations
-
 import inspect
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The client decides by the fields of a refusal, so a node and the `Recorder` must send them."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

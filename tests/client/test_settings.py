@@ -1,7 +1,5 @@
 """The client's settings have the fields and the defaults of a node."""
 
-from __future__ import annotations
-
 import typing
 
 import msgspec

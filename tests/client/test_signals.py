@@ -1,7 +1,5 @@
 """Signals in the Python client, in workers and in the `Recorder`."""
 
-from __future__ import annotations
-
 import re
 import sqlite3
 import sys

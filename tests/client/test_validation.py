@@ -1,7 +1,5 @@
 """Values of the wrong kind are refused before anything is sent, with what to write instead."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from decimal import Decimal
 

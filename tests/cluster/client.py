@@ -1,7 +1,5 @@
 """Requests to a cluster of real processes. Redirects are followed."""
 
-from __future__ import annotations
-
 import msgspec
 
 from raftq.node.local import http_probe

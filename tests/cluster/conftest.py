@@ -3,8 +3,6 @@
 A test also fails if a node's log reports a failure.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -4,8 +4,6 @@
 Exits with 1 when a command failed.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

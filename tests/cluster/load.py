@@ -4,8 +4,6 @@ Every request has a request id and is retried, so each message must be in the qu
 it is.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import threading

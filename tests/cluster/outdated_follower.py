@@ -3,8 +3,6 @@
 Each node has a small disk of its own, as in `small_disks`.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

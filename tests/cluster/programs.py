@@ -1,7 +1,5 @@
 """Helpers for the fixture `start`, which starts Python programs."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Tells schemathesis what the OpenAPI document cannot: how to read and write msgpack, and some more rules."""
 
-from __future__ import annotations
-
 import gc
 from typing import Any
 

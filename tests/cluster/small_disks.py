@@ -4,8 +4,6 @@ Each node has a small disk of its own, in memory. `command` runs this where it m
 away, and returns while the disks are full.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

@@ -1,7 +1,5 @@
 """The example applications as real processes: no work is lost when a part of them fails or is killed."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """Back up a cluster while clients work, and start a new cluster from the backup."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Callable

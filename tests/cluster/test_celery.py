@@ -1,7 +1,5 @@
 """The programs and commands of docs/integrations/celery.md: a call of the old task reaches the new handler."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Clients that wait for chains get each last result while the leader is killed."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The recipes in docs/reference/cli.md, run on a node of their own."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """The Python client at clusters of real processes whose nodes die, lead and leave: what it was told is true."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Producers and consumers of the Python client while leaders are killed, with a store that checks fences."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from collections import Counter

@@ -1,7 +1,5 @@
 """`examples/counter.py`: another state machine on the same engine, in three processes."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A node whose data folder was deleted confirms nothing more, and its backup has all that it has confirmed."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import urllib.request

@@ -1,7 +1,5 @@
 """`raftq dev` and `manage.py raftq_dev`, in a project folder, on free ports instead of 7701 and 8701."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -1,7 +1,5 @@
 """The examples as processes next to a cluster. The queue and its dead letters show what each consumer does."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """The examples take their address and their token from the environment."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

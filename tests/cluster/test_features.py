@@ -1,7 +1,5 @@
 """Some commands of `features.toml` succeed; `make test SUITE=compared` runs all of them."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.node.local.local_cluster import LocalCluster

@@ -1,7 +1,5 @@
 """One client sends as many requests as it can, and another one must still be served."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """Send the random requests of tests/api/test_fuzz.py to a real cluster: it still works, and its nodes are equal."""
 
-from __future__ import annotations
-
 import socket
 from urllib.parse import urlsplit
 

@@ -1,7 +1,5 @@
 """Common generators, with their default options, turn /openapi.json into clients that pass a type check and work."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The workers in Go and JavaScript, examples/worker.*, on real nodes."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Runs the tests that belong to `examples/imports/`."""
 
-from __future__ import annotations
-
 import pytest
 from examples.imports.test_app import *  # noqa: F403 - its tests and fixtures
 

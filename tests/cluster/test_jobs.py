@@ -1,7 +1,5 @@
 """Clients that wait for jobs get each result while the leader is killed."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The one test of `make test` on a cluster of real processes. It has no mark `cluster`, so that it is a quick test."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.node.local.local_cluster import LocalCluster

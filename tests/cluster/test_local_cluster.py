@@ -1,7 +1,5 @@
 """A cluster of real processes keeps every acknowledged message, whichever nodes end."""
 
-from __future__ import annotations
-
 import signal
 
 import pytest

@@ -1,8 +1,6 @@
 """Change the members of a real cluster while clients work. No acknowledged message is lost, and no retried request
 fails."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

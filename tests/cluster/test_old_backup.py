@@ -1,7 +1,5 @@
 """A backup that is older than a queue's retention."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

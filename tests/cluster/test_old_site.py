@@ -1,7 +1,5 @@
 """After a failover, both sites report each other, the old site stops serving, and its messages are brought over."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """The commands of docs/operating/security.md start and use a secure cluster on one machine."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,8 +1,6 @@
 """schemathesis tests a follower of a real cluster with the OpenAPI document: answers must match it, valid requests are
 accepted, invalid ones refused, and links lead from an enqueue to the ack."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

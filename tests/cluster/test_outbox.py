@@ -1,7 +1,5 @@
 """Messages that commit with the rows of PostgreSQL, with real processes. They are killed at each step."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 from collections import Counter

@@ -1,8 +1,6 @@
 """The outbox with the sessions, schemas and settings that the manuals of PostgreSQL's libraries show. The tests share
 one server, whose encoding is SQL_ASCII as after `initdb` without a locale."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

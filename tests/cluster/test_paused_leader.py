@@ -1,7 +1,5 @@
 """A leader that was paused while the cluster elected another one must not use its old authority."""
 
-from __future__ import annotations
-
 import signal
 import socket
 from urllib.parse import urlsplit

@@ -1,7 +1,5 @@
 """The proxies of docs/operating/proxies.md in front of three nodes with TLS."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

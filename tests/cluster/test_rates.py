@@ -1,7 +1,5 @@
 """Rate limits hold for all clients of a cluster together, also while its leader is killed."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextlib import suppress

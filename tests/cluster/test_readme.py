@@ -1,7 +1,5 @@
 """The program and the commands of README.md, with `raftq dev`, and next to a cluster of `raftq up`."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A cluster that lost its majority continues from one remaining folder."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

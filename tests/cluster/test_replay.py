@@ -1,7 +1,5 @@
 """A replay and an undo on three nodes, whose leader is killed in the middle."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import time

@@ -1,7 +1,5 @@
 """A real node repairs itself while clients work."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 

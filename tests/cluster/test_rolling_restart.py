@@ -1,7 +1,5 @@
 """A rolling restart under load fails no request and loses no message."""
 
-from __future__ import annotations
-
 import signal
 
 import pytest

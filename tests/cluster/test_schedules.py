@@ -1,7 +1,5 @@
 """A schedule does each tick exactly once, while leaders are killed and while there is no leader."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

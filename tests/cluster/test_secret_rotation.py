@@ -3,8 +3,6 @@
 Folders named 10.0.0.1 to 10.0.0.3 stand for /etc/raftq of three machines.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

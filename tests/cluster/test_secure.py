@@ -3,8 +3,6 @@
 The tests kill a leader, and search the disk and /proc for secrets.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

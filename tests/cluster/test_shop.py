@@ -1,7 +1,5 @@
 """The shop as real processes: every job is done, and every order is paid and thanked once, whatever is killed."""
 
-from __future__ import annotations
-
 import re
 import sqlite3
 import subprocess

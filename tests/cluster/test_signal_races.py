@@ -1,7 +1,5 @@
 """Signals race with timeouts while leaders are killed and partitioned. `make chaos NAME=signals` runs more rounds."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections import Counter, defaultdict

@@ -1,7 +1,5 @@
 """A process that hangs keeps its connections, and the other nodes still notice that it does not answer."""
 
-from __future__ import annotations
-
 import signal
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A cluster whose disks were full accepts messages again."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """AWS's own clients on three real nodes, while the leader is killed."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """A cluster moves to another site and back under load. tests/chaos/test_standby_drill.py tests the loss of a site."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """A WebSocket through a follower while the leader ends: answers are correct, and uncertain results are unknown."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """`raftq trial` as its users run it."""
 
-from __future__ import annotations
-
 import shlex
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Follows tutorial.md in an empty folder: writes its files, runs its commands, and compares their output."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """`raftq up`, `raftq kill` and `raftq start` as real commands, with their output and exit codes."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

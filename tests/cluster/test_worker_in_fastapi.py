@@ -1,7 +1,5 @@
 """The worker inside FastAPI of hosts.md, under a real uvicorn."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Run `raftq up`, `raftq trial` and other commands as a user does."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """A process that may use only a part of its machine counts that part."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A run fails if a node or a worker logs a defect of raftq, even if no request fails for good."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

@@ -1,7 +1,5 @@
 """What a person reads when a file cannot be written: which disk, and what to do."""
 
-from __future__ import annotations
-
 import errno
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The listen address `[::]` serves IPv4 and IPv6."""
 
-from __future__ import annotations
-
 import errno
 import socket
 

@@ -1,7 +1,5 @@
 """Values that the system has no memory for."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

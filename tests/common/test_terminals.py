@@ -1,7 +1,5 @@
 """Variables that turn colors on and off."""
 
-from __future__ import annotations
-
 import io
 
 import pytest

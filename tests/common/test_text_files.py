@@ -1,7 +1,5 @@
 """Text files and paths as people save and write them."""
 
-from __future__ import annotations
-
 import codecs
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """How durations, sizes and switches may be written."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.common import units

@@ -1,7 +1,5 @@
 """Which parts of a text count as the secrets of URLs."""
 
-from __future__ import annotations
-
 import json
 import string
 import traceback

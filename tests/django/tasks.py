@@ -1,7 +1,5 @@
 """Tasks that note what they did."""
 
-from __future__ import annotations
-
 import threading
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The record from which a task's result gets its times and workers."""
 
-from __future__ import annotations
-
 from raftq.django.attempts import UNKNOWN_WORKER, Attempts
 
 RETRIED = Attempts().with_attempt(1, 100, "a").with_attempt(3, 300, "c")

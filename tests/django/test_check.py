@@ -1,7 +1,5 @@
 """`manage.py raftq_check`."""
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Iterator

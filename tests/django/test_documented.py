@@ -1,7 +1,5 @@
 """The programs and commands of docs/integrations/django.md, in a new project."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

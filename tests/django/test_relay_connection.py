@@ -1,7 +1,5 @@
 """A relay's connection to the project's SQLite database."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from types import SimpleNamespace

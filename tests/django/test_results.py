@@ -1,7 +1,5 @@
 """Results of tasks, read from another process."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

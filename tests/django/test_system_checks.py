@@ -1,7 +1,5 @@
 """The checks that `manage.py check` runs."""
 
-from __future__ import annotations
-
 import pytest
 from django.conf import settings
 from django.core import checks

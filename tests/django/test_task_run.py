@@ -1,7 +1,5 @@
 """Errors before and after a task's own code."""
 
-from __future__ import annotations
-
 import inspect
 from types import SimpleNamespace
 

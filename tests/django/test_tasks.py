@@ -1,7 +1,5 @@
 """Tasks of a Django project on a real node."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterator

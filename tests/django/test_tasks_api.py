@@ -1,7 +1,5 @@
 """The import of Django's tasks API."""
 
-from __future__ import annotations
-
 import runpy
 import sys
 

@@ -1,7 +1,5 @@
 """The base image: Debian's own if a registry can be reached, otherwise Debian made with debootstrap."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Start the cluster of cluster.yml from a copy of this repository."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

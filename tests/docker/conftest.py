@@ -1,7 +1,5 @@
 """`make test SUITE=docker` runs these tests. They need a Docker engine and some minutes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

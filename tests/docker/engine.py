@@ -1,7 +1,5 @@
 """Use the running Docker engine, or start one for the tests."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Builds the image from a copy of this repository, or from the newest release in its history."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Clients reach the cluster of cluster.yml from this machine and from its network."""
 
-from __future__ import annotations
-
 import subprocess
 
 import pytest

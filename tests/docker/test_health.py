@@ -1,7 +1,5 @@
 """The image works with the usual options of `docker run`, and its health check fits the command."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager

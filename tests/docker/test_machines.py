@@ -4,8 +4,6 @@ This process is the operator's computer. Shell functions stand in for ssh and sc
 lacks: they run the start command that `raftq setup install` prints. tests/drill runs `raftq setup deploy`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import ssl

@@ -4,8 +4,6 @@ One Docker engine plays all machines. Each machine has its own folders, and its 
 container holds. Shell functions stand in for ssh, scp and sudo.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

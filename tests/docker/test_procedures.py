@@ -1,7 +1,5 @@
 """The procedures of docs/operating/docker.md work as printed, under load, and lose no message."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

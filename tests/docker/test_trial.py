@@ -1,7 +1,5 @@
 """`docker run -p 7701:7701 raftq trial`, as the first lines of the manual have it."""
 
-from __future__ import annotations
-
 import subprocess
 import time
 

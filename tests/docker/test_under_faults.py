@@ -1,7 +1,5 @@
 """A chaos run on containers of the image, as its user would make one."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

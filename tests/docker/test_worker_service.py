@@ -1,7 +1,5 @@
 """The Compose service of deploy/workers/ runs a worker, and a stop lets its job finish."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

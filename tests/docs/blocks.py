@@ -1,7 +1,5 @@
 """The code blocks of the documents, and the tests that run them."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import NamedTuple

@@ -7,8 +7,6 @@ A Python block is one of three things:
 - Otherwise the continuation of the previous program.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

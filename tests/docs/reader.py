@@ -5,8 +5,6 @@ function `main`, and runs the worker of the latest module for each program that 
 their jobs print goes to the standard output.
 """
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import logging

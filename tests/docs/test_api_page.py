@@ -1,7 +1,5 @@
 """The commands of api.md lease and ack the message that they enqueue, and its JSON examples are valid."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """`make test SUITE=site`: the search of the built site finds the usual terms, and its API reference is complete."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

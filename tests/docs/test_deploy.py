@@ -1,7 +1,5 @@
 """The `raftq` commands of the CI job in docs/writing-jobs/deploy.md run as they are printed."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

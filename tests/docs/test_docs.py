@@ -1,7 +1,5 @@
 """The documents name only links, paths, make targets and tests that exist, and their code blocks are run by tests."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The commands of erasure.md remove what the page promises, and leave what it says that they cannot reach."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

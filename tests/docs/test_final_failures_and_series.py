@@ -1,8 +1,6 @@
 """Two programs of the guides keep their promises when real workers are killed: the job that repeats itself, and the
 action after a final failure."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

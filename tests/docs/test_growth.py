@@ -1,7 +1,5 @@
 """The program and the proxy of docs/operating/growth.md divide messages and requests between two clusters."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """The examples of the guides run against a real node, and print what is shown. `reader.py` supplies their frame."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The install examples name no release, and find the newest one in a repository with or without tags."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

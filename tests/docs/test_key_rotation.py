@@ -1,7 +1,5 @@
 """After the steps of docs/writing-jobs/encryption.md, nothing needs the old key, wherever it had left ciphertext."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """The short recipes of the guides do what their text says. `test_guide.py` checks only what they print."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import signal

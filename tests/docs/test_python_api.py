@@ -1,7 +1,5 @@
 """The API reference lists every public name, and the docstrings of these names describe their parameters."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import pkgutil

@@ -1,7 +1,5 @@
 """The Python examples of the manual pass `mypy --strict`, are safe to copy, and connect and enqueue in one way."""
 
-from __future__ import annotations
-
 import ast
 import re
 import subprocess

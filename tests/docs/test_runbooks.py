@@ -1,7 +1,5 @@
 """Every alert links to its runbook, and the commands in the pages for operators are valid."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import subprocess

@@ -1,7 +1,5 @@
 """The shell blocks of the documents work when a reader pastes them into bash or into an interactive zsh."""
 
-from __future__ import annotations
-
 import re
 import textwrap
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ A stand-in for oauth2-proxy responds to `/oauth2/auth` as the real one does: 202
 The same test runs with a route of the reader's application in its place.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

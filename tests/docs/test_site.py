@@ -1,7 +1,5 @@
 """The manual as a site. Its menu is complete, a broken link fails the build, and it asks no other host."""
 
-from __future__ import annotations
-
 import os
 import re
 import runpy

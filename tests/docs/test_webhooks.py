@@ -1,7 +1,5 @@
 """The worker of docs/integrations/webhooks.md, as it is printed, pushes messages to an endpoint."""
 
-from __future__ import annotations
-
 import re
 import runpy
 from collections.abc import AsyncIterator

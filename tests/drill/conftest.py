@@ -1,7 +1,5 @@
 """The operator of the drill, with a computer and a network."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

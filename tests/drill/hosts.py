@@ -4,8 +4,6 @@ Each host is an overlay on a cached debootstrap root, and writes only to a folde
 Python of this checkout, so the root has the same release of Debian or Ubuntu as this machine.
 """
 
-from __future__ import annotations
-
 import os
 import platform
 import shlex

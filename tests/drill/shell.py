@@ -1,7 +1,5 @@
 """An operator's shell in a clone, with a producer beside it, for the manual's procedures in Docker and Kubernetes."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

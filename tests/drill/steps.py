@@ -1,7 +1,5 @@
 """The blocks of the manual that the drills and the Docker tests run."""
 
-from __future__ import annotations
-
 from enum import Enum
 
 from tests.docs.blocks import ROOT, of

@@ -3,8 +3,6 @@
 The hosts have real systemd, sshd, TLS and tokens, and the operator is an ordinary user with sudo.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import sys

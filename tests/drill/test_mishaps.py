@@ -1,7 +1,5 @@
 """An operator's mistakes, and what we assume of systemd and OpenSSH: part of `make drill`."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.node.exit_codes import Exit

@@ -1,7 +1,5 @@
 """The backup timer fires, and its file restores the cluster on the same machines: part of `make drill`."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.node.local.polling import wait_until

@@ -1,7 +1,5 @@
 """CI does not run the drill, so this test notices when the manual loses one of its blocks."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

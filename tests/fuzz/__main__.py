@@ -3,8 +3,6 @@
 atheris does not exist for every system and Python. Without it, the exit code is 1 only with MISSING_PROGRAMS=fail.
 """
 
-from __future__ import annotations
-
 import argparse
 import importlib.util
 import io

@@ -4,8 +4,6 @@ A harness returns when the decoder accepts the input, or refuses it with the doc
 error, and when the decoded value breaks a rule.
 """
 
-from __future__ import annotations
-
 import contextlib
 import struct
 from collections.abc import Callable, Coroutine

@@ -2,8 +2,6 @@
 
 Inputs that made a harness fail are kept there too, under other names."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Run each input of the corpus, and random changes of it, without a fuzzer."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """`make chaos NAME=hostile`: the hostile pass with more crafted frames, and a summary of the responses."""
 
-from __future__ import annotations
-
 import argparse
 import tempfile
 import time

@@ -1,7 +1,5 @@
 """Attack: bytes for a node, and the answers that are allowed. Also the helpers that most attacks use."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Runs all attacks against clusters of three processes, and checks the cluster after each attack."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager

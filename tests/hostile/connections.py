@@ -1,7 +1,5 @@
 """Connections that are slow, silent, flooded or reset, and requests that are sent again."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Invalid bodies: wrong types in every field, invalid text, and bodies that grow when they are decoded."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import zlib

@@ -1,7 +1,5 @@
 """Requests that are not HTTP, or whose end two readers could find at different places."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from tests.hostile.attack import BROKEN, CLOSED, REFUSED, Attack, request, sent

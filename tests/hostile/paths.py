@@ -1,7 +1,5 @@
 """Paths and queries that try to reach something else, on every route."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Attacks on the peer ports: bytes, openings and frames from programs that are not nodes of the cluster."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """Requests that a follower passes on to the leader, with headers that try to mislead one of them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from tests.hostile.attack import REFUSED, Attack, Session, request, sent

@@ -1,7 +1,5 @@
 """A cluster of three processes under attack: sends bytes to it, and checks that it works after each attack."""
 
-from __future__ import annotations
-
 import re
 import socket
 import ssl

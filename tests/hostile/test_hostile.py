@@ -1,7 +1,5 @@
 """All attacks, with fewer crafted frames than `make chaos NAME=hostile` sends."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from types import ModuleType
 

@@ -1,7 +1,5 @@
 """nginx in front of nodes: the reverse proxy of docs/operating/proxies.md, and a cache."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import socket

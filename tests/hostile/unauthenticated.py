@@ -1,7 +1,5 @@
 """Requests without a token, with an invalid one, and with one that lacks the scope."""
 
-from __future__ import annotations
-
 import base64
 import secrets
 from collections.abc import Iterator

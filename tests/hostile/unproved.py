@@ -1,7 +1,5 @@
 """Attacks on a cluster with certificates and a secret, by clients and peers that lack one or both."""
 
-from __future__ import annotations
-
 import ssl
 import warnings
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Invalid WebSocket handshakes, frames and operations."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from functools import partial

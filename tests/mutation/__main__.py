@@ -1,7 +1,5 @@
 """`make mutants`: measures how many of a random sample of mutants the quick tests catch. See CONTRIBUTING.md."""
 
-from __future__ import annotations
-
 import random
 import re
 import sys

@@ -1,7 +1,5 @@
 """Gets mutants from mutmut, and plants them in the memory of a process. No source file is ever written."""
 
-from __future__ import annotations
-
 import ast
 import difflib
 import inspect

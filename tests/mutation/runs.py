@@ -1,7 +1,5 @@
 """Runs collected tests in forked processes, so that imports and collection are paid only once."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

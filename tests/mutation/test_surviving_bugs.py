@@ -1,7 +1,5 @@
 """Each of these tests fails with a planted bug that all other quick tests have missed."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Real `raftq node` processes, each alone in its cluster unless a test says otherwise."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The API's limits on a real node: the settings apply, and the node keeps serving when clients use all they may."""
 
-from __future__ import annotations
-
 import functools
 import json
 import resource

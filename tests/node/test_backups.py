@@ -1,7 +1,5 @@
 """Backups of a node: one at a time, and no file remains on the disk."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

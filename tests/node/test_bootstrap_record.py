@@ -1,7 +1,5 @@
 """A node that has been in a cluster never creates that cluster again."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

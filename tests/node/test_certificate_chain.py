@@ -1,7 +1,5 @@
 """Every certificate of a node's chain counts for its expiry, and `raftq doctor` refuses what a client would refuse."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import NamedTuple

@@ -4,8 +4,6 @@ upgrade.
 The tests start real processes on copies of the folders in tests/storage/formats.
 """
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Callable
 from pathlib import Path

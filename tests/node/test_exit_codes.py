@@ -3,8 +3,6 @@
 The tests use real processes and real causes: a taken port, a damaged file, a full file system, a file size limit.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 import os

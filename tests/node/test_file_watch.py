@@ -1,7 +1,5 @@
 """A node notices that a path no longer leads to its open file, and raises no false alarm."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import closing
 from pathlib import Path

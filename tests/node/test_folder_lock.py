@@ -1,7 +1,5 @@
 """Only one process at a time can lock a folder, and the lock ends with the process."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -3,8 +3,6 @@
 The tests use a real node and real files.
 """
 
-from __future__ import annotations
-
 import socket
 import ssl
 import sys

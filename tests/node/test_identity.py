@@ -1,7 +1,5 @@
 """A data folder keeps its uuid and counts its starts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A node whose stderr is not read keeps running: it buffers its log, drops audit lines last, and logs the gap."""
 
-from __future__ import annotations
-
 import json
 import logging
 import os

@@ -1,7 +1,5 @@
 """Each event is one line that a program can parse."""
 
-from __future__ import annotations
-
 import json
 import logging
 import os

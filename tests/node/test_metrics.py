@@ -1,7 +1,5 @@
 """A real node's `/metrics` has every metric that the documents, the alerts and the benchmarks name."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from pathlib import Path

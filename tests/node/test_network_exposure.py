@@ -3,8 +3,6 @@
 The tests check the rule alone, and real processes on all interfaces of this machine.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable
 from pathlib import Path

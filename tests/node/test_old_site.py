@@ -1,7 +1,5 @@
 """A recovered node and a node of its old site notice each other in the handshake, and the old node stops if asked."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """The history of the queues stays when a real node restarts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

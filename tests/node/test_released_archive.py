@@ -3,8 +3,6 @@
 `python -m tests.storage.formats.real_archive` has recorded the files and the responses.
 """
 
-from __future__ import annotations
-
 import shutil
 import sys
 from pathlib import Path

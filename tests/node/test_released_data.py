@@ -3,8 +3,6 @@
 `python -m tests.storage.formats.real_node` has recorded data and answers.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The exit codes after which a supervisor restarts the node."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.node.exit_codes import Exit, meaning, needs_operator

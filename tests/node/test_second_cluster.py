@@ -1,7 +1,5 @@
 """A folder that was found to be a second cluster never serves again, unless it is recovered."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

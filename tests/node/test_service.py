@@ -1,7 +1,5 @@
 """A node as a service: its address may be late, and its package may be replaced while it runs."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Warnings at the start of a node."""
 
-from __future__ import annotations
-
 import resource
 import time
 from pathlib import Path

@@ -3,8 +3,6 @@
 `python -m tests.storage.formats.stopped` has recorded the data.
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Fixtures for a relay between a SQLite database and a real node."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """A relay sends only the tasks that are meant for its cluster and namespace."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """What a relay does about proxies and rows that it cannot record, and what it reports. `search/` combines these."""
 
-from __future__ import annotations
-
 import re
 import socket
 import threading

@@ -1,7 +1,5 @@
 """The outbox refuses what no node would take, and keeps all others as they were given."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal

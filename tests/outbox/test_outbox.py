@@ -1,8 +1,6 @@
 """Messages that commit with the rows of a SQLite database, on a real node. `tests/cluster/test_outbox.py` has
 PostgreSQL."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 import threading

@@ -1,7 +1,5 @@
 """When a relay probes between its polls. The real loop runs on a fake clock, with a table that is a list of times."""
 
-from __future__ import annotations
-
 from collections import deque
 from itertools import pairwise
 from types import SimpleNamespace

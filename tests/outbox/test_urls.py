@@ -1,7 +1,5 @@
 """The URLs that the manuals of libpq, psycopg and SQLAlchemy show."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

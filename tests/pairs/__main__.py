@@ -1,7 +1,5 @@
 """`make pairs`: runs the scenarios of any seed, for pairs or triples, or repeats one scenario."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

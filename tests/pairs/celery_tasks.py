@@ -1,7 +1,5 @@
 """The row `Celery task`: Celery sends the messages, and the consumer of Celery's worker receives them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from itertools import cycle

@@ -1,7 +1,5 @@
 """The Django project of a scenario. Each process has its own settings and database."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import django

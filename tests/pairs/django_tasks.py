@@ -1,7 +1,5 @@
 """The tasks of the Django project. They do what the handler `job` does."""
 
-from __future__ import annotations
-
 import django
 
 from tests.pairs.program import Program

@@ -1,7 +1,5 @@
 """The tables of what happens to messages between their enqueue and their handler."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

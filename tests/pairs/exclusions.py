@@ -3,8 +3,6 @@
 `a=x|y, b=z` matches row x or y of table a, together with row z of table b. `a=*` matches all rows but the first.
 """
 
-from __future__ import annotations
-
 from tests.pairs.tables import FAILURE, OPTION, QUEUE
 
 _FOLLOW_UPS = "send=chain step|chain result|batch follow-up"

@@ -1,7 +1,5 @@
 """The module that the process of a handler imports to find its worker."""
 
-from __future__ import annotations
-
 import json
 import logging
 import os

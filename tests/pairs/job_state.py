@@ -1,7 +1,5 @@
 """The table `state`: what a job leaves behind, and the worker must clean up."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import weakref

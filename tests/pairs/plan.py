@@ -1,7 +1,5 @@
 """Chooses scenarios that together contain every combination of rows, with a greedy search from a seed."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator

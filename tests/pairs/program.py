@@ -3,8 +3,6 @@
 The process of a handler imports this module too, so it imports nothing slow. Handlers record their calls in files.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -1,7 +1,5 @@
 """The properties that every scenario must have, whatever its rows are."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

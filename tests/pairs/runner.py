@@ -1,7 +1,5 @@
 """Runs scenarios in a few processes, against one node."""
 
-from __future__ import annotations
-
 import logging
 import math
 import multiprocessing

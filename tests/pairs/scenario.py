@@ -1,7 +1,5 @@
 """One scenario: it sends messages, lets things happen to them, and handles them, through the public interfaces."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """The table `send`: the ways in which a message gets into its queue."""
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing
 import sqlite3

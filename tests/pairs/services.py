@@ -1,7 +1,5 @@
 """The node and the databases that all scenarios share."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import tempfile

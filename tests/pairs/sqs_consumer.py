@@ -1,7 +1,5 @@
 """The handler `SQS consumer`: a program that receives messages with boto3."""
 
-from __future__ import annotations
-
 import base64
 from typing import TYPE_CHECKING, Any
 

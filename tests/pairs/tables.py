@@ -3,8 +3,6 @@
 To test a new feature, add a row. The first row of each table is the plainest.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """The handler `plain take`: a program that takes messages without a lease, as with curl. Its jobs cannot fail."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Lets a task stand in for the handler `job`, so that each row of the other tables also meets tasks."""
 
-from __future__ import annotations
-
 from raftq import current_async_delivery, current_delivery
 
 

@@ -1,7 +1,5 @@
 """Each cell of the manual's table "What a copy keeps" is true: one property of a message meets one operation."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable

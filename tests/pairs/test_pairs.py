@@ -1,7 +1,5 @@
 """Every pair of features works together, or is refused. Start reading in `tables.py` and `properties.py`."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from itertools import combinations, islice
 

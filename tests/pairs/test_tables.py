@@ -1,7 +1,5 @@
 """Every message option, queue setting and sending method has a row, and the manual lists what is unsupported."""
 
-from __future__ import annotations
-
 import inspect
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The rows `waiting poll` and `waiting consumer` use `wait_for_queue` on a queue that is emptied or deleted."""
 
-from __future__ import annotations
-
 import json
 import select
 import time

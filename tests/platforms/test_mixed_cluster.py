@@ -1,7 +1,5 @@
 """Two nodes on this machine's processor, and one on an emulated arm64."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from contextlib import closing

@@ -1,7 +1,5 @@
 """`pip install 'raftq[server]'` needs no compiler on other platforms. It asks the package index."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Power cuts need FUSE. Without it these tests are skipped."""
 
-from __future__ import annotations
-
 import functools
 
 import pytest

@@ -6,8 +6,6 @@ last sync, with the old or a newer file size, and the first changes of names in 
 a folder syncs its names, and syncing a file its content. Real disks and file systems lose no more than that.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 import stat

@@ -9,8 +9,6 @@ Only fsync, fdatasync and writes with O_SYNC or O_DSYNC sync data. The kernel's 
 maps and writes agree.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import signal

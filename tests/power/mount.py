@@ -1,7 +1,5 @@
 """Mounts the file system that can lose power, and cuts its power."""
 
-from __future__ import annotations
-
 import ctypes.util
 import importlib.util
 import os

@@ -6,8 +6,6 @@ nodes must be equal, and no archive may have a gap. At the end, nodes that sync 
 shows that the test works. Stock pysyncobj is a second control.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import random

@@ -4,8 +4,6 @@
 of the queue, and exits as if it were killed.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

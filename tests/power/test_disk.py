@@ -1,7 +1,5 @@
 """The disk of the power tests keeps what was synced, and may lose the rest."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

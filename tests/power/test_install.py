@@ -1,7 +1,5 @@
 """A power cut while a snapshot is installed leaves the complete old environment or the complete new one."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

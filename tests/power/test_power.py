@@ -1,7 +1,5 @@
 """The file system forgets what was not synced, and a cluster that loses power keeps every acknowledged message."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

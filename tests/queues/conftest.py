@@ -1,7 +1,5 @@
 """Shared by the unit tests of the state machine: a machine in memory, and short calls to use it."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 from typing import Any
 

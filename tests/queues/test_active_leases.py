@@ -1,7 +1,5 @@
 """Which worker has leased which messages, and since when."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

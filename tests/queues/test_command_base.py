@@ -1,7 +1,5 @@
 """The declarations of commands: mistakes are found when a node starts, not when it applies the command."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -3,8 +3,6 @@
 Calls do not depend on the speed of the machine. They differ from time by less than a factor of two.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Encoded commands: how unknown ones are refused."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

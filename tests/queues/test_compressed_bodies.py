@@ -1,7 +1,5 @@
 """Compression changes the stored bytes of a message, and nothing else."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

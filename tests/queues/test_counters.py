@@ -3,8 +3,6 @@
 After each entry, the audit compares the sums with the queues. The model test compares replicas.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.queues import counters, keys, records

@@ -1,7 +1,5 @@
 """Messages that fail too often, are rejected, or are past retention; and full queues."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Enqueues: positions, blocks, delays, dedup ids and requests."""
 
-from __future__ import annotations
-
 from raftq.queues import keys, message_format
 from raftq.queues.commands import (
     DefineQueue,

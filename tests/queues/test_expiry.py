@@ -1,7 +1,5 @@
 """The steps of `Expire` are bounded, and finish."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.queues import expiry, keys

@@ -1,7 +1,5 @@
 """Commands that come between the steps of a changed group limit, or of forgetting a batch."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import msgspec

@@ -1,7 +1,5 @@
 """How many leases enter the log together."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

@@ -1,7 +1,5 @@
 """Leases: what they take, which receipts settle messages, and what expires."""
 
-from __future__ import annotations
-
 import pytest
 from structlog.testing import capture_logs
 

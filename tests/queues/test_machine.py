@@ -1,7 +1,5 @@
 """The state machine as a whole: entries, invariants and restarts."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.queues import keys, records

@@ -1,7 +1,5 @@
 """Versions of the rules: how they are switched, what stops a node, and what each version adds."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

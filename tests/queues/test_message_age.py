@@ -1,7 +1,5 @@
 """Retention and age count from the end of the delay that a message was enqueued with."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

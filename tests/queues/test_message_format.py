@@ -1,7 +1,5 @@
 """Changing a message keeps all other parts of it, also fields that only a newer version knows."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

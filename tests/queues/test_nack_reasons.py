@@ -1,7 +1,5 @@
 """The reason of a nack: how long a message keeps it, and where it goes with the message."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """What a cluster uses up or leaves behind over the years."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.queues import commands as c

@@ -1,7 +1,5 @@
 """A receipt with a check acts only on the messages that its worker received."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

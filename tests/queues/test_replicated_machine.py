@@ -1,7 +1,5 @@
 """The work of only the leader: refuse commands, and propose those that are due."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The first replies to requests, which share records if they are not kept for long."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 
 import pytest

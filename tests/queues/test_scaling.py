@@ -3,8 +3,6 @@
 Work is counted in function calls, which do not depend on the speed of the machine.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from typing import Any

@@ -3,8 +3,6 @@
 The bodies and the limits are both divided by 32. `RAFTQ_BYTES_DIVISOR=1 pytest -s` prints the counts for 1 MiB.
 """
 
-from __future__ import annotations
-
 import os
 import tracemalloc
 from collections import deque

@@ -1,7 +1,5 @@
 """The bytes of a removed message leave the tables in time, however long the other messages of its block wait."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.queues import blocks, keys, versions

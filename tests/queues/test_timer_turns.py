@@ -1,7 +1,5 @@
 """Queues with due timers take turns, and each keeps its own order."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.queues import expiry, timer_turns, versions

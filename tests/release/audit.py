@@ -3,8 +3,6 @@
 Exit code 1 if there is one. If no vulnerability database can be reached, it prints NOT AUDITED and ends with 0.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`make release`: build raftq's packages into dist/, check their files, and use the wheel as another project does."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from tests.docs.blocks import ROOT
 
 COMPOSE = (ROOT / "deploy" / "workers" / "compose.yml").read_text()

@@ -3,8 +3,6 @@
 Versions in the file stay unless pyproject.toml excludes them, or `--upgrade` is given.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import subprocess

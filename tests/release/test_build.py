@@ -1,7 +1,5 @@
 """The packages of `make release`, and the other ways to install raftq."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import tarfile

@@ -1,7 +1,5 @@
 """`.ci/run` with stand-ins for `make` and `apt-get`: which stages it runs, and how it reports a failure."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

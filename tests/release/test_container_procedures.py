@@ -1,7 +1,5 @@
 """The manual's procedures for containers stop before they do harm. Functions stand for Compose and `kubectl`."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

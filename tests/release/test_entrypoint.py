@@ -1,7 +1,5 @@
 """deploy/entrypoint.sh, with a script instead of `raftq`."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import pty

@@ -1,7 +1,5 @@
 """Each exception from ruff's security rules (S) states its reason."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

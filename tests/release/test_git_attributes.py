@@ -1,7 +1,5 @@
 """.gitattributes gives a clone on Windows the same bytes as any other, and lets git convert no recorded data."""
 
-from __future__ import annotations
-
 import subprocess
 
 import pytest

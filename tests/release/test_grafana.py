@@ -1,7 +1,5 @@
 """The Grafana dashboard is what Grafana's SDK builds, and its queries work in Prometheus across a change of leader."""
 
-from __future__ import annotations
-
 import json
 import math
 import os

@@ -1,7 +1,5 @@
 """deploy/healthcheck.py finds the command of a container, and the address of its /healthz."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

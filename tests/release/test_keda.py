@@ -1,7 +1,5 @@
 """deploy/keda/scaledobject.yaml reads the right numbers from a node, with GJSON, the library that KEDA uses."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """deploy/requirements.lock fits pyproject.toml, and has a hash for every package."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 

@@ -1,7 +1,5 @@
 """deploy/move-aside.sh empties a data folder, and loses no file."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

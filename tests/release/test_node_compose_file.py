@@ -1,7 +1,5 @@
 """deploy/compose/node.yml is as hardened as cluster.yml. tests/docker/test_node_yml.py runs it."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

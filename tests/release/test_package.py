@@ -1,7 +1,5 @@
 """The package's instructions for installing raftq."""
 
-from __future__ import annotations
-
 import re
 import runpy
 import sys

@@ -1,7 +1,5 @@
 """promtool accepts the files of deploy/prometheus, and each alert fires when it should."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`make tags`, and the refusals of `make publish` and `make golden`, in a small repository."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 `client_models.txt` has the lines of the last release.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

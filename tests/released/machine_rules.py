@@ -3,8 +3,6 @@
 `machine_rules.txt` has the lines of the newest release. A later release only adds lines.
 """
 
-from __future__ import annotations
-
 import pkgutil
 from collections.abc import Iterator
 from importlib import import_module

@@ -1,7 +1,5 @@
 """The names that generated clients take from the OpenAPI document."""
 
-from __future__ import annotations
-
 import msgspec
 
 from raftq.api.interfaces import Limits

@@ -4,8 +4,6 @@ The working tree must be exactly the release, because its code writes the data. 
 recordings have succeeded.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import sys

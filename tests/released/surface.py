@@ -3,8 +3,6 @@
 `surface.txt` has the lines of the last release.
 """
 
-from __future__ import annotations
-
 import importlib
 import inspect
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Clients of the last release can decode every value that a response of today's nodes may have."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

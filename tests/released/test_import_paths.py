@@ -1,7 +1,5 @@
 """The import paths and logger names that the manual of the last release documents."""
 
-from __future__ import annotations
-
 import pkgutil
 import re
 from pathlib import Path

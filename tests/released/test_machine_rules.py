@@ -1,7 +1,5 @@
 """Released machine versions are frozen: nothing in them changes, and nothing is added to them."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

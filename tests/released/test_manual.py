@@ -3,8 +3,6 @@
 The pages come from git, and so do that release's tests of its pages and example applications.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

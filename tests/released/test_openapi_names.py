@@ -3,8 +3,6 @@
 `openapi_names.txt` has the operation ids and schemas of the last release.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Released names, parameters, routes, fields, commands, options, settings, exit codes and metrics still exist."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.released.surface import surface

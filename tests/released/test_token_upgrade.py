@@ -2,8 +2,6 @@
 
 # ruff: noqa: F811 - an imported fixture
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

@@ -6,8 +6,6 @@ The releases come from the history of the repository, so a clone without it skip
 
 # ruff: noqa: F811 - imported fixtures
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Certificates of a CA that is made for a test, and TLS contexts that use them."""
 
-from __future__ import annotations
-
 import datetime
 import ssl
 from collections.abc import Sequence

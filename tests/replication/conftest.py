@@ -1,7 +1,5 @@
 """The peers are tested on both event loops: a node runs on uvloop, programs that embed one may use asyncio's own."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator, Mapping
 

@@ -1,7 +1,5 @@
 """Nodes that consist only of `Peers`, with real sockets, and record what these report."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

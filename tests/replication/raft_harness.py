@@ -5,8 +5,6 @@ written, and sent after that. A commit can be delayed, and a node can crash befo
 index, its term and the configuration there.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

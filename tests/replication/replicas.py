@@ -1,7 +1,5 @@
 """Real replicas in this process, with real sockets and environments, on one event loop."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

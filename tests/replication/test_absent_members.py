@@ -1,7 +1,5 @@
 """The leader keeps the log for an absent member in proportion to the data, within limits of size, time and disk."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """A node has caught up once its lag was small, in entries and in bytes."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

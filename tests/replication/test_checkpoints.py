@@ -1,7 +1,5 @@
 """A quiet node postpones its checkpoints, but only while the replay after a crash stays short."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """Cluster time keeps its pace when the clocks of a running cluster jump ahead by more than a week."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

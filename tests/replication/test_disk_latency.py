@@ -1,7 +1,5 @@
 """The leadership moves away from a disk that stays much slower than the others, and does not flap."""
 
-from __future__ import annotations
-
 import random
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Which commands that add messages fit the disks of the nodes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any

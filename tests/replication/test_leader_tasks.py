@@ -1,7 +1,5 @@
 """When the leader polls its state machine for due commands."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

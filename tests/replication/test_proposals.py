@@ -1,7 +1,5 @@
 """Clients are served round robin when more commands wait than an entry can hold."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

@@ -1,7 +1,5 @@
 """Reads from a cold disk block the event loop, and still cause no election."""
 
-from __future__ import annotations
-
 import asyncio
 import select
 import socket

@@ -3,8 +3,6 @@
 `tests/storage/formats/<version>.tar.xz` has their folders, which `tests/storage/formats/real_cluster.py` describes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import AsyncIterator

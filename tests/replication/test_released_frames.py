@@ -5,8 +5,6 @@ frames that this recording lacks, such as votes. Its `hello` is that of 0.1.0, w
 it. `wire_*.py` decodes frames as the previous release does. A later version may add fields, but not remove any.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 from pathlib import Path

@@ -1,7 +1,5 @@
 """One replica of three nodes, over real sockets and real environments."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

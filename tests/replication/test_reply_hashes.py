@@ -1,7 +1,5 @@
 """The running sums by which the leader compares its replies with a follower's."""
 
-from __future__ import annotations
-
 from raftq.replication.reply_hashes import ReplyHashes
 from raftq.replication.state_machine import DetailedReply
 

@@ -1,7 +1,5 @@
 """Latencies are measured once per log entry or log write."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

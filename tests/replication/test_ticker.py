@@ -1,7 +1,5 @@
 """A node wakes up when something is due, and otherwise once per heartbeat. The tests run in simulated time."""
 
-from __future__ import annotations
-
 import pytest
 import structlog.testing
 

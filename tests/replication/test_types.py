@@ -1,7 +1,5 @@
 """mypy refuses the typos that an untyped base class, or an untyped message, would hide."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

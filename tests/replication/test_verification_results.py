@@ -1,7 +1,5 @@
 """What the nodes' digests say about each node."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.replication.verification_results import Report, Verification, outcome_of

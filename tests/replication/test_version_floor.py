@@ -3,8 +3,6 @@
 A new cluster has the newest version from its first command, and an upgrade waits for every member.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path

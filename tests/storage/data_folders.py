@@ -1,7 +1,5 @@
 """Writes data folders without a node, and reads them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 

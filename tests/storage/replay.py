@@ -1,7 +1,5 @@
 """Applies a log again."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from raftq.chaos.simulation.reference.data_folder_check import read_log

@@ -1,7 +1,5 @@
 """The record that a data folder is damaged."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

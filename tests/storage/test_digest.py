@@ -1,7 +1,5 @@
 """The digest is equal for equal tables, different for any difference, and covers one state."""
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The environment: what it opens and refuses, and that damaged data is never returned."""
 
-from __future__ import annotations
-
 import errno
 import os
 import random

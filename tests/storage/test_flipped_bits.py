@@ -1,7 +1,5 @@
 """A record with a damaged key never seems to be absent: every reader of LMDB reports the damage."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager

@@ -1,7 +1,5 @@
 """A data folder of raftq 0.1 is converted at its first start: whole, or not at all."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -3,8 +3,6 @@
 The folders were made with the code of their time, by `python -m tests.storage.formats`.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Free pages of the tables are room for new records, and go back to the file system when little disk is free."""
 
-from __future__ import annotations
-
 import errno
 import mmap
 import sys

@@ -1,7 +1,5 @@
 """Which sync calls are made on macOS, with the system calls mocked."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -2,8 +2,6 @@
 causes SIGBUS.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import re

@@ -1,7 +1,5 @@
 """A restore is judged by the room that its tables need."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace

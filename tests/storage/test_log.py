@@ -1,7 +1,5 @@
 """The log on disk: a list that can be truncated and compacted, and after a crash has exactly what was synced."""
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

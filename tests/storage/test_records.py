@@ -1,7 +1,5 @@
 """Records of all sizes. Large values are split into parts, each of which fits into any free page."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """The files of a re-seed: the marker, and the damaged files that are kept."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from itertools import count

@@ -1,7 +1,5 @@
 """The overlay returns all applied changes: current ones, those being committed, and those on disk."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The writer thread writes items one after the other, and nothing after a failure."""
 
-from __future__ import annotations
-
 import os
 import random
 import resource

@@ -1,7 +1,5 @@
 """The work of a `Recorder` grows with its jobs, and its index changes nothing that a test can see."""
 
-from __future__ import annotations
-
 import sys
 import threading
 import warnings

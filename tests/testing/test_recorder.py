@@ -1,7 +1,5 @@
 """`raftq.testing.Recorder` records what a program enqueues, without a node."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import subprocess

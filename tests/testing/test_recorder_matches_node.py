@@ -1,7 +1,5 @@
 """Generated programs have the same results under `Recorder.work` as with a real worker and a node in memory."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """The Recorder refuses or warns of the same calls as a node, and agrees with it on request ids and namespaces."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A `Recorder` stops a strict group at a failure, as a node does."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

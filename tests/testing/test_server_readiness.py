@@ -1,7 +1,5 @@
 """`Server` is entered only when its node is ready."""
 
-from __future__ import annotations
-
 from http.client import HTTPConnection
 
 import pytest

@@ -1,7 +1,5 @@
 """`Recorder.work` keeps job checkpoints between attempts, and can interrupt a handler after each of them."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections.abc import Iterator

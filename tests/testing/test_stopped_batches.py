@@ -1,7 +1,5 @@
 """Under the `Recorder`, as on a node, a cancelled or failed batch sends only its error callbacks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`raftq.testing.Server` and the fixture `raftq_server`, as programs that use raftq have them."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

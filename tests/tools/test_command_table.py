@@ -1,7 +1,5 @@
 """The generated table of commands in docs/reference/cli.md is up to date."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The generated tables in docs/ are up to date."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

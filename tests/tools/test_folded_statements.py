@@ -1,7 +1,5 @@
 """`make check` refuses packed assignments, nested conditional expressions and `x = x + y`."""
 
-from __future__ import annotations
-
 import pytest
 
 from tools.folded_statements import ACCUMULATED, NESTED, PACKED, findings, main

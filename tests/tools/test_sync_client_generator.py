@@ -1,7 +1,5 @@
 """The generated blocking client, `client/sync.py`, is complete and up to date."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.client.client import AsyncClient

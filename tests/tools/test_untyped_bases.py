@@ -1,7 +1,5 @@
 """mypy accepts any attribute of a class with an untyped base, so only classes without logic may have such a base."""
 
-from __future__ import annotations
-
 import re
 import tomllib
 from pathlib import Path

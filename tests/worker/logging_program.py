@@ -1,7 +1,5 @@
 """A program whose jobs log, in each of the three modes. Handler processes import it, so it imports no pytest."""
 
-from __future__ import annotations
-
 import contextvars
 import logging
 import os

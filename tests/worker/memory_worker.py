@@ -1,7 +1,5 @@
 """Runs a test with a client of a node in memory, in virtual time."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 

@@ -4,8 +4,6 @@ The body of a message says what its job does. Tests and jobs communicate through
 handler process imports this module, so it imports neither pytest nor the node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import json

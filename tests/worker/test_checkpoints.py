@@ -1,7 +1,5 @@
 """Job checkpoints: a later attempt gets the saved results instead of repeating the calls."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

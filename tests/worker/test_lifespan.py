@@ -1,7 +1,5 @@
 """`@worker.lifespan`. Child processes are tested in `processes/test_pool.py`."""
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 import sys

@@ -3,8 +3,6 @@
 The tests run in virtual time, with a node in memory, and count its requests.
 """
 
-from __future__ import annotations
-
 import asyncio
 import resource
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """A handler behaves the same as a coroutine, in a thread and in a process. Each test runs in all three modes."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 

@@ -1,7 +1,5 @@
 """SIGTERM and SIGINT stop a worker, and still belong to the program that runs it."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from collections.abc import Callable, Iterator

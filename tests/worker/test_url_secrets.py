@@ -1,7 +1,5 @@
 """The secrets of URLs are neither stored with a failure, nor shown by the client."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import json

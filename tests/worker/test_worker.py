@@ -1,7 +1,5 @@
 """Workers in this process: the arguments of handlers, how messages are settled, and how a worker stops."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sys

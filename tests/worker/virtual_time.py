@@ -3,8 +3,6 @@
 Handlers must be async, since the loop does not wait for threads.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import math

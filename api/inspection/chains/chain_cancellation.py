@@ -4,8 +4,6 @@ A step may finish between the walk and its cancellation, so both are repeated. T
 no ordinary step, even if it is acked.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from dataclasses import replace

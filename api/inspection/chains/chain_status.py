@@ -1,7 +1,5 @@
 """Responds with the status of a message, or of the step that stands for its chain."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Final
 

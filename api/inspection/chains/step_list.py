@@ -1,7 +1,5 @@
 """Lists the later steps of a chain for a message's history, each as its call and with its state."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import islice

@@ -4,8 +4,6 @@ Invariant: a chain has succeeded only if each of its steps is known to have succ
 steps. That never changes afterwards, so the steps may be read at different log indexes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, replace
 from enum import IntEnum

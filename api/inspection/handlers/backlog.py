@@ -1,7 +1,5 @@
 """Estimates by handler what a queue's ready messages are, within one step of a scan."""
 
-from __future__ import annotations
-
 from time import thread_time
 
 from raftq.queues.views.handler_samples import PROBES, BacklogSample, HandlerReads

@@ -1,7 +1,5 @@
 """The route that reports a queue's backlog and its workers' time by handler."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from raftq.api.http.response_schemas import Count, ResponseStruct

@@ -5,8 +5,6 @@ and a cursor for the rest of each larger queue. Invariant: the work for one page
 queues and messages.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Generator, Iterator
 from typing import Final, cast

@@ -1,7 +1,5 @@
 """Reads jobs for one request, from the tables and from the archive, within the token's rights."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import suppress

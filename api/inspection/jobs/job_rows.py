@@ -1,7 +1,5 @@
 """The short description of a job that lists show, for a message in its queue and for one in the archive."""
 
-from __future__ import annotations
-
 from typing import Any, Final, Literal
 
 import msgspec

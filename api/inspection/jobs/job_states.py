@@ -1,7 +1,5 @@
 """The states of the list of jobs: which messages each state has, and how to read them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple, get_args
 

@@ -4,8 +4,6 @@ A schedule stores nothing about its jobs. Each message that it sends has the att
 a bounded search finds the runs in the schedule's queues, in their dead-letter queues, and in the archive.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final

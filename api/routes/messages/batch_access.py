@@ -5,8 +5,6 @@ can already delay the batch and write its results. Every route that accepts `bat
 if the request has a token.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from raftq.api.http import identifiers

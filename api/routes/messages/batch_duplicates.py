@@ -4,8 +4,6 @@ The state machine refuses every job for a completed batch, before it checks dedu
 request are duplicates, the request would change nothing, so a read is enough to report success.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftq.queues import commands, replies

@@ -3,8 +3,6 @@
 The messages of schedules and follow-ups stay plain: a retry must repeat their bytes exactly, on whichever node.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from typing import Final

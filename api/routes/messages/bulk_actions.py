@@ -5,8 +5,6 @@ To end leases, the node finds them in its tables and proposes to release them, i
 began after the request is never ended, so the worker that takes the messages next keeps them.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterable
 from itertools import accumulate

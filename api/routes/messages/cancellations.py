@@ -1,7 +1,5 @@
 """Route handlers that cancel a message, and that tell workers of cancellations."""
 
-from __future__ import annotations
-
 import asyncio
 
 from raftq.api.http import identifiers, request_schemas

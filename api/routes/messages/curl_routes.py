@@ -3,8 +3,6 @@
 A follower forwards these requests to the leader, since curl does not follow redirects by default.
 """
 
-from __future__ import annotations
-
 from aiohttp import hdrs
 
 from raftq.api.http import identifiers

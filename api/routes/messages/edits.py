@@ -4,8 +4,6 @@ The content of a message never changes under its id. So what this handler has ch
 when the command is applied, unless the original is gone or leased by then, which the state machine refuses.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -3,8 +3,6 @@
 Each part has messages with one priority and one delay, packed into a byte string (blob) of bounded size.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Literal
 

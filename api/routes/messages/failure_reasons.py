@@ -5,8 +5,6 @@ not such numbers: they are the reason. A count scans one end of the queue in ste
 old as its first step.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from functools import lru_cache, partial

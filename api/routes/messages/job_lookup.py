@@ -1,7 +1,5 @@
 """The route handler that finds a job by its dedup id or replace key."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftq.api.http import identifiers, problems

@@ -4,8 +4,6 @@ Each step converts a run of children of an array or object. A child that is larg
 The result is the same as if msgspec had converted the whole value.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Collection

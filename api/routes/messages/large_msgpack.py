@@ -3,8 +3,6 @@
 Each step converts a run of children of an array or map. A child that is larger than a step is converted recursively.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from typing import Any

@@ -5,8 +5,6 @@ complete it, so stale state never causes an empty response. The same read shows 
 request id has leased messages, whose response was lost.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

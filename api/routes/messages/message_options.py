@@ -1,7 +1,5 @@
 """Translates the rarely used message options (such as `batch`, `then` and `expires_seconds`) into commands."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from itertools import groupby
 

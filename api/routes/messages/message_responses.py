@@ -3,8 +3,6 @@
 In all three forms, the fields that the producer set come from `message_content.content_fields`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from operator import attrgetter
 from typing import Any, Final

@@ -5,8 +5,6 @@ and includes a cursor to continue in each larger queue. Invariant: the work for 
 of queues and messages.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable, Iterator
 from typing import Literal, NamedTuple, cast
 

@@ -4,8 +4,6 @@ All partitions of a queue pause together, so the token needs `consume` on all of
 its own messages. It is not refused, because the messages would then stay leased, and count a failure later.
 """
 
-from __future__ import annotations
-
 from typing import TypeVar, cast
 
 from msgspec.structs import replace

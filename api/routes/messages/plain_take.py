@@ -4,8 +4,6 @@ A command that both leases and acks would lose its message if a failover hid its
 its commit. A lease merely expires then, and an ack can be repeated.
 """
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from time import monotonic

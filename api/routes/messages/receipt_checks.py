@@ -1,7 +1,5 @@
 """Names the slots of a lease in a command, with a check. `queues.receipt_checks` says what the check is for."""
 
-from __future__ import annotations
-
 from raftq.queues.commands import CheckedSlots, LeaseSlots
 from raftq.queues.replies import Leased
 

@@ -1,7 +1,5 @@
 """The route handler that gives a delayed message another due time."""
 
-from __future__ import annotations
-
 from raftq.api.http import identifiers, request_schemas
 from raftq.api.http.response_schemas import RescheduleResponse
 from raftq.api.http.responses import Response

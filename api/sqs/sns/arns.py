@@ -4,8 +4,6 @@ SNS allows longer topic names than raftq's own API. A subscription's ARN ends wi
 record. Before machine version 10, it ended with the name of the queue; such ARNs stay valid.
 """
 
-from __future__ import annotations
-
 import re
 from hashlib import sha256
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Builds the JSON envelope in which SNS delivers a message, unless the subscription has raw delivery."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Any, Final
 

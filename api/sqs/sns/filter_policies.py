@@ -2,8 +2,6 @@
 names.
 """
 
-from __future__ import annotations
-
 from math import prod
 from typing import Any, Final
 

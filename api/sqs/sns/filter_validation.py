@@ -1,7 +1,5 @@
 """Validates SNS filter policies, with the same error texts and operator names as SNS."""
 
-from __future__ import annotations
-
 from ipaddress import ip_address
 from typing import Any, Final
 

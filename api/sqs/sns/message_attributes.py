@@ -1,7 +1,5 @@
 """Validates the attributes of SNS messages, with SNS's error texts, and converts them for subscription filters."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from math import isfinite

@@ -1,7 +1,5 @@
 """The table of supported SNS operations and their handlers. SNS SDKs use only the query protocol."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftq.api.request.audit import RouteActivity

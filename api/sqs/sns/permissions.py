@@ -3,8 +3,6 @@
 Permissions are stored in the topic's policy, but have no effect: raftq's tokens control access.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

@@ -5,8 +5,6 @@ received. A subscription with RawMessageDelivery wants no envelope, so at publis
 attribute from the subscription's copy.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Sequence

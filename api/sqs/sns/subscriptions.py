@@ -5,8 +5,6 @@ A subscription's attributes are stored as its metadata. Before machine version 1
 delivery was a metadata entry of the queue.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """The SNS operations on topic tags, which are stored in the topic's metadata."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Reads and changes a topic's metadata, in which SNS attributes, the policy and tags are stored."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from raftq.api.request.proposals import propose

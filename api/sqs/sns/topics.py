@@ -3,8 +3,6 @@
 SNS attributes and tags are stored as the topic's metadata.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

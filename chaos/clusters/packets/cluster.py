@@ -1,7 +1,5 @@
 """A local cluster in which each node has its own host on a `PacketNetwork`. Faults add to the network's layout."""
 
-from __future__ import annotations
-
 from collections import Counter
 from contextlib import ExitStack
 from pathlib import Path

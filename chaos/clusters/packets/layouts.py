@@ -1,7 +1,5 @@
 """The permanent properties of a network: the distances between its hosts, its packet loss and its bandwidth."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 import msgspec

@@ -4,8 +4,6 @@ A namespace has only loopback and one tun device, so no packet can leave. It has
 process. A namespace belongs to a thread, and new threads, processes and sockets inherit it.
 """
 
-from __future__ import annotations
-
 import ctypes
 import fcntl
 import os

@@ -4,8 +4,6 @@ Its arguments are the devices' file descriptors, in the order of the hosts' numb
 links, and is confirmed with a line of output. It exits when its input closes.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import os

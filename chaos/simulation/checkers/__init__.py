@@ -6,8 +6,6 @@ recovery after the faults. `containment` checks acks and re-seeds, which matter 
 Invariants that need the whole log or all tables are checked at the end of the run.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftq.chaos.simulation import batch_workload

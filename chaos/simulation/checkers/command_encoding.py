@@ -5,8 +5,6 @@ two must be identical. Invariant: a command equals the result of encoding and de
 level, and nothing mutates it from its proposal until after it was applied.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any
 

@@ -2,8 +2,6 @@
 gives up no data that the cluster still needs.
 """
 
-from __future__ import annotations
-
 from raftq.chaos.simulation.history import History, Op, Violation
 from raftq.chaos.simulation.reference.queue_model import Model
 from raftq.chaos.simulation.reference.queue_state import Slot

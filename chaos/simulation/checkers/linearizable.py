@@ -8,8 +8,6 @@ often than it was sent.
 The model applies the log as it grows, but never passes the oldest state that a pending read may still see.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 
 import msgspec

@@ -7,8 +7,6 @@ A node that is far behind may take up to a minute as long as it makes progress, 
 The simulation decides when the faults end and which nodes must converge. Removed nodes are not checked.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftq.chaos.simulation.history import NodeView, Op, Violation

@@ -8,8 +8,6 @@ A read must see everything that any node knew to be committed when the read bega
 step, so a majority of the voters before the step is accepted too.
 """
 
-from __future__ import annotations
-
 from raftq.chaos.simulation.checkers.raft import RaftChecker
 from raftq.chaos.simulation.history import History, NodeView, Op, Violation
 from raftq.replication.peer_messages import PeerMessage

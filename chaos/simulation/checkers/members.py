@@ -5,8 +5,6 @@ active. A leader changes the membership only after its previous change is commit
 an entry of its own term is committed. Otherwise two majorities need not overlap.
 """
 
-from __future__ import annotations
-
 from raftq.chaos.simulation.checkers.raft import RaftChecker
 from raftq.chaos.simulation.history import History, NodeView, Violation
 from raftq.replication.raft import membership

@@ -8,8 +8,6 @@ There is one leader per term, one entry per (index, term) with the same entries 
 index. A leader has all committed entries, and a node never retracts a vote or an acknowledgement.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from raftq.chaos.simulation.history import History, NodeView, Violation, describe_entry

@@ -2,8 +2,6 @@
 recovery point claims. `History` checks that no node, standby or not, applies a voided entry.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from typing import Final
 

@@ -2,8 +2,6 @@
 the log.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from xxhash import xxh3_128

@@ -1,7 +1,5 @@
 """A worker that holds one job of a healthy queue for the whole run, and extends its lease as a real worker does."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

@@ -8,8 +8,6 @@
 `operator` checks that the advice of `raftq why` works.
 """
 
-from __future__ import annotations
-
 import traceback
 from typing import Final
 

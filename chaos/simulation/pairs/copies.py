@@ -5,8 +5,6 @@ The healthy node must keep its data, which holds because no undamaged node may e
 repair both other nodes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Final

@@ -1,7 +1,5 @@
 """Generates the cluster and the two faults of a run. The second comes with the first, or at a step of its repair."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any, Final
 

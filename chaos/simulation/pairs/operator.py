@@ -4,8 +4,6 @@ So the liveness checker fails if that promise is false, or if a printed command 
 knowledge of the faults serves only to take no risk, because a run must lose nothing.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from typing import Any, Final

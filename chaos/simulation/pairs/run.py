@@ -1,7 +1,5 @@
 """Connects the nemesis, the bystander, the checks and the operator of the weather "pairs"."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from raftq.chaos.simulation.containment_nemesis import ContainmentNemesis

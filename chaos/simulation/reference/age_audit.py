@@ -1,7 +1,5 @@
 """Audits the tables that record from when each message's age counts (see `queues/message_age.py`)."""
 
-from __future__ import annotations
-
 from raftq.queues import keys, records
 from raftq.queues.invariants import raise_invariant_broken
 from raftq.queues.message_age import AGE, DELAY_END, decode_delay_end, parse_age_key

@@ -4,8 +4,6 @@ Every unfinished part must be exactly one live message, or be reserved for a fol
 send when it completes.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TypeVar

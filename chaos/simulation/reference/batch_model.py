@@ -5,8 +5,6 @@ Each message object carries its `BatchPart` wherever it moves. The part's outcom
 counters: it scans its parts. A message with follow-ups of its own (a chain step) is the only part of an unnamed batch.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Audits the tables that link the steps of a chain to each other, and to the batches that wait for them."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 
 from raftq.queues import keys

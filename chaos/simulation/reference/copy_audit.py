@@ -1,7 +1,5 @@
 """Checks the tables of `queues/features/copy_records.py`."""
 
-from __future__ import annotations
-
 from raftq.queues import keys, records
 from raftq.queues.features.copy_records import (
     COPIED,

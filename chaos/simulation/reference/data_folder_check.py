@@ -5,8 +5,6 @@ tell that from a record that never existed. So this check also verifies the orde
 compares the number of values with LMDB's own count. It writes nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Audits the tables that only repeat parts of other tables: the timers by queue, and the outlines of large blocks."""
 
-from __future__ import annotations
-
 from raftq.queues import keys, records
 from raftq.queues.blocks import OUTLINE, outline_key, outline_of
 from raftq.queues.invariants import raise_invariant_broken

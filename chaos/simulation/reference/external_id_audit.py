@@ -1,7 +1,5 @@
 """Audits the table of external ids."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from raftq.queues import keys

@@ -1,7 +1,5 @@
 """Checks the retention that implicit dead-letter queues inherit."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from raftq.queues import retries, versions

@@ -1,7 +1,5 @@
 """Audits the tables of message histories, and builds history records for the reference model."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Any
 

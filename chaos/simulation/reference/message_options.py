@@ -1,7 +1,5 @@
 """Reference model and table audit for two per-message options: a time to live, and `dedup_until` (unique jobs)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """Checks the tables of the quarantine, and undoes the parking of timers for the other audits."""
 
-from __future__ import annotations
-
 from raftq.queues import keys
 from raftq.queues.features.quarantine.parked_timers import PARKED, RESTORE, decode_parked, decode_restore
 from raftq.queues.features.quarantine.quarantines import QUARANTINE, decode_quarantine

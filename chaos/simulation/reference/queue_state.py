@@ -3,8 +3,6 @@
 There are no indexes: every result is computed by scanning the messages.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections import Counter
 from collections.abc import Container

@@ -3,8 +3,6 @@
 The real state machine implements this in `queues/features/groups/fair_rotation.py`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Checks the tables of signals, see `queues/features/signals.py`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from raftq.queues import keys, message_format, records

@@ -1,7 +1,5 @@
 """Checks the tables of `strict_order`: the stops of groups, and the places of returned messages."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from raftq.queues import keys, records

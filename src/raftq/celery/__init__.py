@@ -7,8 +7,6 @@ so leases are extended while Celery is busy. `patches.py` lists what the transpo
 A producer imports this package during its first `delay()`, so the modules that only consumers need are imported later.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import raftq.kombu_plugin  # noqa: F401 - a frozen program or a copy of the sources has no entry points

@@ -5,8 +5,6 @@ No pool settles a task if an exception escapes from Celery's callbacks, as when 
 transport would extend its lease forever, and a few such tasks would fill the worker's prefetch limit.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from functools import partial

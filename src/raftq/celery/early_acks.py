@@ -4,8 +4,6 @@ Celery's ack cannot mark the start: the pool `solo` sends it only after the task
 sends its signals in the pool's process. So this module wraps the callbacks that a request gives to the pool.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Passes received messages from the background thread to Celery's, in order. A socket wakes Celery's event loop."""
 
-from __future__ import annotations
-
 import selectors
 import socket
 from collections import deque

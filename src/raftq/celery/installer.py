@@ -1,7 +1,5 @@
 """Checks the protections of `patches.py` against the installed Celery, and installs those that are complete."""
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Callable, Iterator, Sequence

@@ -4,8 +4,6 @@ kombu has no types, and mypy accepts any attribute of a class with an untyped ba
 raftq uses.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, ClassVar
 
 if TYPE_CHECKING:

@@ -4,8 +4,6 @@
 A part is no envelope.
 """
 
-from __future__ import annotations
-
 import time
 from typing import Any, Final
 

@@ -5,8 +5,6 @@ fails with Redis as the broker is Celery's behaviour. `make test SUITE=patches` 
 a test to fail.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 #: The module and the function of a stack frame.

@@ -1,7 +1,5 @@
 """Maps Celery's priorities, which reach up to 255 on RabbitMQ, to raftq's ten levels."""
 
-from __future__ import annotations
-
 import math
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Hooks for what workers tell each other and `celery inspect`."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -11,8 +11,6 @@ topic, with a filter that describes the binding.
 Each declaration reads first, and writes only what is missing. So it needs the scope `admin` only once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import itertools

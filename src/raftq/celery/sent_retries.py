@@ -5,8 +5,6 @@ work, so a requeue or the redrive of a dead letter would double the task and the
 Celery's tracer in many ways, so the outcome is replaced outside of it.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Any, Final
 

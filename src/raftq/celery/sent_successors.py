@@ -9,8 +9,6 @@ one message, so a redriven task, or a workflow that is sent again with the same 
 The record lacks what was sent before a crash, or without a response. So successors also get a dedup id.
 """
 
-from __future__ import annotations
-
 import inspect
 import logging
 import traceback

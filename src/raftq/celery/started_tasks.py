@@ -4,8 +4,6 @@ Such an ack means "never start this again". So the node is told that the task ha
 dead-letters the task if the lease ends without an ack. Everything here runs in the background thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress

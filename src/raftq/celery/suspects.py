@@ -5,8 +5,6 @@ this module lets the `Isolation` of raftq's own worker apply it to Celery's task
 background thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping

@@ -1,7 +1,5 @@
 """Helpers that inspect Celery's task requests: the running task, its message, and its exception."""
 
-from __future__ import annotations
-
 from traceback import walk_tb
 from typing import Any
 

@@ -8,8 +8,6 @@ A consumer that stops acks its token, and removes the queue if no other token is
 expires, and then another listener's sweep removes the queue. Leases stand still while the cluster is down.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Iterator

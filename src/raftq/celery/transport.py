@@ -1,7 +1,5 @@
 """kombu's entry point. A `Transport` is one connection: it creates channels, and delivers their messages to Celery."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -1,7 +1,5 @@
 """Entry point for `python -m raftq.cli`, which does the same as the `raftq` command."""
 
-from __future__ import annotations
-
 from raftq.cli.main import main
 
 main()

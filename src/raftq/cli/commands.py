@@ -3,8 +3,6 @@
 A subcommand's module is imported only when the subcommand is used.
 """
 
-from __future__ import annotations
-
 import importlib
 from difflib import get_close_matches
 from typing import NamedTuple

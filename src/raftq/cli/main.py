@@ -4,8 +4,6 @@ error into a one-line message.
 The imports at the top must work on a Python that is too old for raftq, so that `main` can report that.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import signal

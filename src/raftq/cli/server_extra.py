@@ -1,7 +1,5 @@
 """Checks that the packages of the extra `server` are installed, before a command starts nodes that need them."""
 
-from __future__ import annotations
-
 from importlib.util import find_spec
 
 from raftq.node.exit_codes import Exit, Fatal

@@ -1,7 +1,5 @@
 """The command `raftq completion`: prints a shell completion script, which runs `raftq` at each press of Tab."""
 
-from __future__ import annotations
-
 import click
 from click.shell_completion import get_completion_class
 

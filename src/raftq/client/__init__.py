@@ -3,5 +3,3 @@
 Start with `client.py` (`AsyncClient`) and `operations/` (one method per API operation). `connection/` retries requests
 across leader changes, and `consuming/` prefetches messages and renews their leases. DESIGN.md maps the other modules.
 """
-
-from __future__ import annotations

@@ -1,7 +1,5 @@
 """The entry points of the asyncio client: `AsyncClient` for a cluster, and `Queue`, a handle of one queue."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator, Mapping, Sequence

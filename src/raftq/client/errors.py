@@ -19,8 +19,6 @@ Rejected                    a handler raises it for a message that no retry can 
 If something may have happened, the client never raises NotApplied. An error with `acked` describes only the lease.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from typing import Any, TypeGuard

@@ -3,8 +3,6 @@
 raftq supports such a library only if the program has imported it.
 """
 
-from __future__ import annotations
-
 import sys
 from contextlib import AbstractContextManager
 from types import TracebackType

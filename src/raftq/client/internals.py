@@ -1,7 +1,5 @@
 """Gives `raftq.worker` access to the private members of a client. Programs do not use these functions."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any, TypeVar
 

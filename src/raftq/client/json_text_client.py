@@ -5,8 +5,6 @@ A JSON number may have more digits than a Python float can hold. So responses th
 JSON instead of msgpack.
 """
 
-from __future__ import annotations
-
 from base64 import b64decode
 from collections.abc import Sequence
 from typing import Any, TypeVar, cast

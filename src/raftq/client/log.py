@@ -2,8 +2,6 @@
 handlers.
 """
 
-from __future__ import annotations
-
 import logging
 import queue
 import threading

@@ -3,8 +3,6 @@
 Fields that a newer node adds are ignored. Fields that an older node does not send have defaults.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from contextlib import suppress

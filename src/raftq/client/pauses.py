@@ -1,7 +1,5 @@
 """The exception `PauseQueue`, and the conversion of a `Retry-After` value to the length of a pause."""
 
-from __future__ import annotations
-
 import math
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta

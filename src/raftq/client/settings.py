@@ -3,8 +3,6 @@
 Programs pass structs, which have the same defaults as a node. Responses are dicts, exactly as the node sent them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import tzinfo
 from typing import Any, Literal, NotRequired, TypedDict

@@ -3,8 +3,6 @@
 At run time they are the plain dict that the node sent.
 """
 
-from __future__ import annotations
-
 from typing import TypedDict
 
 

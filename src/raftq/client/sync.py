@@ -5,8 +5,6 @@ Written by `make docs`: change the asynchronous classes instead. `client/blockin
 
 # ruff: noqa: A002 - the words of the API
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import datetime, timedelta

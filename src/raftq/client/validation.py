@@ -3,8 +3,6 @@
 Each error says what to write instead.
 """
 
-from __future__ import annotations
-
 import math
 import re
 import time

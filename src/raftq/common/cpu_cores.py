@@ -3,8 +3,6 @@
 A container or a service often has fewer than its machine, because of a cgroup CPU quota or a CPU affinity mask.
 """
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import Iterator

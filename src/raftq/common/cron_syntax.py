@@ -1,7 +1,5 @@
 """Validates cron expressions and time zones. Nodes, `raftq apply` and `Worker.schedule` share these rules."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime, tzinfo
 from functools import lru_cache

@@ -5,8 +5,6 @@ the defects that it logs to that file, so no run has to find and read the logs. 
 inherits nothing, as in a container. A defect that a run plants on purpose has the word "planted" in its exception.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

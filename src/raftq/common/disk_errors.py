@@ -1,7 +1,5 @@
 """Builds error messages that explain why a file cannot be written, and what to do."""
 
-from __future__ import annotations
-
 import errno
 from pathlib import Path
 from typing import Final

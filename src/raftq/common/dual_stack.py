@@ -1,7 +1,5 @@
 """Makes the listen address `[::]` mean all addresses of the machine, for both ports of a node."""
 
-from __future__ import annotations
-
 import errno
 import socket
 

@@ -4,8 +4,6 @@ In msgspec 0.23, `encode` kills the process with SIGSEGV when it runs out of mem
 module uses that.
 """
 
-from __future__ import annotations
-
 import re
 
 import msgspec

@@ -1,7 +1,5 @@
 """Finds free ports of 127.0.0.1 for the nodes of tests, benchmarks and chaos runs."""
 
-from __future__ import annotations
-
 import os
 import random
 import socket

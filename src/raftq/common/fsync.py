@@ -1,7 +1,5 @@
 """Syncs a file or a folder to disk, for nodes and clients. This module also imports on Windows."""
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

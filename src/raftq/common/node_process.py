@@ -1,7 +1,5 @@
 """Starts `raftq node` as a child process, and waits until it is ready."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Computes percentiles of measured values, for `raftq stress` and the benchmarks."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 

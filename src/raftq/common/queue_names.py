@@ -2,8 +2,6 @@
 a result.
 """
 
-from __future__ import annotations
-
 from zlib import crc32
 
 from raftq.requests import NAME_CHARACTERS_MAX

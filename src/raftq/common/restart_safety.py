@@ -1,7 +1,5 @@
 """Decides whether a node can be restarted safely: the other voters must include a responsive, caught-up majority."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Awaits a task that must outlive the cancellation of its caller, and whose failure is not a defect."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import TypeVar
 

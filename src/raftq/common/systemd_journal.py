@@ -3,8 +3,6 @@
 The journal takes the priority from a prefix such as `<4>`, and removes the prefix: see sd-daemon(3).
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

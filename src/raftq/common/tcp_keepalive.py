@@ -1,7 +1,5 @@
 """Enables TCP keepalive, so that a firewall or NAT does not forget an idle connection, and a dead one is closed."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
 

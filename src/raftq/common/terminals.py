@@ -1,7 +1,5 @@
 """Decides whether output may use colors and cursor movement, and escapes users' text, for all commands and logs."""
 
-from __future__ import annotations
-
 import io
 import os
 import re

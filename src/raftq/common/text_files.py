@@ -1,7 +1,5 @@
 """Reads users' text files with any line endings and byte-order marks, and expands paths that begin with `~`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import webencodings

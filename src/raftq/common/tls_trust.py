@@ -4,8 +4,6 @@ Invariants: OpenSSL always verifies the chain and its dates. If a CA file is giv
 trusted, whatever the file contains.
 """
 
-from __future__ import annotations
-
 import functools
 import logging
 import os

@@ -4,8 +4,6 @@ Each function also accepts the number or boolean that a file or a program may su
 value and the accepted forms. Ambiguous text is refused, not guessed.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from decimal import Decimal, InvalidOperation

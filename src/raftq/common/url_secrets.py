@@ -4,8 +4,6 @@ Apply it before a text is truncated, since the first half of a URL does not show
 it to a body or a result. The command also imports this module on a Python that is too old for raftq.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any

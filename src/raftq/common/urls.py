@@ -4,8 +4,6 @@ It accepts whitespace and quotes around a URL, commas between several URLs, and 
 the path prefix under which a proxy serves the nodes, or end with a path of the API.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from urllib.parse import urlsplit

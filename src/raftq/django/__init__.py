@@ -8,8 +8,6 @@ The setting RAFTQ_WORKER does the same for the tasks of a `Worker`: see `project
 Start with `backend.py`, which enqueues tasks, and `task_worker.py`, which runs them.
 """
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 

@@ -4,8 +4,6 @@ The cluster does not record this for a failed job, so the worker stores it as th
 letter keeps. A task that succeeds in its first attempt needs no such write.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

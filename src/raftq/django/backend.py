@@ -1,7 +1,5 @@
 """`RaftqBackend`: enqueues the tasks of a Django project."""
 
-from __future__ import annotations
-
 import os
 import warnings
 from collections.abc import Iterator, Mapping

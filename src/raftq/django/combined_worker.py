@@ -1,7 +1,5 @@
 """`CombinedWorker`: runs the project's own `Worker` together with the tasks of its backends in TASKS."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from django.core.exceptions import ImproperlyConfigured

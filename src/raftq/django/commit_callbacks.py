@@ -4,8 +4,6 @@ Django also runs its callbacks after a rollback to a savepoint that `atomic` did
 PostgreSQL has turned into a rollback. It skips the remaining callbacks if one raises.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable
 from contextlib import nullcontext, suppress

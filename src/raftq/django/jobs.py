@@ -3,8 +3,6 @@
 A function named in a message is called only if it is a `Task`.
 """
 
-from __future__ import annotations
-
 import builtins
 import os
 import re

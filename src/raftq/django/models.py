@@ -1,7 +1,5 @@
 """The Django models of the outbox: one table for Django's own tasks, and one for all other messages."""
 
-from __future__ import annotations
-
 import uuid
 from typing import TYPE_CHECKING, Any
 

@@ -3,8 +3,6 @@
 `put` inserts a task as a row in the current transaction. A relay (`raftq.django.relay`) sends it after the commit.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from functools import partial
 from typing import Any

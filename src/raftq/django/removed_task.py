@@ -1,7 +1,5 @@
 """Placeholders for the task of a result, if its message was removed, or its function cannot be imported."""
 
-from __future__ import annotations
-
 from functools import update_wrapper
 
 from raftq.django.tasks_api import Task, task, task_backends

@@ -1,7 +1,5 @@
 """Django system checks for settings that fail once a worker runs next to the web server."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import django

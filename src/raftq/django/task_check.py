@@ -1,7 +1,5 @@
 """Tells `raftq check` whether the project's code can run a stored task."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import suppress
 from importlib import import_module

@@ -1,7 +1,5 @@
 """Imports the module `tasks` of each installed app, except for the apps in the setting RAFTQ_EXCLUDE_APPS."""
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Calls a Django task, and sends the signals `task_started` and `task_finished`. All functions may block."""
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from typing import Any
 

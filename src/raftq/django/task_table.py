@@ -4,8 +4,6 @@ Each write first reads the numbers of its rows. In MySQL, a statement that locks
 transaction that has enqueued a task.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """`TaskWorker`: a raftq worker that runs the tasks of a Django project, and relays the tasks in its outbox."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager

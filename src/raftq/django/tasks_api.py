@@ -1,7 +1,5 @@
 """Re-exports the tasks API: from Django 6, or from the backport package django-tasks on Django 5.2."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """What an open transaction means for a call: whether the call is part of it, and whether anyone will commit it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple
 

@@ -11,8 +11,6 @@ sends it: `relay`, or one of the commands `raftq worker --outbox URL` and `raftq
 To read the code, start with `insert_message.py` for the writing side and `relay_thread.py` for the sending side.
 """
 
-from __future__ import annotations
-
 from raftq.outbox.insert_message import enqueue
 from raftq.outbox.schema import add_table, statements
 from raftq.outbox.worker_relay import relay

@@ -4,8 +4,6 @@ The database's address does not show that, since it may be a tunnel. So every ot
 database server, as a lock that blocks nobody. Such a lock needs no table, and a copy of the database does not have it.
 """
 
-from __future__ import annotations
-
 import time
 from typing import NamedTuple
 

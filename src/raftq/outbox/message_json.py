@@ -3,8 +3,6 @@
 A message that a node would refuse is refused here, when the application enqueues it.
 """
 
-from __future__ import annotations
-
 import json
 from base64 import b64decode
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """The relay's access to `raftq_outbox_messages`, the table that `outbox.enqueue` writes."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

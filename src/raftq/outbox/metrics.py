@@ -1,7 +1,5 @@
 """The metrics of relays, in Prometheus' text format."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final

@@ -7,8 +7,6 @@ outlives the transaction, blocks nobody, and is visible to every role. On such a
 counts.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable

@@ -5,8 +5,6 @@ relay then does not send. That row was for another relay, or another relay was f
 probe, and a row that stays causes no busy loop.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import threading

@@ -1,7 +1,5 @@
 """`RecordedRow`: tells a `Recorder` whether a row that Django has inserted into the outbox was rolled back."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from typing import Any

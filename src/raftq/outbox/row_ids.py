@@ -10,8 +10,6 @@ The marks are in the id because a new column would need a migration. Stored rows
 readable. The id is also the message's dedup id, which limits its size.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ A row is pending until it is sent and deleted, or until the cluster refuses it. 
 so that people can read it. `row_ids.py` describes `id`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sized
 from functools import lru_cache
 from typing import TYPE_CHECKING
@@ -58,7 +56,7 @@ def statements(dialect: str = "postgresql") -> list[str]:
     return [_CREATE.strip() % _TYPES[dialect], _CREATE_INDEX]
 
 
-def add_table(metadata: MetaData) -> None:
+def add_table(metadata: "MetaData") -> None:  # noqa: UP037 - for `inspect.signature`
     """Add the table to the metadata of SQLAlchemy. Then `create_all` and the migrations of Alembic's
     `--autogenerate` create it. Alembic would drop a table that the metadata does not have.
 

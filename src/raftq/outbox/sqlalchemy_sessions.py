@@ -4,8 +4,6 @@ A session commits its databases one after the other, unless it has `twophase=Tru
 rows of its own database, so a transaction that also writes to another database is refused.
 """
 
-from __future__ import annotations
-
 from typing import Any
 from weakref import WeakKeyDictionary
 

@@ -4,8 +4,6 @@ Relays of two namespaces would otherwise both send such a row, and no dedup id s
 itself would block the application, so the lock is on an empty database next to it, and ends with its process.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import time
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 Each database is examined in a thread of its own, so one that hangs delays neither the sending nor another database.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 The column `job` holds the body of the message. Its key `relay` holds the `RelayInstructions`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Mapping

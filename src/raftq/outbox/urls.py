@@ -1,7 +1,5 @@
 """Parses the URL of an outbox's database, in the forms of libpq and SQLAlchemy. Errors never show a password."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any, NamedTuple

@@ -4,8 +4,6 @@ Drivers have no timeout of their own for this. TCP keepalives do not help either
 acknowledges them.
 """
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

@@ -10,8 +10,6 @@ Invariants: a bit counts at least until the deadline of its lease, and only if t
 bitmap has no effect, whether or not it was removed yet.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Final
 

@@ -6,8 +6,6 @@ to `begun` and `ended`. Invariant: at the end of each log entry, a lease's bit i
 and holds messages.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

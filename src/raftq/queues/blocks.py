@@ -23,8 +23,6 @@ they would otherwise be written repeatedly. Both are flushed at the end of the e
 needs the queue.
 """
 
-from __future__ import annotations
-
 import struct
 from array import array
 from bisect import bisect_right

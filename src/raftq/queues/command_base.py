@@ -9,8 +9,6 @@ has validated its sizes, limits and names. Replies are stored in the reply cache
 reply never gets another field either.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache, reduce
 from hashlib import blake2b

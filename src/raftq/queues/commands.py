@@ -4,8 +4,6 @@ Each command is declared in the module that handles it. A node that finds an unk
 (`UnknownCommand`); it never skips a command.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final, get_args
 
 import msgspec

@@ -3,8 +3,6 @@
 Versions of LZ4 may compress to different bytes, so the state machine must never call `compress`.
 """
 
-from __future__ import annotations
-
 import struct
 from functools import cache
 from importlib import import_module

@@ -5,8 +5,6 @@ last minute. No command depends on any of this. Invariant: each sum equals the s
 machine version 2 on, the sums of cumulative totals also include deleted queues, so that they never decrease.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from itertools import compress, count, takewhile
 from operator import add, attrgetter, ne, sub

@@ -4,8 +4,6 @@ Owns the tables DEDUP and DEDUP_FLOOR. A queue's records are stored under its `i
 change. An expired record has no effect, whether or not an `Expire` step has removed it yet.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, Protocol
 

@@ -1,7 +1,5 @@
 """The data types that describe leased messages: as ranges in the reply to a lease, and one by one for the worker."""
 
-from __future__ import annotations
-
 import msgspec
 
 

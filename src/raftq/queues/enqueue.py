@@ -4,8 +4,6 @@ Each `EnqueuePart` contains a blob of messages that the API packed. The blob is 
 single messages need attention, for example duplicates. A command is validated completely before it changes anything.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final, TypeVar
 

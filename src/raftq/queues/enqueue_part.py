@@ -1,7 +1,5 @@
 """The packed messages of an enqueue, as commands carry them and as features see them before they are stored."""
 
-from __future__ import annotations
-
 import msgspec
 
 

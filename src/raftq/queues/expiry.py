@@ -21,8 +21,6 @@ the search moves it later, so a lease does not touch it. Invariant: the timer is
 first ready message passes retention, or 1 ms after that message became ready, whichever is later.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 

@@ -8,8 +8,6 @@ Most message hooks are called only for the queues that a feature applies to (`Fe
 features pays nothing for them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import ClassVar, Final, Literal, Protocol
 

@@ -6,8 +6,6 @@ inherited value is no setting, so a program that writes the settings back does n
 Owns the table INHERITANCE and caches all of it in memory.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -4,8 +4,6 @@ A node whose tables contradict each other must not continue, because it would re
 raises an exception that makes the node roll back and halt, instead of returning a reply.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final, NoReturn
 

@@ -7,8 +7,6 @@ records of a deleted queue never mix with a new queue of the same name.
 The comment on each table lists its key components and its value. Features declare their own tables.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from functools import partial

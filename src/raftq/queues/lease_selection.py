@@ -1,7 +1,5 @@
 """Collects the ready messages that one lease, or one step of background work, takes out of a queue."""
 
-from __future__ import annotations
-
 from raftq.queues.blocks import Block
 from raftq.queues.records import MessageRange
 

@@ -8,8 +8,6 @@ by a clock: until that command is applied, its worker can still settle it.
 A receipt also carries a check of the lease's messages: see `receipt_checks`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import ClassVar
 

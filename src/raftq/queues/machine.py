@@ -7,8 +7,6 @@ Invariant: at the end of each log entry, the tables depend only on the entries s
 were grouped into checkpoints, or whether the process restarted in between.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftq.queues import expiry, repeated_requests, versions

@@ -13,8 +13,6 @@ messages. The oldest ready message of a priority is its first ready message, its
 or its first message in AGE.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -14,8 +14,6 @@ Only this module changes packed messages. Everything that a function does not ch
 including fields that a newer version added.
 """
 
-from __future__ import annotations
-
 import struct
 import sys
 from array import array

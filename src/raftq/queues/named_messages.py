@@ -3,8 +3,6 @@
 Nothing here raises, whatever the bytes are.
 """
 
-from __future__ import annotations
-
 from struct import unpack_from
 from typing import Final
 

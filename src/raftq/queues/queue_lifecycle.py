@@ -1,7 +1,5 @@
 """The commands that create, change and delete queues."""
 
-from __future__ import annotations
-
 import msgspec
 
 from raftq.queues.command_base import (

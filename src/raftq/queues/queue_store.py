@@ -4,8 +4,6 @@ Owns the tables NAME, QUEUE and DELETED. A deleted queue disappears at once, and
 records later. Invariant: at the end of every entry, a cached record equals the stored record.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from raftq.queues import keys, records, versions

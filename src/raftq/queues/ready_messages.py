@@ -12,8 +12,6 @@ messages. Only `_next` knows how the sources are merged.
 Owns the table RETURNED, and the read cursors in the queue records.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from raftq.queues import keys, records

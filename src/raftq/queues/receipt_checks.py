@@ -8,8 +8,6 @@ Nothing is stored. The check depends only on the sequence numbers of the lease's
 queue, and which the lease record lists until its last message is settled.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final

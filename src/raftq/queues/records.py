@@ -5,8 +5,6 @@ code would write different bytes. A block is stored as its enqueue time and its 
 read decodes a new object, so write a record back after changing it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import msgspec

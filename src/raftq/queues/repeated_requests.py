@@ -6,8 +6,6 @@
   and the number of its attempt. A first attempt is no retry, and one caller never sends the same number twice.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Final
 from zlib import crc32

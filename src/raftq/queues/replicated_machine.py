@@ -4,8 +4,6 @@ The leader proposes commands for due timers and schedules, refuses commands that
 backpressure to large leases. Every node also reports jobs to the trackers in `views/`, which only observe.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Re-exports all replies of the queue state machine. Each reply is declared next to its command."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from raftq.queues.command_base import Effect, QueueReady, Refused, Reply, union_of_subclasses

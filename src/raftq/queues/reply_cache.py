@@ -8,8 +8,6 @@ that holds its reply, and is rebuilt from the tables at startup.
 Invariant: an expired reply has no effect, whether or not an `Expire` command has removed its record yet.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import islice, repeat
 from typing import Final

@@ -9,8 +9,6 @@ In a queue without `dead_letter_queue`, a failed message goes to `QUEUE.dead`, a
 Invariant: each such message becomes exactly one dead letter, or is counted once as discarded.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
 from typing import Final, NamedTuple

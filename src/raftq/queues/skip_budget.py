@@ -4,8 +4,6 @@ A lease that has lost all its messages selects again. All leases of a log entry 
 weights cover only the first selection. The budget is not stored, since a restart replays the whole entry.
 """
 
-from __future__ import annotations
-
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
 

@@ -1,7 +1,5 @@
 """The state that command handlers work on: the core's tables, and one instance of each feature."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple, TypeVar
 

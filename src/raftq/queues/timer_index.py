@@ -8,8 +8,6 @@ Invariant, except for compaction: every record that can become due has exactly o
 the record itself. Only deleted queues may leave timers without a record. A timer may be parked, see `TimerParking`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Protocol
 

@@ -13,8 +13,6 @@ The table TIMER_BY_QUEUE finds the timers of a queue. It lists the timers whose 
 Owns the table TIMER_TURNS.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

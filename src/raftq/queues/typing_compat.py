@@ -1,7 +1,5 @@
 """The `override` decorator, which `typing` has only from Python 3.12 on."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 __all__ = ["override"]

@@ -5,8 +5,6 @@ must write identical tables, so a new rule applies only from a version that no r
 DESIGN.md. The lines of released versions never change, and none is added to them.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 #: The highest machine version that this code supports. A node that meets a higher one stops.

@@ -5,8 +5,6 @@ exactly one state and one structure, and the counters of its queue agree with th
 live message that has failed, so messages without failures need no lookup.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from itertools import chain
 

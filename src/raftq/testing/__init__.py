@@ -4,8 +4,6 @@ Start with `recorder.py`. The modules `simulated_*.py` run the recorded messages
 imported lazily, since pytest loads `fixtures.py` at every start.
 """
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 

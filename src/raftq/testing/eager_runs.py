@@ -1,7 +1,5 @@
 """`Recorder(run=worker)`: runs the jobs that are due after each request of a task or a handler, such as `enqueue`."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable

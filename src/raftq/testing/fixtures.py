@@ -1,8 +1,6 @@
 """The pytest fixtures `raftq_server` and `raftq_recorder`. pytest finds them if raftq is installed (entry point
 `pytest11`)."""
 
-from __future__ import annotations
-
 import warnings
 from collections.abc import Iterator
 from typing import TYPE_CHECKING

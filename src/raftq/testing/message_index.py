@@ -3,8 +3,6 @@
 A test may change that list in any way, and the index is then rebuilt. Published messages appear as their copies.
 """
 
-from __future__ import annotations
-
 import threading
 from bisect import bisect_left, insort
 from collections import defaultdict

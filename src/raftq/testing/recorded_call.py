@@ -1,7 +1,5 @@
 """`RecordedCall`: a recorded message of a task, as the call that it stands for."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

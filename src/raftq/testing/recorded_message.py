@@ -1,7 +1,5 @@
 """`RecordedMessage`: a message that the test `Recorder` has captured, and its delivery to a handler without a node."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from copy import deepcopy

@@ -8,8 +8,6 @@ responds to those that read or change jobs and batches. All other requests fail,
 Some invalid requests raise errors. Every other refusal of a node is a warning, so that users' tests keep passing.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re

@@ -4,8 +4,6 @@ The node is a separate process, as in production. It needs raftq's extra `server
 it exits or is killed, the node exits too and its data is deleted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

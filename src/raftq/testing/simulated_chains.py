@@ -1,7 +1,5 @@
 """Follows a chain in the simulated cluster, by the rules of `api/inspection/chains/steps.py`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 

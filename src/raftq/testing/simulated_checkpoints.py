@@ -1,7 +1,5 @@
 """Lets job checkpoints work under `Recorder.work`, and interrupts handlers after them, as a crash would."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager

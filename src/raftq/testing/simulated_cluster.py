@@ -4,8 +4,6 @@ This module never calls handlers. The rules for `when` are the same as in the st
 (`queues/features/batches/`), and a test compares them with a real node.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections import defaultdict

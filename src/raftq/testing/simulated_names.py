@@ -3,8 +3,6 @@
 The simulation drops no duplicate. But the name of a message that a node would drop leads to the job that holds its key.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Container, Mapping
 from typing import Any, NamedTuple, Protocol

@@ -1,7 +1,5 @@
 """Keeps queues and batches of the same name apart in the simulated cluster of a `Recorder`."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The pauses of queues and groups, and the stops of groups, in the simulated cluster of a `Recorder`."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Any

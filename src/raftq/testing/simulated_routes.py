@@ -1,7 +1,5 @@
 """Responds to the requests that read or change a job or a batch, from the simulated cluster of a `Recorder`."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Callable, Container, Sequence

@@ -3,8 +3,6 @@
 A published message is recorded once. Its copies for the subscribed queues are stored here, not in `Recorder.messages`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 

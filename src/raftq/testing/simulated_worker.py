@@ -5,8 +5,6 @@ The simulation is a generator that yields whatever must be awaited. So synchrono
 outside of any event loop, whether or not the test is async.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

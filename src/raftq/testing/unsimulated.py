@@ -1,7 +1,5 @@
 """Warns where a test may pass by mistake: of settings that a `Recorder` ignores, and of calls that a node refuses."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

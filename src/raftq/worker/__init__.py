@@ -13,8 +13,6 @@ Each folder imports only folders below it:
 - `threads/` runs synchronous handlers in threads.
 """
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 

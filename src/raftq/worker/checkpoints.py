@@ -4,8 +4,6 @@ This module runs where the handler runs: in the event loop, a thread or a child 
 converts its result. The worker's event loop owns the saved results (`client/consuming/progress_record.py`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Iterator

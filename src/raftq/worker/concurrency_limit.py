@@ -12,8 +12,6 @@ Stalls can have the same period as a rate limit, and would then waste each of it
 queue's polls do not wait for messages, and each has a slot. The worker waits between the polls instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import deque

@@ -4,8 +4,6 @@ In the worker's event loop, the methods of a `HandlerDelivery` must be awaited. 
 they are done.
 """
 
-from __future__ import annotations
-
 import functools
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Generator

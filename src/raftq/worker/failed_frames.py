@@ -7,8 +7,6 @@ frees only what nobody refers to, and `unawaited_coroutines` blames no job for w
 With a large heap, a collection stops all jobs for a second or more. So timeouts follow `job_time`, which omits it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import math

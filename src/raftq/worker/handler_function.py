@@ -1,7 +1,5 @@
 """`HandlerFunction`: tells type checkers the methods of a decorated function, such as `enqueue`."""
 
-from __future__ import annotations
-
 from collections.abc import Coroutine, Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypedDict, TypeVar, Unpack, overload

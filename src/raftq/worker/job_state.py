@@ -1,7 +1,5 @@
 """`JobState`: what a worker knows of one attempt, apart from its message and its lease. `job_of` is the way to it."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable
 from operator import attrgetter

@@ -4,8 +4,6 @@ Each lifespan becomes an `on_start` hook and an `on_stop` hook. Its context mana
 thread of its own, since task groups, context variables and SQLite's connections require that.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import math

@@ -1,7 +1,5 @@
 """`LogFields`: a logging filter that tags each log record with the message that the current handler is processing."""
 
-from __future__ import annotations
-
 import logging
 
 from raftq.client.consuming.current_delivery import current_delivery

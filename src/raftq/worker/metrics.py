@@ -1,7 +1,5 @@
 """A worker's metrics: counts its deliveries, and serves /healthz and /metrics over HTTP."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable

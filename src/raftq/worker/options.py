@@ -1,7 +1,5 @@
 """`HandlerOptions`: the options of one handler, with their defaults and their checks."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 

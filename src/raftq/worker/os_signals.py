@@ -5,8 +5,6 @@ worker has stopped. Forked children get the program's original signal handlers, 
 them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

@@ -1,7 +1,5 @@
 """`TaskFunction`: what `Worker.task` returns. It enqueues calls of the decorated function."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import time
@@ -330,7 +328,12 @@ class TaskFunction(TaskCaller[P, R_co]):
     __name__: str
     __qualname__: str
 
-    def __init__(self, function: Callable[P, R_co], definition: TaskDefinition, defaults: Mapping[str, Any]) -> None:
+    def __init__(
+        self,
+        function: Callable[P, R_co],
+        definition: "TaskDefinition",  # noqa: UP037 - for `inspect.signature`
+        defaults: Mapping[str, Any],
+    ) -> None:
         super().__init__(self, defaults)
         self._function = function
         self._own_definition = definition

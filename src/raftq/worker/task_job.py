@@ -1,7 +1,5 @@
 """`TaskJob`: one enqueued call of a task, with which its caller awaits the result or cancels it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Coroutine
 from contextlib import suppress

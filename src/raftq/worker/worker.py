@@ -8,8 +8,6 @@ async def send(to: str) -> None: ...
 asyncio.run(worker.run())
 """
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections import Counter
@@ -432,7 +430,7 @@ class Worker:
         circuit_breaker_seconds: float | None = None,
         middleware: bool = True,
         outbox: Literal[False] | None = None,
-    ) -> BulkDecorator:
+    ) -> "BulkDecorator":  # noqa: UP037 - for `inspect.signature`
         """Call the decorated function with lists of the queue's messages. Producers still enqueue single messages.
 
         The function takes a list of bodies, and optionally a `list[Delivery]` in the same order. It returns None, or
@@ -766,7 +764,7 @@ class Worker:
         elif self.outbox is None:
             django_outbox.warn_if_not_set_up()
 
-    def child_program(self, _keys: Iterable[HandlerKey]) -> ChildProgram:
+    def child_program(self, _keys: Iterable[HandlerKey]) -> "ChildProgram":  # noqa: UP037 - for `inspect.signature`
         """Return the handlers and hooks that a child process needs from this worker.
 
         `_keys` has the (queue, group keys) of the handlers that the child runs. Only subclasses use it.

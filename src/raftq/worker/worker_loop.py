@@ -1,7 +1,5 @@
 """`WorkerLoop`: the way from a handler's thread to the event loop that holds its lease."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

@@ -1,7 +1,5 @@
 """A cluster of in-process nodes with real archives: each node applies the first node's log to its own tables."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Compressed bodies in the API and in the archive."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """A dead-letter queue archives no more of a dead letter than the queue that it came from."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.node.archive import compression

@@ -1,7 +1,5 @@
 """The archive's memory does not grow with the number of queues, and purges are stored compressed."""
 
-from __future__ import annotations
-
 import gc
 import random
 import tracemalloc

@@ -1,7 +1,5 @@
 """After a fault of a node's archive, the node works, other nodes fill the gap, and the rest is reported."""
 
-from __future__ import annotations
-
 import errno
 import os
 import random

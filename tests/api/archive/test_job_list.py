@@ -1,7 +1,5 @@
 """`GET /v1/jobs` lists the jobs of all queues by state, and `/runs` those of a schedule. Both also read the archive."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

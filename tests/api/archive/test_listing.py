@@ -1,7 +1,5 @@
 """What the archive records of the messages that leave a queue, who may read it, and how it is searched."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

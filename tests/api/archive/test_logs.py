@@ -1,7 +1,5 @@
 """The logs and tracebacks of attempts: what a story returns, who may read them, and which space they take."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The archive has everything that an export of the queue had just before its purge or deletion."""
 
-from __future__ import annotations
-
 import threading
 from itertools import combinations_with_replacement
 from typing import Any

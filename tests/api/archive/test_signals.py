@@ -1,7 +1,5 @@
 """Undos, replays and searches of messages that wait for a signal, or have got one."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import Any
 

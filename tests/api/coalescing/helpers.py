@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from tests.api.conftest import Client, Connect
 from tests.api.raw_http_client import GET, Answered, Raw
 

@@ -1,7 +1,5 @@
 """Concurrent single enqueues share a command, and each has the response and the effect that it would have alone."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 from typing import Any

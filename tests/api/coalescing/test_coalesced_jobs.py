@@ -1,7 +1,5 @@
 """Concurrent single leases and acks share a command, and each request keeps its own outcome."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

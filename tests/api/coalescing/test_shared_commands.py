@@ -1,7 +1,5 @@
 """Whatever concurrent commands ask for, each gets the outcome that it would have got alone."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

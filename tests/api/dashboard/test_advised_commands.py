@@ -1,7 +1,5 @@
 """The dashboard adds to each advised command the options that the command takes."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The dashboard page and its files, and the API routes that it uses: permissions, consumers and nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The causes that `raftq why` reports for batches that need an operator's attention."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.api.diagnosis import cause_finder

@@ -1,7 +1,5 @@
 """The history of `raftq why` findings: which causes are recorded, for how long, and by which nodes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """`raftq why` names incidents that affect only a part of a queue's jobs, for as long as they last."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import patch
 

@@ -1,7 +1,5 @@
 """`raftq why` names generated incidents in time, and stays quiet for generated healthy services."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import pytest

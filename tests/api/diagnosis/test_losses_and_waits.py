@@ -1,7 +1,5 @@
 """`raftq why` names discards, long waits, blocked groups and stopped producers, with advice that works."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import AsyncMock, patch
 

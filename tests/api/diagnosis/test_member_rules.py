@@ -1,7 +1,5 @@
 """`raftq why` reports what the members know about themselves: other clusters, certificates and failed handshakes."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """`raftq why` names unhealthy nodes, but reports nothing during a normal upgrade or election."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.api.diagnosis import node_rules

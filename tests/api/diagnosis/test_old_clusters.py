@@ -1,7 +1,5 @@
 """Causes that appear only after months: tokens that expire, and messages that a long shutdown has made too old."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.queues.commands import Expire, RestartRetention

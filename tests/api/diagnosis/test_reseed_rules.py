@@ -1,7 +1,5 @@
 """What `raftq why` says about a member that copies the data again."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec.structs import replace

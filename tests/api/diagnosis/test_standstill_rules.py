@@ -1,7 +1,5 @@
 """A queue in which messages wait and nothing finishes is reported, with advice that has not just failed."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

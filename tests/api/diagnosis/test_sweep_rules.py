@@ -1,7 +1,5 @@
 """A sweep that the leader holds back."""
 
-from __future__ import annotations
-
 from raftq.queues.commands import Expire
 from tests.api.diagnosis.old_clusters_helpers import causes
 

@@ -1,7 +1,5 @@
 """What `raftq why` reports about the nodes' data."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """The activity log: which requests are recorded, with which wording, for how long, and by which nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The statistics of the last day, for one queue and for all queues, and how they survive a restart of the node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

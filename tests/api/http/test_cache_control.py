@@ -1,7 +1,5 @@
 """`Cache-Control`: caches never store an API response, and always revalidate their copy of a page."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

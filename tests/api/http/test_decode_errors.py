@@ -1,7 +1,5 @@
 """The error messages for requests that cannot be decoded say what is wrong, and what to send instead."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

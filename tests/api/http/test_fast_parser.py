@@ -1,7 +1,5 @@
 """The HTTP fast path parses common requests without aiohttp, and gives the same result as aiohttp's parser."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import product
 from operator import itemgetter

@@ -1,7 +1,5 @@
 """Generated chains: each answer about a chain agrees with what has really run."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The routes that find jobs by their external id."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.api.token_helpers import bearer

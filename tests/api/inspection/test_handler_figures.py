@@ -1,7 +1,5 @@
 """A queue's backlog, its workers' time and its run times, by handler."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.api.trackers import lease_sampler

@@ -1,7 +1,5 @@
 """The history of one message: its sender, attempts, dead letters, redrives and final outcome."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -3,8 +3,6 @@
 All that belongs to the other queue contains the word `secret`: its name, its workers, its errors, and edited content.
 """
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

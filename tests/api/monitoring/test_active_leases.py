@@ -1,7 +1,5 @@
 """Which worker has leased which messages, as the API shows it."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.queues.commands import Lease

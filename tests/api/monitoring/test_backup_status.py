@@ -1,7 +1,5 @@
 """The age of backups, missed nightly backups, and the scope `backup`."""
 
-from __future__ import annotations
-
 from raftq.api.diagnosis import backup_rules
 from raftq.api.request.routing import Permission
 from raftq.api.route_table import ROUTES

@@ -1,7 +1,5 @@
 """The routes behind `raftq why`, which report the causes of stuck work."""
 
-from __future__ import annotations
-
 import asyncio
 import tracemalloc
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """/metrics and /metrics/detailed, read with the parser of the Prometheus client."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The list of producers, which shows which programs enqueue the most messages."""
 
-from __future__ import annotations
-
 from raftq.api.trackers.producer_records import Producer, ProducerTracker
 from tests.api.conftest import Serve
 from tests.api.token_helpers import bearer, guarded

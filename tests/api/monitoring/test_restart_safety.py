@@ -1,7 +1,5 @@
 """The check whether a node can be restarted without making the cluster unavailable."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

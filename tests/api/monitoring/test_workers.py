@@ -1,7 +1,5 @@
 """`GET /v1/consumers` lists the workers of all queues."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

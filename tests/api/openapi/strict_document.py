@@ -3,8 +3,6 @@
 Both are valid OpenAPI 3.1. Nodes do not serve them, because common client generators fail on them.
 """
 
-from __future__ import annotations
-
 from copy import deepcopy
 from typing import Any
 

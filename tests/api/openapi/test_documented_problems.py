@@ -1,7 +1,5 @@
 """The OpenAPI document lists the problems that depend on the kind of queue. Random requests rarely reach them."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

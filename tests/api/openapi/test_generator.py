@@ -4,8 +4,6 @@
 tests/cluster.
 """
 
-from __future__ import annotations
-
 import re
 import threading
 from typing import Any

@@ -1,7 +1,5 @@
 """A message that an undo or a replay copies arrives as it was stored, and its keys keep their meaning."""
 
-from __future__ import annotations
-
 import hashlib
 from typing import Any
 

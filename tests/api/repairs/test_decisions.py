@@ -1,7 +1,5 @@
 """The decisions of repairs keep their promises for every combination of the facts."""
 
-from __future__ import annotations
-
 from itertools import product
 from typing import get_args
 

@@ -1,7 +1,5 @@
 """`change_since` says what has happened to a repair's target, and never allows a refill that would repeat a job."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from raftq.api.request.connection import Connection
 from tests.api.conftest import Client
 from tests.api.raw_http_client import Raw

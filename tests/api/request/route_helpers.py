@@ -1,7 +1,5 @@
 """A valid request for each route that commits commands."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

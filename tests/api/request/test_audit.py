@@ -1,7 +1,5 @@
 """The audit log: a line for each admin operation and each refusal, and one line for a flood of refusals."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

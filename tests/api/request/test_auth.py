@@ -1,7 +1,5 @@
 """The grants that every route, operation, stream and event needs."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Client connections: request heads, slow and silent clients, pipelining and TLS."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import gc

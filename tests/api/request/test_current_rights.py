@@ -1,7 +1,5 @@
 """A request acts with the rights that its token has when it acts, and a node refuses no token that it cannot judge."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import count
 

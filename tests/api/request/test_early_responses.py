@@ -1,7 +1,5 @@
 """A response that precedes the end of its request's body reaches the client, and harms no later request."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import pairwise
 from random import Random

@@ -1,7 +1,5 @@
 """An error after a command was committed never says that the request was not applied."""
 
-from __future__ import annotations
-
 import itertools
 from functools import partial
 from typing import Any, NoReturn

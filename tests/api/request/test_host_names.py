@@ -1,7 +1,5 @@
 """A node without tokens on loopback serves no public host name, which a web page could have pointed at it."""
 
-from __future__ import annotations
-
 import socket
 
 import aiohttp

@@ -1,7 +1,5 @@
 """A command that no leader accepted is proposed again, without running the handler again."""
 
-from __future__ import annotations
-
 from raftq.api.request import leader_retries
 from raftq.queues import commands
 from raftq.replication.replica import NotLeader

@@ -1,7 +1,5 @@
 """Commands that are newer than the cluster's machine version never reach the log, where they would stop older nodes."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.queues.commands import Nack

@@ -1,7 +1,5 @@
 """A request uses only the queues and topics of its namespace."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 

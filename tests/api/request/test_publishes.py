@@ -1,7 +1,5 @@
 """The body filters of a large publish are matched in steps, before its proposal."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """A request, a stream and a connection free their buffers when they end, without the cycle collector."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from collections import Counter

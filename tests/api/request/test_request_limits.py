@@ -1,7 +1,5 @@
 """Limits on requests in flight, long polls, WebSockets, and requests that are forwarded to the leader."""
 
-from __future__ import annotations
-
 import asyncio
 
 import aiohttp

@@ -1,7 +1,5 @@
 """A node that has not applied all acknowledged changes responds like a node that has."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

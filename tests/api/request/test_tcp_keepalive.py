@@ -1,7 +1,5 @@
 """Both ends of every connection probe it while it is idle, so that a firewall does not forget it."""
 
-from __future__ import annotations
-
 import os
 import socket
 from contextlib import suppress

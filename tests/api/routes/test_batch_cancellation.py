@@ -1,7 +1,5 @@
 """Cancelling a batch over HTTP, and the scope `cancel`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

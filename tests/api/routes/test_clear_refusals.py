@@ -1,7 +1,5 @@
 """A response says what has happened, and its advice can be followed."""
 
-from __future__ import annotations
-
 import pytest
 
 

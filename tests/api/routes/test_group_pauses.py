@@ -1,7 +1,5 @@
 """Pauses of one group over HTTP: who may make them, and how the API describes them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

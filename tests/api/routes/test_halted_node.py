@@ -1,7 +1,5 @@
 """What clients and operators get from a node that has halted."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from raftq.replication.replica import CheckFailed, Halted

@@ -1,7 +1,5 @@
 """The percentiles of wait time and run time, in the statistics and the metrics of queues."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import patch
 

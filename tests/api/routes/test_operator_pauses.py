@@ -1,7 +1,5 @@
 """A pause by an operator survives the definitions that programs send at each start."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

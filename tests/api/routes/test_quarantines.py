@@ -1,7 +1,5 @@
 """What clients and operators see of a quarantine."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftq.api.http import problems

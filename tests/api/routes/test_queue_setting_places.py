@@ -1,7 +1,5 @@
 """Every queue setting is present wherever users and tests need it. A failure names the places that lack a setting."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A retry of a deletion leaves alone what was created after its first attempt had taken effect."""
 
-from __future__ import annotations
-
 import re
 from urllib.parse import urlencode
 

@@ -1,7 +1,5 @@
 """A request id that is reused for another signal, receipt or message never gets the success of the first request."""
 
-from __future__ import annotations
-
 import asyncio
 from random import Random
 

@@ -1,7 +1,5 @@
 """A program can read the settings of a paused queue, change one, and send them all back."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.api.conftest import Serve

@@ -1,7 +1,5 @@
 """A step of a chain whose signal is already stored."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.queues import versions

@@ -1,7 +1,5 @@
 """Messages that wait for signals."""
 
-from __future__ import annotations
-
 import pytest
 from structlog.testing import capture_logs
 

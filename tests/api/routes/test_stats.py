@@ -1,7 +1,5 @@
 """Counts, totals and rates of queues, and the health check that counts their messages."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """`strict_order` over HTTP: its definition, the skip, and how the API describes a stopped group."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Pauses with an end over HTTP: who may make them, and how the API describes them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

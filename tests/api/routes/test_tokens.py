@@ -1,7 +1,5 @@
 """Creating, listing, reading and revoking tokens. Nothing reveals a secret."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from raftq.api.http import token_format
 from raftq.api.sqs import signature
 from raftq.queues import commands

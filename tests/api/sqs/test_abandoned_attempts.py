@@ -1,7 +1,5 @@
 """An attempt that an SDK has given up never undoes its retry, or the calls that follow it."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

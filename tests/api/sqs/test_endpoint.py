@@ -1,7 +1,5 @@
 """Both protocols: requests and answers as SDKs write and read them."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from typing import Any
 from urllib.parse import urlencode

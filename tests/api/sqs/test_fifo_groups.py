@@ -1,7 +1,5 @@
 """Message groups of FIFO queues: as boto3 sees them, and next to consumers of raftq's own API."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A large form is parsed in steps, with little memory, and as the standard library parses it."""
 
-from __future__ import annotations
-
 import random
 import tracemalloc
 from urllib.parse import parse_qsl

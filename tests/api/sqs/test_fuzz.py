@@ -1,7 +1,5 @@
 """Whatever an SQS client sends, it gets an answer that blames the right side."""
 
-from __future__ import annotations
-
 from typing import Any
 from urllib.parse import urlencode
 

@@ -1,7 +1,5 @@
 """AWS clients repeat a request only twice, within 0.15 seconds: an election lasts longer."""
 
-from __future__ import annotations
-
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any
 

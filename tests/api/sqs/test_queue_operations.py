@@ -1,7 +1,5 @@
 """Create, describe, list and delete queues: as boto3 does it."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from typing import Any

@@ -1,7 +1,5 @@
 """A receipt handle acts only on the message that it was issued for."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Forked processes of an SDK send the same invocation ids. Their calls are not retries of each other."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections import Counter

@@ -1,7 +1,5 @@
 """Sequence numbers in a restored cluster."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftq.queues.commands import SkipIds

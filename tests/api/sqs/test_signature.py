@@ -1,7 +1,5 @@
 """Tokens and AWS's signatures: as botocore makes them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

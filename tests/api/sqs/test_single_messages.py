@@ -1,7 +1,5 @@
 """A call affects only the messages that it names, although the messages of one receive share a lease."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.api.sqs.helpers import call

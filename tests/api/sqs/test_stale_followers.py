@@ -1,7 +1,5 @@
 """A follower that has not applied all acknowledged changes answers AWS clients like the leader."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any, NamedTuple

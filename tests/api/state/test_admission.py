@@ -1,7 +1,5 @@
 """Admission control: the budgets for requests in flight and for bytes held in memory, which clients share."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable

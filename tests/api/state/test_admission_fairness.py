@@ -1,7 +1,5 @@
 """Admission control serves clients round robin, and lets small commands pass between large commands."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Scans take bounded steps, stop when their last client disconnects, and are shared only by equal requests."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """`LoopThrottle` limits the calls in one iteration of the event loop, and keeps their order."""
 
-from __future__ import annotations
-
 import asyncio
 
 from raftq.api.state.loop_throttle import CALLS_MAX, LoopThrottle

@@ -1,7 +1,5 @@
 """A refusal on a stream affects only its own operation."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

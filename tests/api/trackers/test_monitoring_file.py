@@ -1,7 +1,5 @@
 """The file in which a node saves its monitoring data."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from threading import Event, Thread
 

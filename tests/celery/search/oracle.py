@@ -1,7 +1,5 @@
 """What must be true after an episode has healed. Each excuse rests on evidence, and none on how long something took."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from dataclasses import dataclass
 from itertools import permutations

@@ -4,8 +4,6 @@ A workflow is a tree of dictionaries. Its `kind` is `task`, `chain`, `group` or 
 and the last part of a chord is its body.
 """
 
-from __future__ import annotations
-
 import random
 from itertools import count
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Runs a plan with real Celery workers, and asks the oracle after each fault has healed."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The result backends and the brokers of the scenarios."""
 
-from __future__ import annotations
-
 import json
 import random
 import shutil

@@ -3,8 +3,6 @@
 `make test SUITE=celery` runs a few seeds, and `make chaos NAME=celery` runs more.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from contextlib import ExitStack

@@ -1,8 +1,6 @@
 """Python loads this file at startup when its folder is in PYTHONPATH. BROKEN is a JSON list of [module, old, new]: in
 these modules the source text `old` is replaced with `new`."""
 
-from __future__ import annotations
-
 import json
 import os
 from functools import partial

@@ -1,7 +1,5 @@
 """Faults on other machines, caused by commands. Here the commands act on local processes, or only say what they do."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from pathlib import Path

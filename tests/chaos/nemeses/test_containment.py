@@ -1,7 +1,5 @@
 """Real nodes under load contain planted defects, and repair damaged data."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

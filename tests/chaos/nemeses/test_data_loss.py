@@ -1,7 +1,5 @@
 """Faults that damage a folder damage data that counts."""
 
-from __future__ import annotations
-
 import random
 
 import lmdb

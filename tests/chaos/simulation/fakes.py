@@ -1,7 +1,5 @@
 """Fake nodes and operations for tests of the checkers."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -7,8 +7,6 @@ message that was confirmed and not finished.
     python -m tests.chaos.simulation.recoveries FIRST_SEED COUNT
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import sys

@@ -4,8 +4,6 @@ One state machine stands for a cluster that loses requests and answers, changes 
 checkers judge the result.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Coroutine, Sequence

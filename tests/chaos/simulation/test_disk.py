@@ -1,7 +1,5 @@
 """The simulated disk: commits take time, crashes come before or after them, and a failed disk ends its node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path

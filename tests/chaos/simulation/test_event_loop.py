@@ -1,7 +1,5 @@
 """asyncio runs unchanged on simulated time, always in the same order, and ends with its process."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from functools import partial

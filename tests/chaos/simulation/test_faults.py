@@ -1,7 +1,5 @@
 """Schedules and storms: enough faults, equal for a seed, and no more lost data than Raft tolerates."""
 
-from __future__ import annotations
-
 import inspect
 from random import Random
 

@@ -1,7 +1,5 @@
 """Text and syntax tree of a module are changed before it is imported."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Each mutation fits the source that it changes, and the simulator finds a few; `make planted-bugs` runs all."""
 
-from __future__ import annotations
-
 import ast
 import importlib.util
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The operators of a simulated cluster: which machines they switch off, and which they add."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

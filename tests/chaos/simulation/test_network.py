@@ -1,7 +1,5 @@
 """The simulated network behaves like TCP and worse, and its peers behave like the real ones."""
 
-from __future__ import annotations
-
 import inspect
 from typing import Any
 

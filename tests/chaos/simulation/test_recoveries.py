@@ -1,7 +1,5 @@
 """Recoveries from any survivor of a simulated cluster."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """Complete runs: they repeat exactly, report violations, and find the fewest faults for a failure."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

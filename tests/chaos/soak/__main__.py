@@ -4,8 +4,6 @@ Three nodes with TLS and tokens, a raftq worker and a Celery worker run in `prob
 Each part of the run ends with a census. The first part is the warm-up, with which the others are compared.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

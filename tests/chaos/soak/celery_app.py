@@ -1,7 +1,5 @@
 """The soak's Celery application."""
 
-from __future__ import annotations
-
 from celery import Celery
 
 import raftq.celery  # noqa: F401 - registers the transport

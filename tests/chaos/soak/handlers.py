@@ -1,7 +1,5 @@
 """The soak's raftq worker. Each job keeps a line of its log, and fails if its body has an error text."""
 
-from __future__ import annotations
-
 import logging
 import secrets
 

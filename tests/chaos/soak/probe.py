@@ -5,8 +5,6 @@
 Each line on the socket requests a census, and the response is one line of JSON.
 """
 
-from __future__ import annotations
-
 import ctypes
 import functools
 import gc

@@ -1,7 +1,5 @@
 """The soak finds raftq level, and finds a planted leak."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

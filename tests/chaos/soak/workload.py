@@ -1,7 +1,5 @@
 """The soak's producer. In each round every name is new, and everything that is created is also removed."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import secrets

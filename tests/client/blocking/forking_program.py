@@ -1,7 +1,5 @@
 """Forks while its client has a pending enqueue, a pending ack, a lease, a long poll and a stream."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

@@ -1,7 +1,5 @@
 """The thread in which `Client` works, and its callers."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging

@@ -1,7 +1,5 @@
 """The client for programs without asyncio. The node runs in the test's loop, so the programs run in threads."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import os

@@ -1,7 +1,5 @@
 """Attempts that the client has abandoned arrive late at a node with the real routes and state machine."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A closed transport has no open socket, and a closed WebSocket keeps no buffers."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import socket

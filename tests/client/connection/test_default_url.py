@@ -1,7 +1,5 @@
 """A client without a URL finds the cluster of `raftq up` even if its first node is down."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

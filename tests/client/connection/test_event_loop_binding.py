@@ -1,7 +1,5 @@
 """One client in several event loops, threads and processes: it works, or an error names the cause at once."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

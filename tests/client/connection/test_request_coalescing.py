@@ -1,7 +1,5 @@
 """`Coalescer`: which calls share a request, and when each caller resumes."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

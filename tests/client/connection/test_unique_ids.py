@@ -1,7 +1,5 @@
 """The ids by which raftq recognizes a retry differ between copies of a process."""
 
-from __future__ import annotations
-
 import itertools
 import subprocess
 import sys

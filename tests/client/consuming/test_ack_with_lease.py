@@ -1,7 +1,5 @@
 """One request acks a job and leases the next: `lease(ack=...)`, consumers and workers, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from collections.abc import Awaitable, Callable

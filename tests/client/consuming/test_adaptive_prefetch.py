@@ -1,7 +1,5 @@
 """How many messages a consumer prefetches by itself, with near and with distant nodes, in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

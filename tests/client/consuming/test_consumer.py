@@ -1,7 +1,5 @@
 """Consumers and deliveries: settlements, leases, prefetched messages, and the end of an iteration."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Iterator
 from typing import Any

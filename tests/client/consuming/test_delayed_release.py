@@ -1,7 +1,5 @@
 """A program can return a message for later: no failure counts, and the message comes again after the delay."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import pytest

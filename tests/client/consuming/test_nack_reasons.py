@@ -1,7 +1,5 @@
 """A nack can say why the work failed. For a program that raises an exception, the client says it."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import pytest

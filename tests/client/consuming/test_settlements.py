@@ -1,7 +1,5 @@
 """Settlements that share a request keep their own results and outcomes."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

@@ -1,7 +1,5 @@
 """Requests that carry several messages lose none of them, and none of their results."""
 
-from __future__ import annotations
-
 import asyncio
 
 from raftq import OutcomeUnknown

@@ -1,7 +1,5 @@
 """A lease is judged by a clock that includes the time for which the machine was suspended."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib.util
 import sys

@@ -1,7 +1,5 @@
 """The client warns of a message that the program dropped without settling it, and of no other."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

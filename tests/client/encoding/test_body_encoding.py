@@ -1,7 +1,5 @@
 """Bodies are the same for producers and consumers, in JSON and in msgpack."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

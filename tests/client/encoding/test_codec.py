@@ -1,7 +1,5 @@
 """`codec=` of a client: nodes store nothing of the program's data that can be read without its key."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from dataclasses import dataclass

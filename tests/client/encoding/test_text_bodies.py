@@ -1,7 +1,5 @@
 """Bodies travel as JSON text, and arrive as the same values as when nodes converted them."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

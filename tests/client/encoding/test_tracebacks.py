@@ -1,7 +1,5 @@
 """Why a job has failed: the traceback of its dead letter, and `delivery.failed` in its error callback."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

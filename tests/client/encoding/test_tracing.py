@@ -1,7 +1,5 @@
 """Spans and baggage with OpenTelemetry, and the trace of what follows a batch."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Iterator

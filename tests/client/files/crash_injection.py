@@ -5,8 +5,6 @@ before and after each request to a node. If the crash point is a write, half of 
 the code under test closes its files, as the OS would, but cannot change the disk: every later call raises again.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -2,8 +2,6 @@
 the end, each line is in exactly one of the output files, once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """A checkpoint file may outlive its file, queue or cluster, and may be copied. It then confirms nothing falsely."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import time

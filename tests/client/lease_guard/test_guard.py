@@ -1,7 +1,5 @@
 """The process that extends leases while the program is blocked."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import json

@@ -1,7 +1,5 @@
 """A backup replaces its file only if it continues that file's history. Otherwise the old file is kept."""
 
-from __future__ import annotations
-
 import gzip
 from contextlib import closing, suppress
 from pathlib import Path

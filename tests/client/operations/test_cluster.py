@@ -1,7 +1,5 @@
 """Members, leadership and backups through the client."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import io

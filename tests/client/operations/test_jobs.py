@@ -1,7 +1,5 @@
 """The client reports a message's outcome and progress, and stops jobs that were cancelled."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 from typing import Any

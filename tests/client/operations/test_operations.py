@@ -1,7 +1,5 @@
 """Operations on whole queues: pause, purge, delete and redrive."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.client.client import AsyncClient

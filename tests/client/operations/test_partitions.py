@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from raftq.client.client import AsyncClient
 from raftq.client.models import NewMessage
 

@@ -1,7 +1,5 @@
 """`peek` with `wait_seconds`, against the real routes in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

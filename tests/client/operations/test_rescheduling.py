@@ -1,7 +1,5 @@
 """The client finds a job by its key and reschedules it, with the same results on a node and in a `Recorder`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import nullcontext
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Many operations on one WebSocket, through the client."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import NoReturn
 

@@ -1,7 +1,5 @@
 """Topics and transactions, against the real front end and state machine."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.client.client import AsyncClient

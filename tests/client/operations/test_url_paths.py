@@ -1,7 +1,5 @@
 """Node URLs with a path, which either belongs to a proxy in front of the nodes or was added by mistake."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import pytest

@@ -1,7 +1,5 @@
 """Programs cancel a batch, on a node and in a `Recorder`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import nullcontext
 from typing import Any

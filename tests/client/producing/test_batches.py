@@ -1,7 +1,5 @@
 """Programs enqueue parts of a batch, and messages that follow other messages."""
 
-from __future__ import annotations
-
 import asyncio
 from datetime import UTC, datetime
 from typing import Any

@@ -1,7 +1,5 @@
 """Error callbacks, and the warning for a part that is a duplicate."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 import pytest

@@ -1,7 +1,5 @@
 """`enqueue_many(atomic=False)`."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A message can be delayed until a time."""
 
-from __future__ import annotations
-
 from datetime import UTC, date, datetime, timedelta
 from itertools import count
 from typing import Any

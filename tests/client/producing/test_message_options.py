@@ -1,7 +1,5 @@
 """Rarely used message options, as a program sets them through the client."""
 
-from __future__ import annotations
-
 from raftq.client.client import AsyncClient
 from raftq.worker.worker import Worker
 from tests.client.fake_nodes import Node

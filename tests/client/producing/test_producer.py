@@ -1,7 +1,5 @@
 """`Queue.enqueue` coalesces many calls into few requests, and each caller still gets its own outcome."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 from collections.abc import AsyncIterator, Callable

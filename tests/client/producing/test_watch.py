@@ -1,7 +1,5 @@
 """`watch` follows a job or a batch until it ends, and `cancel` stops a job, on a node and under the `Recorder`."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import threading

@@ -1,7 +1,5 @@
 """Uses the package that openapi-python-client generates."""
 
-from __future__ import annotations
-
 import json
 import sys
 

@@ -1,7 +1,5 @@
 """The operator of the Kubernetes drill."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Starts a Kubernetes of one machine in namespaces of its own. Nothing in them gets the user's environment."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The manual's procedures on a real Kubernetes, under load: `make drill-kubernetes`."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -3,8 +3,6 @@
 The tests make real handshakes in memory. The certificates come from a test authority, and their files are replaced.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The secret file in each stage of a rotation, and how a running node reloads it."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from unittest import mock

@@ -1,7 +1,5 @@
 """Which changes of `first_token_file` a running node passes to the cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from contextlib import suppress

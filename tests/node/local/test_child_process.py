@@ -1,7 +1,5 @@
 """The settings of a node that `raftq up` runs."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest import mock
 

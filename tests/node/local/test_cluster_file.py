@@ -1,7 +1,5 @@
 """`cluster.json` is always complete, and no writer undoes another's change."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

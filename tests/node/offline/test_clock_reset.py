@@ -1,7 +1,5 @@
 """A restore that sets back the time of a backup which was made under clocks that were ahead."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from copy import deepcopy
 from functools import partial

@@ -1,7 +1,5 @@
 """`raftq backup --data` on the folders of stopped nodes."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Callable

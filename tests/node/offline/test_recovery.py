@@ -1,7 +1,5 @@
 """Forced recovery of a single folder. tests/cluster/test_recover.py tests whole clusters."""
 
-from __future__ import annotations
-
 import io
 import os
 from pathlib import Path

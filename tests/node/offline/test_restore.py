@@ -1,7 +1,5 @@
 """The data folders that a restore creates. tests/cluster/test_backup.py tests whole clusters."""
 
-from __future__ import annotations
-
 import errno
 import gzip
 import os

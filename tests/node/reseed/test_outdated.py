@@ -1,7 +1,5 @@
 """A node offers to delete its outdated data only if it would then accept the copy."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """When a damaged node may ask for a re-seed, and what it knows about itself then."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing, nullcontext
 from pathlib import Path

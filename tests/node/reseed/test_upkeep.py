@@ -1,7 +1,5 @@
 """A running node completes its re-seed, deletes the old files, and gives up data on which only it halts."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any

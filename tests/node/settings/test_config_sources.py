@@ -1,7 +1,5 @@
 """The sources of settings, and the messages for wrong ones."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The databases of the scenarios, and the faults that another client can cause in them."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

@@ -1,7 +1,5 @@
 """Generates the scenario of a seed: a project's settings, its relays, its transactions, and the faults between them."""
 
-from __future__ import annotations
-
 import random
 from itertools import count
 from typing import Any, NamedTuple

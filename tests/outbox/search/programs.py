@@ -3,8 +3,6 @@
 The variable SCENARIO has the settings. The application runs one transaction for each line of its input.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Proxies that inject faults: one in front of a database, and one in front of a node."""
 
-from __future__ import annotations
-
 import http.client
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Runs a plan with real relays, and checks what has arrived."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

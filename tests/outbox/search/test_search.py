@@ -3,8 +3,6 @@
 `make chaos NAME=outbox` runs more seeds.
 """
 
-from __future__ import annotations
-
 import os
 
 import pytest

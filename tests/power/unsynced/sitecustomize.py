@@ -1,8 +1,6 @@
 """Python loads this file at startup when its folder is in PYTHONPATH. The process then syncs too little: nothing with
 SYNCS=nothing, and only the tables in LMDB with SYNCS=tables."""
 
-from __future__ import annotations
-
 import functools
 import os
 

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from raftq.node.offline import restore
 from raftq.queues import commands
 from raftq.queues.commands import Enqueue, EnqueuePart, Expire

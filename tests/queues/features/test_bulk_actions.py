@@ -1,7 +1,5 @@
 """Chosen messages are deleted, made ready or redriven."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """`EnqueueSingles` gives the replies, and writes the tables, of one `Enqueue` for each request."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.queues.commands import (

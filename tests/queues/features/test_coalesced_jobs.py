@@ -1,7 +1,5 @@
 """`LeaseSingles` and `AckSingles` give the replies, and write the tables, of one command for each request."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.queues import commands as c

@@ -1,7 +1,5 @@
 """A new incarnation makes leased messages ready, and old receipts and fences invalid."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.queues import keys

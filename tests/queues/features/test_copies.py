@@ -1,7 +1,5 @@
 """The rule by which the state machine decides whether a copy is needed."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.queues import commands as c

@@ -1,7 +1,5 @@
 """The outcome of a message that has moved names the queue in which its errors arose."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

@@ -1,7 +1,5 @@
 """The reason that a worker leaves for the case that its lease expires."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.queues import versions

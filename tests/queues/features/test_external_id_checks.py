@@ -1,7 +1,5 @@
 """The timers that remove the record of an external id rewrite few pages, come in no burst, and are never a day late."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """A restored or recovered cluster issues no message id that a cluster with the same history has issued."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """`QUEUE.dead`, which keeps the failed messages of a queue without `dead_letter_queue`, and its retention."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

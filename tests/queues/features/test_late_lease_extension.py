@@ -1,7 +1,5 @@
 """A lease that has just expired continues when its worker extends it, if no other one got the message."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """`max_leased`: at most so many messages of a queue are leased at once."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 from unittest.mock import patch

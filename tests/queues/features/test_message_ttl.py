@@ -1,7 +1,5 @@
 """Messages with an end of their own."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

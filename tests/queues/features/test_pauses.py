@@ -1,7 +1,5 @@
 """Pauses that end by themselves: by an operator, or by a worker's release."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

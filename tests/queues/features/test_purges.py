@@ -1,7 +1,5 @@
 """Purges, and deletions of single messages."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Redrives move dead letters back in steps."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

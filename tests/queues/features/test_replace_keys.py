@@ -1,7 +1,5 @@
 """Replace keys: only the newest message of each key stays."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

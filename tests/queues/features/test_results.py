@@ -1,7 +1,5 @@
 """How messages ended: what a queue keeps, how long, and how the first id finds it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

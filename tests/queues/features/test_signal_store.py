@@ -1,7 +1,5 @@
 """Stored signals: their lifetime and limits, and their copies into other queues."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """The costs and the effects of messages that wait for a signal."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.queues import message_format

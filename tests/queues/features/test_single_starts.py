@@ -1,7 +1,5 @@
 """A job whose worker has said that it must not start again never becomes ready by itself."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.queues import commands as c

@@ -1,7 +1,5 @@
 """Tokens are created once, refused if they are invalid, and removed when they are revoked."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Dedup ids that a message holds until it is done, or until it is leased."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Rules about the age of messages that were enqueued with a delay."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import strategies as st

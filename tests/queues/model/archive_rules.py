@@ -1,7 +1,5 @@
 """Rules about the archive settings of queues, and the progress of replays."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Rules about batches for the comparison with the model."""
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Any
 

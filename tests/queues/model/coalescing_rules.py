@@ -1,7 +1,5 @@
 """Rules about the commands that concurrent requests share, and about the retries of those requests."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """A rule about the copies of undos, replays and restores."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

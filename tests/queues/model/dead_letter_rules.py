@@ -1,7 +1,5 @@
 """Rules about implicit dead-letter queues."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

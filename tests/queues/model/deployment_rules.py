@@ -1,7 +1,5 @@
 """Rules about jobs that wait for another release, and about the limits that workers raise."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import strategies as st

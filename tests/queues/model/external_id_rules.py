@@ -1,7 +1,5 @@
 """A rule about external ids."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Rules about `max_leased` for the comparison with the model."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Rules about messages with an end of their own, and with a dedup id that they hold."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Rules about pauses by operators and workers, and about ticks that send nothing."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """A rule about quarantined queues."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import strategies as st

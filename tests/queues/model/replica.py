@@ -1,7 +1,5 @@
 """A replica of the state machine that can crash at any step."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from raftq.queues import commands

@@ -1,7 +1,5 @@
 """Rules about rescheduled messages."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

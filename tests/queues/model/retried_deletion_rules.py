@@ -1,7 +1,5 @@
 """Rules about deletions and purges that are retried after their name is in use again."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Strategies of Hypothesis: settings, messages, and the commands that change them."""
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import cycle
 from typing import Any

@@ -1,7 +1,5 @@
 """Rules about queues whose timers are due together."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Rules about subscriptions that stay without their queue, and about what filters see of messages."""
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, precondition, rule
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """The results that clients see, page by page, and those of the model."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftq.chaos.simulation.reference.queue_state import Queue

@@ -1,7 +1,5 @@
 """Run the swarm test for some minutes of CPU time, or repeat one seed: `make swarm`."""
 
-from __future__ import annotations
-
 import argparse
 import multiprocessing
 import os

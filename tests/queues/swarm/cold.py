@@ -4,8 +4,6 @@ The follower restarts after every entry. The run is then replayed on LMDB, with 
 search does that in a process with another hash seed, so that a dependence on the order of a set shows too.
 """
 
-from __future__ import annotations
-
 import hashlib
 import tempfile
 import time

@@ -1,7 +1,5 @@
 """The end of a run: consume all messages, then delete everything, and check what is left after each."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from raftq.queues import commands as c

@@ -1,7 +1,5 @@
 """Generators of the commands for topics, schedules and tokens."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftq.queues import commands as c

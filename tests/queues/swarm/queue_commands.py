@@ -1,7 +1,5 @@
 """Generators of the commands that operators and the leader send for queues."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftq.queues import commands as c

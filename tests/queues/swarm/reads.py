@@ -1,7 +1,5 @@
 """The reads that a run makes between entries. They must not raise, and must not change what later commands do."""
 
-from __future__ import annotations
-
 from raftq.queues.features.groups.stops import Stops
 from raftq.queues.features.unique_jobs import PREFIXES
 from raftq.queues.leases import Lease

@@ -4,8 +4,6 @@ The leader also serves reads, tracks failure streaks, and never restarts. The fo
 restarts when told to. So a cache, a read or an observer that changes a result makes them differ.
 """
 
-from __future__ import annotations
-
 from typing import Any, cast
 from unittest.mock import patch
 

@@ -1,7 +1,5 @@
 """One run of the swarm test. Its seed alone decides the commands, features, limits and machine versions."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

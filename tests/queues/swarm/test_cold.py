@@ -1,7 +1,5 @@
 """The cold mode of the swarm test, and that it finds planted bugs."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.queues.features.ids_after_restore import IdSkips

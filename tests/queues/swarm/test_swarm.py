@@ -1,7 +1,5 @@
 """The swarm test with fixed seeds, and checks that it covers every command, option and step limit."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.chaos.simulation.reference import fair_queue_audit

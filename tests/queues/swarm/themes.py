@@ -3,8 +3,6 @@
 A seed takes one theme. Whatever the theme does not name stays random.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from raftq.queues import commands as c

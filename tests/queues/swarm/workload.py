@@ -1,7 +1,5 @@
 """What one seed has enabled, what its clients remember, and the registry of command generators."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any, NamedTuple, TypeVar

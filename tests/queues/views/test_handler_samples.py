@@ -1,7 +1,5 @@
 """The estimate of a backlog by handler, compared with what was enqueued."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.queues import commands as c

@@ -1,7 +1,5 @@
 """The holds of waiting messages, compared with what leases deliver."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import get_args
 

@@ -1,7 +1,5 @@
 """Reading messages without leasing them."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.queues import keys, message_format

@@ -1,7 +1,5 @@
 """`make explore`: search the states of small clusters, and print the shortest run that breaks an invariant."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

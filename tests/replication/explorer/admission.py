@@ -1,7 +1,5 @@
 """Applies the real rules for handshakes to the explorer's nodes, which have no sockets and no roster."""
 
-from __future__ import annotations
-
 from functools import cache
 from types import SimpleNamespace
 from typing import NamedTuple

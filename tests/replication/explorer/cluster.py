@@ -4,8 +4,6 @@ A move is a whole exchange, such as an election among some nodes. Messages outsi
 that may be held back and delivered at any later time.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from operator import attrgetter
 from typing import NamedTuple

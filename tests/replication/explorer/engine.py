@@ -1,7 +1,5 @@
 """The real engine on a log in memory, with the steps that `Cycle` and the operator's commands perform around it."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from raftq.replication.extended_raft import ExtendedRaft

@@ -4,8 +4,6 @@
 an event, and can happen at any time.
 """
 
-from __future__ import annotations
-
 import pickle
 from functools import cache
 from itertools import count

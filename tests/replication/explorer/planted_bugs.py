@@ -4,8 +4,6 @@ The bugs that the simulator must find are in `chaos/simulation/mutations.py`. Li
 the engine's code.
 """
 
-from __future__ import annotations
-
 import io
 import multiprocessing
 import sys

@@ -4,8 +4,6 @@ Nodes are named by letters. A log is written as the terms of its entries after t
 in term 2.
 """
 
-from __future__ import annotations
-
 import random
 from itertools import combinations_with_replacement, product
 

@@ -1,7 +1,5 @@
 """Searches the states of a world breadth first, so that the first violation has a shortest run."""
 
-from __future__ import annotations
-
 import gc
 from collections import deque
 from dataclasses import dataclass

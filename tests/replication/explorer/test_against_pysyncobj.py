@@ -4,8 +4,6 @@ The two differ in one rule. pysyncobj truncates its log after the entries of eac
 truncate only at a conflict.
 """
 
-from __future__ import annotations
-
 from itertools import product
 
 import pysyncobj

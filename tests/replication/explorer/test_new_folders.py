@@ -1,7 +1,5 @@
 """A new folder that replays the log passes configurations in which its name stands for an earlier folder."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.replication.raft.follower import Diverged

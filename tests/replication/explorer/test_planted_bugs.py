@@ -1,7 +1,5 @@
 """The bugs of `make planted-bugs` still fit the source, and name tests that exist."""
 
-from __future__ import annotations
-
 import inspect
 from importlib import import_module
 from pathlib import Path

@@ -3,8 +3,6 @@
 Where a rule has a small domain, the test tries all of it. `scripted_cluster` explains the notation of logs.
 """
 
-from __future__ import annotations
-
 from itertools import combinations, product
 
 import pytest

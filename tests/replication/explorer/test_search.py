@@ -1,7 +1,5 @@
 """The explorer's share of CI, and proof that its checks of safety and recovery can fail."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import pytest

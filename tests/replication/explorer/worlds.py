@@ -1,7 +1,5 @@
 """The small clusters that the explorer searches, and the moves that are possible in each state."""
 
-from __future__ import annotations
-
 from itertools import combinations
 from typing import NamedTuple
 

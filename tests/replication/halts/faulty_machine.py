@@ -1,7 +1,5 @@
 """A small state machine with defects that a test can switch on and off, node by node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any

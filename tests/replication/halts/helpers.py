@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from raftq.replication.halts.obstacles import Obstacles
 from raftq.replication.replica import Halt
 

@@ -1,7 +1,5 @@
 """An exception in the state machine: rollback, second attempt, promise, `Void` and `Retry`, on whole replicas."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 from functools import partial

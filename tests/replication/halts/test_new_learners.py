@@ -1,7 +1,5 @@
 """A halt that begins before the leader has recorded the data folder of a learner, on whole replicas."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.replication.raft.journal import FIRST_INDEX

@@ -1,7 +1,5 @@
 """The advice for a halt: it promises only what happens, and offers a risky command only if waiting does not help."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.replication.replica import Halt

@@ -1,7 +1,5 @@
 """A halt that meets something else: the leases of other queues, a lack of memory, or an earlier halt."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.replication import entries

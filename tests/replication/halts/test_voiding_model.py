@@ -107,8 +107,7 @@ def plant(monkeypatch, method, old, new):
     assert source.count(old) == 1, f"{method.__qualname__} has changed: adapt the bug"
 
     changed = {}
-    buggy_source = f"from __future__ import annotations\n{source.replace(old, new)}"
-    exec(buggy_source, method.__globals__, changed)  # noqa: S102 - the source is our own
+    exec(source.replace(old, new), method.__globals__, changed)  # noqa: S102 - the source is our own
     owner = method.__globals__[method.__qualname__.partition(".")[0]]
     monkeypatch.setattr(owner, method.__name__, changed[method.__name__])
 

@@ -1,7 +1,5 @@
 """Nodes whose peer addresses change find each other, also after a restart of all."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from raftq.replication.raft.membership import Configuration, Member, update_addresses

@@ -1,7 +1,5 @@
 """Real replicas whose folders were restored from the same backup, or from different ones."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import asynccontextmanager, closing, suppress
 

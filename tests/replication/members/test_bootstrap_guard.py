@@ -1,7 +1,5 @@
 """Nodes with empty folders start a new cluster only if no member that they reach already belongs to one."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

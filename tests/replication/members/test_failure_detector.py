@@ -1,7 +1,5 @@
 """The failure detector finds members that hang, and never suspects a healthy member."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """How a folder began decides whether a voter without a uuid is that folder, whatever `join` says later."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.replication.raft import membership

@@ -1,7 +1,5 @@
 """The steps from one configuration to the next, and whole replicas that join, leave and are replaced."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from itertools import pairwise

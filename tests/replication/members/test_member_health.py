@@ -1,7 +1,5 @@
 """The leader tracks how long a member has had a health problem. A member that is catching up is not reported."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A whole replica with scripted peers: a name counts only with the data folder that the configuration names."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Which peers are admitted and which are refused: by configuration, by data folder uuid, and for rolled-back data."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """A member without disk space neither harms the cluster nor claims to serve."""
 
-from __future__ import annotations
-
 import pytest
 from structlog.testing import capture_logs
 

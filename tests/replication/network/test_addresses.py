@@ -1,7 +1,5 @@
 """A DNS lookup that hangs delays only the connections to its own host."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Peers that have host names stay in contact while DNS is down."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Connections between nodes over real sockets: admission, delivery, disconnects, and limits on unidentified hosts."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

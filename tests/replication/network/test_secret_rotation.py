@@ -1,7 +1,5 @@
 """Connections between nodes while the cluster secret changes."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The peer port under attack: unauthenticated hosts, replayed and modified bytes, and floods."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from typing import Any
 
 NUMBER_MAX = (1 << 63) - 2

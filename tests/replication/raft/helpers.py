@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from raftq.replication.raft.cluster_clock import ClusterClock
 
 

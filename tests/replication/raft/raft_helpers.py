@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from tests.replication.raft_harness import Network
 
 

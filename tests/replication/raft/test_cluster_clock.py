@@ -1,7 +1,5 @@
 """Cluster time: lease time is the elapsed time of leaders, wall time the median of a majority of clocks."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.replication.entries import Clocks

@@ -1,7 +1,5 @@
 """The backoff of elections, with disks whose syncs take longer than the election timeout."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

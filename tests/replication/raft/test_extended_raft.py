@@ -1,7 +1,5 @@
 """The four rules that `ExtendedRaft` adds to Raft, with a controlled network and clock."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The map from the rules of the Raft paper to the code names only things that exist."""
 
-from __future__ import annotations
-
 import inspect
 import re
 

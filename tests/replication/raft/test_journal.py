@@ -1,7 +1,5 @@
 """The journal: a log with a bounded tail in memory, which after a crash has exactly what was synced."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Raft alone: the test controls messages, clock and crashes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

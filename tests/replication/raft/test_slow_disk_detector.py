@@ -1,7 +1,5 @@
 """When a leader with a slow disk steps down. Times are in seconds; a log write may take 2."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Digests of all nodes at one index, also if they are requested faster than a node can compute them."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

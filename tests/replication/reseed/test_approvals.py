@@ -1,7 +1,5 @@
 """Real replicas decide on the requests of a damaged node and of a node with an empty folder."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

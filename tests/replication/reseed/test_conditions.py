@@ -1,7 +1,5 @@
 """Each condition for a re-seed, with the reason that operators read."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A node reports its empty data folder only while that folder is empty."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 from raftq.replication.members import peer_admission

@@ -1,7 +1,5 @@
 """Backups that are generated from the tables while they are read."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import AsyncIterator

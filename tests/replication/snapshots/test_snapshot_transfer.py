@@ -3,8 +3,6 @@
 The test controls network and clock. Work for threads runs at once, unless a test uses `threads`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

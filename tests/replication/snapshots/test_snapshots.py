@@ -1,7 +1,5 @@
 """Snapshots between whole replicas: a follower that is new or lags too far gets one while the cluster works."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from pathlib import Path

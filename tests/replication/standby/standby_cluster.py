@@ -1,7 +1,5 @@
 """A cluster of whole replicas with standbys, for the tests in this folder."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The lag of a standby, its recovery point, and that a standby in trouble does not harm the cluster."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Adding, replacing, promoting and demoting standbys, on whole replicas."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from pathlib import Path

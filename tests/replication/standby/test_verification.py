@@ -1,7 +1,5 @@
 """Verifications in a cluster with standbys."""
 
-from __future__ import annotations
-
 from tests.replication.standby.standby_cluster import cluster_with_standby, peer
 from tests.support.waiting import until
 

@@ -1,7 +1,5 @@
 """A standby never applies an entry that the voters void, and a void never waits for a standby."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A voter whose digest, snapshot or backup finds a wrong checksum keeps voting until it can be re-seeded."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

@@ -1,7 +1,5 @@
 """A node and its unverified copy are one witness."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

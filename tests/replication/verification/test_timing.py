@@ -1,7 +1,5 @@
 """When the leader starts a verification by itself."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from raftq.replication.verification.timing import VerificationTiming

@@ -1,7 +1,5 @@
 """Verifications among real replicas, whose tables are changed while they are down."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from collections.abc import Callable

@@ -6,8 +6,6 @@ created again. A new command or field needs a few lines in `Story`, and a new ma
 its own. `real_node.py` records the data of a released version instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import sys

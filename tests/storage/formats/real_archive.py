@@ -8,8 +8,6 @@ RAFTQ is the command of the version to record. FOLDER, which must not exist, get
 `tests/node/test_released_archive.py` reads them with today's code. A released folder is never created again.
 """
 
-from __future__ import annotations
-
 import shutil
 import sys
 import tempfile

@@ -11,8 +11,6 @@ PYTHON belongs to an installation of the version to record. FRAMES gets what its
 A released folder is never created again.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -10,8 +10,6 @@ RAFTQ is the command of the version to record, in an installation of its own. FO
 From then on, `tests/node/test_released_data.py` lets today's code answer. A released folder is never created again.
 """
 
-from __future__ import annotations
-
 import http.client
 import subprocess
 import sys

@@ -5,8 +5,6 @@ The node writes the longest frame of each kind that it sends into FOLDER. The fi
 are those of the recorded release.
 """
 
-from __future__ import annotations
-
 import asyncio
 import runpy
 import sys

@@ -5,8 +5,6 @@ exception of the state machine. `tests/node/test_upgrade_after_crash_loop.py` st
 folders, which `stopped.tar.xz` contains. A recorded folder is never created again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """Everything that can be read from the state machine's tables, as plain values to compare old data by."""
 
-from __future__ import annotations
-
 import gzip
 import os
 import shutil

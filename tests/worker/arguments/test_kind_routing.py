@@ -1,7 +1,5 @@
 """Several handlers of one queue, each for its kind of messages."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 from typing import Annotated, Any

@@ -1,7 +1,5 @@
 """Parameters of handler functions, and the conversion of bodies."""
 
-from __future__ import annotations
-
 import enum
 import re
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Bulk handlers in a real worker. Most tests run in virtual time, with a queue in memory."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Coroutine

@@ -1,7 +1,5 @@
 """A bulk handler acks a message only if its own work has finished."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from concurrent.futures import ThreadPoolExecutor

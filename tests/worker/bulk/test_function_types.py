@@ -1,7 +1,5 @@
 """Type checkers infer the body type and the result type of a bulk handler."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

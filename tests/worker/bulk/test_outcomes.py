@@ -1,7 +1,5 @@
 """The outcome of each message for a value that a bulk handler returns, and the reason that its dead letter gets."""
 
-from __future__ import annotations
-
 import pickle
 import threading
 from concurrent.futures import Future

@@ -1,7 +1,5 @@
 """Bulk handlers under the `Recorder`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The splitting rules, without a worker."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from random import Random
 from types import SimpleNamespace

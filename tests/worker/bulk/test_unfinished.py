@@ -1,7 +1,5 @@
 """A `BulkResult` never acks a message that has failed, or that the handler has not reached before a pause."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 from collections import Counter

@@ -1,7 +1,5 @@
 """A job has one application context. Under a middleware too, its teardown runs once, last, in the function's thread."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import threading

@@ -1,7 +1,5 @@
 """Jobs share none of the state that libraries keep for each request."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Handlers that an interactive program defines again."""
 
-from __future__ import annotations
-
 import sys
 from types import ModuleType
 from typing import Any

@@ -1,7 +1,5 @@
 """`aenqueue`, `enqueue_many` and `message` of a handler, and what `help()` shows of them."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import pickle

@@ -1,7 +1,5 @@
 """The return value of a handler is the result of its job, with its type."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

@@ -1,7 +1,5 @@
 """Tasks and handlers share one path for enqueueing. Programs rely on the ways in which they still differ."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import pickle

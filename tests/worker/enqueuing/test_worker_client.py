@@ -1,7 +1,5 @@
 """The worker's client, `enqueue` of its handlers, and its hooks."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import os

@@ -3,8 +3,6 @@
 Each handler process imports this module, so it imports neither pytest nor the node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import io

@@ -1,7 +1,5 @@
 """The option `circuit_breaker_seconds` with a node and with a `Recorder`: threads, processes, groups and workflows."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A circuit breaker also protects queues in which too few messages can fail to open it."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Outages and poison messages, with real workers in virtual time: no good message dies, and no poison message stays."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from itertools import count, pairwise

@@ -1,7 +1,5 @@
 """Timeouts open a circuit breaker before they use up the retries of good messages."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 

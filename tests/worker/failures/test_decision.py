@@ -1,7 +1,5 @@
 """The rules for the end of a job, without a worker."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """A handler whose queue has no `dead_letter_queue` ends a job only if the cluster keeps it in `QUEUE.dead`."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """An error keeps its class, text and traceback, in each kind of handler."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import pickle

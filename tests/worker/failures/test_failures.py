@@ -1,7 +1,5 @@
 """Retries that a handler requests, finished jobs behind a blocked loop, and mistakes that the log reports."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from typing import Any

@@ -1,7 +1,5 @@
 """`PauseQueue(group=True)`: only the message's group waits."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

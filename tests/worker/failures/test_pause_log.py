@@ -1,7 +1,5 @@
 """What a worker logs about `PauseQueue`."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

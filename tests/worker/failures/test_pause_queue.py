@@ -1,7 +1,5 @@
 """`PauseQueue` and `pause_seconds`: the message is released, no failure counts, and the queue waits."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import pickle

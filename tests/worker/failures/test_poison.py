@@ -1,7 +1,5 @@
 """Only a message whose worker has died while it ran alone is given up."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -2,8 +2,6 @@
 the shutdown of the worker.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A codec that fails on a job's result or failure reason does not make the handler run again."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

@@ -1,7 +1,5 @@
 """A message is acked only if its work ran and returned. Everything else is one failure of the message."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import gc

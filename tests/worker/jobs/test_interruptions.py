@@ -1,7 +1,5 @@
 """A job that the worker has interrupted is told so, and is not taken for finished."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import sys

@@ -1,7 +1,5 @@
 """A lone attempt counts only if it was alone, and the waits around it are bounded."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections import Counter

@@ -1,7 +1,5 @@
 """A proxy's refusal is no verdict of the cluster: it rejects no message, drops no result, and ends no worker."""
 
-from __future__ import annotations
-
 import math
 import pickle
 

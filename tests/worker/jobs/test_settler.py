@@ -1,7 +1,5 @@
 """The end of a job whose requests are interrupted, or whose queue cannot take dead letters."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

@@ -1,7 +1,5 @@
 """The parts of a handler process that can run in the test's own process."""
 
-from __future__ import annotations
-
 import signal
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The pipe between a worker and a handler process."""
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 

@@ -1,7 +1,5 @@
 """The life of handler processes outside their jobs: they die, are replaced, start slowly, or fail to start."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """Handlers that share a limit: `Worker(total_concurrency=...)`."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """One job or queue does not hold up the others. The simulation searches for more such cases."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import pairwise
 

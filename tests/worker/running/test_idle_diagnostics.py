@@ -1,7 +1,5 @@
 """A worker without messages logs the reason: once, and again when it changes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

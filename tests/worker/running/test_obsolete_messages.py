@@ -1,7 +1,5 @@
 """A message that is cancelled or expires while it waits in a worker does not reach the handler."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A worker continues with its other queues while one is quarantined."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq import AsyncClient, Worker

@@ -1,7 +1,5 @@
 """A message that a worker releases for lack of a slot is no worse off. The simulation searches for more such cases."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from contextlib import AsyncExitStack

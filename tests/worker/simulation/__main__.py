@@ -9,8 +9,6 @@ Start reading at `plan.py`. Handler processes are a model under the real pool, a
 task. The lease guard and Raft are not simulated.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import logging

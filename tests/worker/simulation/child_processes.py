@@ -1,7 +1,5 @@
 """A model of `ChildProcess`, for the real `ProcessPool`: a process that may die, start slowly or fail to start."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """Deploys a new release of the program worker by worker, and rolls it back, again and again."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 

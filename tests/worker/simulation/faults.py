@@ -1,7 +1,5 @@
 """The faults. Each name in `plan.FAULTS` is a method of `Fault`, which returns when the fault is over."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

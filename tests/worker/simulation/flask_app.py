@@ -3,8 +3,6 @@
 The simulation has no threads. `calls/test_flask_teardown.py` tests in which thread the teardown runs.
 """
 
-from __future__ import annotations
-
 import flask
 
 

@@ -1,7 +1,5 @@
 """A model of the garbage collector, for the real `Collector`: each failure is collected, within the budget of time."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 

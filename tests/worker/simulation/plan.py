@@ -3,8 +3,6 @@
 A new handler option or queue setting needs only a row in HANDLER_OPTIONS or QUEUE_SETTINGS.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field
 from random import Random

@@ -1,7 +1,5 @@
 """Simulated processes, and the network between them and the clusters."""
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import itertools

@@ -1,7 +1,5 @@
 """The simulated user's program: a producer, and a worker whose handlers act out the kind of each message."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import math

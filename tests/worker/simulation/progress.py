@@ -2,8 +2,6 @@
 bound of calls and time, and all slots return.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import Counter

@@ -1,7 +1,5 @@
 """The safety checks: each message ends once and in the right place, attempts match `retries`, and limits hold."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import Counter

@@ -1,7 +1,5 @@
 """Fixed seeds of the worker's simulation. They run in a process of their own, which has a fixed hash seed."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`World`: one run of the simulation, with nodes, workers, and a director that produces, injects faults and checks."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from types import SimpleNamespace

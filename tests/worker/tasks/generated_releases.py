@@ -3,8 +3,6 @@
 The second release adds an optional field to one class. Each seed gives the same source code.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Subclasses of dates and times travel as their base classes, also while a test has frozen the time."""
 
-from __future__ import annotations
-
 import datetime as dt
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta

@@ -1,7 +1,5 @@
 """Jobs that pass their work to an executor, as with `asyncio.to_thread`. `tests/cli/` tests the exit."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor

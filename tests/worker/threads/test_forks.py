@@ -1,7 +1,5 @@
 """A process that a handler forks does not disturb the worker or its other jobs."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

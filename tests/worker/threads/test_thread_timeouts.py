@@ -1,7 +1,5 @@
 """The warning that a job which times out in a thread escapes the limits of its queue."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq import AsyncClient, Worker

@@ -1,7 +1,5 @@
 """The model of the commands that choose what the archive keeps of a queue, send logs to it, and erase it."""
 
-from __future__ import annotations
-
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.partitions import is_partition
 from raftq.chaos.simulation.reference.queue_model.refusals import TOO_EARLY, UNKNOWN_QUEUE

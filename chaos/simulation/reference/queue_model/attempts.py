@@ -1,7 +1,5 @@
 """Reference model of the revocation of attempts. The state machine implements it in `queues/features/attempts.py`."""
 
-from __future__ import annotations
-
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.refusals import TOO_EARLY
 from raftq.queues import commands, replies

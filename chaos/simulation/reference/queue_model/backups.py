@@ -3,8 +3,6 @@
 The state machine implements this in `queues/features/backups.py`.
 """
 
-from __future__ import annotations
-
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.refusals import TOO_EARLY
 from raftq.queues.features.backups import BackupsUpdated, ExpectNightlyBackups, NightlyBackup, RecordBackup

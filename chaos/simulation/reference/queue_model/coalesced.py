@@ -3,8 +3,6 @@
 The state machine implements this in `queues/features/coalesced_enqueues.py` and `coalesced_jobs.py`.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftq.chaos.simulation.reference import queue_state

@@ -3,8 +3,6 @@
 The state machine implements this in `control_commands.py` and `ids_after_restore.py` of `queues/features/`.
 """
 
-from __future__ import annotations
-
 from raftq.chaos.simulation.reference.queue_model.leases import dead_letter_started, record_attempt
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.queues import replies

@@ -1,7 +1,5 @@
 """Reference model of enqueueing copies. The state machine implements this in `queues/features/copies.py`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from raftq.chaos.simulation.reference.queue_model import enqueue, external_ids

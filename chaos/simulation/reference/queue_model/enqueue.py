@@ -4,8 +4,6 @@ The state machine implements this in `queues/enqueue.py` and `queues/dedup.py`, 
 `batches/` of `queues/features/`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -3,8 +3,6 @@
 The state machine implements this in `queues/expiry.py`.
 """
 
-from __future__ import annotations
-
 import sys
 from dataclasses import dataclass
 from typing import Any

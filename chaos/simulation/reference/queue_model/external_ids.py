@@ -3,8 +3,6 @@
 The model never deletes a name. A name is visible while its job is.
 """
 
-from __future__ import annotations
-
 import json
 
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState, Name

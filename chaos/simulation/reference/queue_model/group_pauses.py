@@ -3,8 +3,6 @@
 The state machine implements this in `queues/features/groups/group_pauses.py`.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from raftq.chaos.simulation.reference.queue_model.leases import named_slots

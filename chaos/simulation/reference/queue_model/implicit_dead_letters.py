@@ -3,8 +3,6 @@
 The state machine implements this in `queues/features/implicit_dead_letters.py`.
 """
 
-from __future__ import annotations
-
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_state import Queue
 

@@ -3,8 +3,6 @@
 The state machine implements this in `queues/leases.py` and `queues/retries.py`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from typing import Any, Final

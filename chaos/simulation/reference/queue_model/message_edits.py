@@ -3,8 +3,6 @@
 The state machine implements this in `queues/features/message_edits.py`.
 """
 
-from __future__ import annotations
-
 from raftq.chaos.simulation.reference.queue_model import strict_order
 from raftq.chaos.simulation.reference.queue_model.enqueue import add_successor
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState

@@ -3,8 +3,6 @@
 The other modules of this package implement the commands, as functions that take the `ModelState`.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """The state of the reference model, which the functions of each feature in this package read and change."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from typing import Any, NamedTuple
 

@@ -3,8 +3,6 @@
 The state machine implements this in `queues/features/partitions.py`.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftq.chaos.simulation.reference.queue_model import strict_order

@@ -3,8 +3,6 @@
 The state machine implements this in `queues/features/pauses.py`.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState

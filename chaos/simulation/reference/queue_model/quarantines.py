@@ -4,8 +4,6 @@ The timers of a quarantined queue are simply never due. Quarantined tasks and ba
 tick of a quarantined schedule stays due. The state machine implements this in `queues/features/quarantine/`.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftq.chaos.simulation.reference.queue_model.enqueue import options_of

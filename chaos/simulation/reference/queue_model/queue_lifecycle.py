@@ -3,8 +3,6 @@
 The state machine implements this in `queues/queue_lifecycle.py` and `queues/features/purges.py`.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from raftq.chaos.simulation.reference.queue_model.implicit_dead_letters import update_inheritances

@@ -3,8 +3,6 @@
 The state machine implements this in `queues/features/queue_moves.py`.
 """
 
-from __future__ import annotations
-
 from raftq.chaos.simulation.reference.queue_model.enqueue import add_successor, route
 from raftq.chaos.simulation.reference.queue_model.leases import dead_letter_started
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState

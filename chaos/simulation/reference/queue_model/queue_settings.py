@@ -4,8 +4,6 @@ The state machine implements this in `queues/queue_lifecycle.py`, and in `metada
 `queues/features/`.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

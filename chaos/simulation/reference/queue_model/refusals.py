@@ -3,8 +3,6 @@
 The model's refusals have a reason, but no detail text.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

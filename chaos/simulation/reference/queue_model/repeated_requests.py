@@ -1,7 +1,5 @@
 """Reference model of which requests are retries. The state machine implements it in `queues/repeated_requests.py`."""
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import zip_longest
 from typing import Any, NamedTuple

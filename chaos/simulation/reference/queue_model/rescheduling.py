@@ -3,8 +3,6 @@
 The state machine implements this in `queues/features/rescheduling.py`.
 """
 
-from __future__ import annotations
-
 from raftq.chaos.simulation.reference.queue_model import strict_order
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.refusals import INVALID, TOO_EARLY

@@ -3,8 +3,6 @@
 The state machine implements this in `queues/features/schedules/`.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -4,8 +4,6 @@ The model wakes all messages at once, so it holds only while a signal has no mor
 It also copies all signals at once, and its store has no limit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState

@@ -3,8 +3,6 @@
 The state machine implements this in `strict_order.py` and `order_checks.py` of `queues/features/groups/`.
 """
 
-from __future__ import annotations
-
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.refusals import INVALID, TOO_EARLY
 from raftq.chaos.simulation.reference.queue_state import Message, Queue, split_into_singles

@@ -3,8 +3,6 @@
 The state machine implements this in `queues/features/tokens.py`.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState

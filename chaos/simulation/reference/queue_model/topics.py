@@ -3,8 +3,6 @@
 The state machine implements this in `queues/features/topics/`.
 """
 
-from __future__ import annotations
-
 from hashlib import sha256
 from typing import Any
 

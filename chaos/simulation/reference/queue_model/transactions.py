@@ -3,8 +3,6 @@
 The state machine implements this in `transactions.py` and `partition_routing.py` of `queues/features/`.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from raftq.chaos.simulation.reference.queue_model.enqueue import (

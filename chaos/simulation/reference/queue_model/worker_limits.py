@@ -3,8 +3,6 @@
 The state machine implements this in `queues/features/worker_limits.py`.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState

@@ -1,7 +1,5 @@
 """The `raftq secret` commands, for the shared secret with which the nodes of a cluster authenticate each other."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

@@ -1,7 +1,5 @@
 """Writes secret files for commands, and turns failures into a message and an exit code."""
 
-from __future__ import annotations
-
 import stat
 from pathlib import Path
 

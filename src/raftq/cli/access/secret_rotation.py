@@ -4,8 +4,6 @@ Each step changes only the operator's copy of the secret file, and only if every
 secret is sent to the cluster: nodes report fingerprints.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

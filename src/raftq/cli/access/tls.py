@@ -1,7 +1,5 @@
 """The command `raftq tls dev`: creates a CA and node certificates for tests."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from contextlib import suppress

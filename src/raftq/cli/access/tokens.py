@@ -1,7 +1,5 @@
 """The `raftq tokens` commands: create, list and revoke API tokens. A token is printed only once, when it is created."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

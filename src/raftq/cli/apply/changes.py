@@ -1,7 +1,5 @@
 """A plan, its text, and the requests that carry out its changes. Each change can be repeated safely."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Literal

@@ -1,7 +1,5 @@
 """The commands `raftq apply` and `raftq export`."""
 
-from __future__ import annotations
-
 import re
 from functools import partial
 from pathlib import Path

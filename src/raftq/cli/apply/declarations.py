@@ -1,7 +1,5 @@
 """Validates the merged files with the node's own schemas, and converts them to the fields of API requests."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Builds a file from a running cluster, such that `raftq apply` finds nothing to change."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from collections.abc import Callable, Mapping

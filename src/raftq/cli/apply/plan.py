@@ -1,7 +1,5 @@
 """Compares the declarations with the cluster, and refuses impossible changes before the first write. It only reads."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping

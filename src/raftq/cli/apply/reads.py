@@ -1,7 +1,5 @@
 """The reads of the cluster that `apply` and `export` share."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping

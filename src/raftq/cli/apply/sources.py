@@ -1,7 +1,5 @@
 """Reads the TOML files, merges them, and finds the file and line of a key for error messages."""
 
-from __future__ import annotations
-
 import tomllib
 from bisect import bisect_left
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 The names and defaults come from the structs of the API and the client, so a new setting needs no code in this folder.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """The `raftq archive` commands: show the size of the archive, list its messages, and erase those of a queue."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from datetime import datetime, time
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Finds and prints archived messages, for `raftq archive` and `raftq messages`."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any

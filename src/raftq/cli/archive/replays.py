@@ -3,8 +3,6 @@
 The cluster remembers how far a replay or an undo is, so these commands keep no state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from datetime import UTC, datetime, time, timedelta
 from typing import TYPE_CHECKING, Any, TypeVar

@@ -1,7 +1,5 @@
 """The options with which `raftq archive list` and `raftq archive replay` select messages."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, get_args
 

@@ -1,7 +1,5 @@
 """Builds the warning that every restore and recovery prints: how old the data is, and what that means for users."""
 
-from __future__ import annotations
-
 import time
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """The commands `raftq backup` and `raftq restore`. The file name `-` means standard output or standard input."""
 
-from __future__ import annotations
-
 import io
 import os
 import shutil

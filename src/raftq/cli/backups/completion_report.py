@@ -1,7 +1,5 @@
 """Reports a complete backup to the cluster, which shows its age and notices a missed one."""
 
-from __future__ import annotations
-
 import json
 import time
 from urllib.parse import urlsplit

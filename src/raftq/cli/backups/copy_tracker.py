@@ -1,7 +1,5 @@
 """Finds the messages of a restore that have got a copy, and still are not in the target when the restore ends."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, NamedTuple
 
 from raftq.api.repairs.page_sender import Outgoing

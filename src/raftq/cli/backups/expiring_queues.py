@@ -1,7 +1,5 @@
 """Finds the queues of a backup whose messages a restored cluster would discard at once, for their retention."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

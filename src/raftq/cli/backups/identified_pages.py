@@ -1,7 +1,5 @@
 """Sends the pages of a restore with the origin of each copy, by which the target decides whether it needs the copy."""
 
-from __future__ import annotations
-
 import secrets
 import time
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Implements `raftq backup FILE --data FOLDER`: prints up to where the backup has the data, and what it lacks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Copies a backup from standard input or a pipe to a temporary file, because a restore reads it more than once."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

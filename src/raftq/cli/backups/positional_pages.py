@@ -4,8 +4,6 @@ Each request id is derived from the source and the position within it, so only t
 The derivation must not change: the cluster stores the ids of unfinished restores.
 """
 
-from __future__ import annotations
-
 import hashlib
 import time
 from collections.abc import Mapping, Sequence

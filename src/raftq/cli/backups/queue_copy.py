@@ -4,8 +4,6 @@ The copied messages are new messages in the target, which recognizes a second co
 interrupted copy is idempotent. After a purge of the target, `api.repairs.targets` decides whether the copy may go on.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial

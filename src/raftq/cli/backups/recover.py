@@ -1,7 +1,5 @@
 """The command `raftq recover`: forced recovery from one node's data folder after the quorum is permanently lost."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time

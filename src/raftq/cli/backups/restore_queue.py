@@ -3,8 +3,6 @@
 It opens the backup locally, copies the queue with `queue_copy`, and prints what was left out.
 """
 
-from __future__ import annotations
-
 import tempfile
 import time
 from collections.abc import Iterator

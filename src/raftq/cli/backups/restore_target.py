@@ -1,7 +1,5 @@
 """Finds out what a restore must know of its target queue to enqueue no message twice, and to count what it adds."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import msgspec

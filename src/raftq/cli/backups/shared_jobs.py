@@ -3,8 +3,6 @@
 Only a dead letter records its job. A move, a redrive or an edit drops that record, and equal content proves nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING

@@ -2,8 +2,6 @@
 reached the recovered cluster. With `--since`, the backup may be of any cluster that has parted from the running one.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from http import HTTPStatus

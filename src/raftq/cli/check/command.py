@@ -1,7 +1,5 @@
 """The command `raftq check`: its options and its output."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections import Counter

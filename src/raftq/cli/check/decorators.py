@@ -3,8 +3,6 @@
 `inspect.signature` shows only the innermost function, although a decorator may add, remove or rename arguments.
 """
 
-from __future__ import annotations
-
 import ast
 import inspect
 import sys

@@ -1,7 +1,5 @@
 """Judges one message: takes the steps of a worker, with the worker's own code, up to the call of the handler."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The results of a check. They hold only counters and one example per finding, so they stay small."""
 
-from __future__ import annotations
-
 from typing import Literal, NamedTuple, get_args
 
 import msgspec

@@ -1,7 +1,5 @@
 """Chooses the archived messages to check, so that a frequent kind of message does not hide a rare one."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """Checks each queue of the given workers against all its sources, and finds the queues that no worker handles."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress

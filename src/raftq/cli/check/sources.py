@@ -1,7 +1,5 @@
 """Reads the messages that a queue has, had and will get, without leasing them."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from datetime import datetime
 from typing import Any

@@ -1,7 +1,5 @@
 """The command `raftq cluster accept-clocks`, and the line of `raftq cluster` about clocks that have jumped."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import click

@@ -1,7 +1,5 @@
 """The command `raftq cluster void`, and the description of a halt in `raftq cluster`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import click

@@ -6,8 +6,6 @@ With --data they also start and stop nodes of the local cluster that `raftq up` 
 cluster refuses the change, or never received the request, the edit of the file is rolled back.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """The command `raftq cluster verify`, and the lines of `raftq cluster` about the last verification."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final

@@ -3,8 +3,6 @@
 The subcommands that change the membership are in `cluster_members`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import datetime, time
 from typing import TYPE_CHECKING, Any

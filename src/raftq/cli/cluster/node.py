@@ -3,8 +3,6 @@
 Each setting in `node/settings/config.py` has a flag.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import sys

@@ -1,7 +1,5 @@
 """The `raftq quarantine` commands: list what a defect has stopped, and let it run again."""
 
-from __future__ import annotations
-
 import click
 
 from raftq.cli.common.command_group import CommandGroup

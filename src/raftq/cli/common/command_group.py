@@ -1,7 +1,5 @@
 """A click group that lists its commands in the order of their definition, and shows examples at the end of its help."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

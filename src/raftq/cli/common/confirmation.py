@@ -1,7 +1,5 @@
 """Confirmation of destructive commands: an interactive prompt on a terminal, or --yes in a script."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from typing import Any

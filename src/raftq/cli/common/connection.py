@@ -2,8 +2,6 @@
 to a one-line message and an exit code.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

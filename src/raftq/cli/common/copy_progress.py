@@ -1,7 +1,5 @@
 """Describes how far a member has got with copying the data."""
 
-from __future__ import annotations
-
 import time
 from typing import TYPE_CHECKING, Final
 

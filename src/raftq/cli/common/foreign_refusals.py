@@ -1,7 +1,5 @@
 """How commands see the refusal of a server that is not a node, such as a proxy."""
 
-from __future__ import annotations
-
 from raftq.client.errors import RaftqError, Refused
 
 

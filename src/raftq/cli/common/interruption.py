@@ -1,7 +1,5 @@
 """Tells the user how to continue a long command that Ctrl-C or SIGTERM has interrupted."""
 
-from __future__ import annotations
-
 import signal
 import threading
 from collections.abc import Iterator

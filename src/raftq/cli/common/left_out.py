@@ -1,7 +1,5 @@
 """Prints what a restore, a replay or an undo has left out, and the signals that it has copied."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 

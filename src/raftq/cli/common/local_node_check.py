@@ -3,8 +3,6 @@
 A typed command stops early. A command in a script waits as long as usual, since the script may be starting a node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

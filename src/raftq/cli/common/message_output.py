@@ -1,7 +1,5 @@
 """Formats messages for CLI output: unchanged for scripts, with control characters escaped on a terminal."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

@@ -5,8 +5,6 @@ The shell blocks on the completion at every press of Tab. So completion uses sta
 treats errors as an empty result.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Any

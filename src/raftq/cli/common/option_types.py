@@ -1,7 +1,5 @@
 """Click parameter types: numbers, durations such as 5m, times, sizes such as 16MiB, and paths."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from datetime import UTC, datetime, time, timedelta

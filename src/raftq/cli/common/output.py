@@ -3,8 +3,6 @@
 Commands call `echo` instead of `click.echo`, which the linter refuses.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from typing import NamedTuple

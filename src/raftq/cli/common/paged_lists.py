@@ -1,7 +1,5 @@
 """Prints paginated lists from the API page by page, so that only one page is in memory."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 from urllib.parse import urlencode

@@ -1,7 +1,5 @@
 """Shows progress bars and status lines on stderr, if stderr is a terminal."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Awaitable, Callable, Iterator

@@ -1,7 +1,5 @@
 """Names the queue that a user has probably meant by the name of a missing queue."""
 
-from __future__ import annotations
-
 import asyncio
 import difflib
 from collections.abc import Awaitable, Callable

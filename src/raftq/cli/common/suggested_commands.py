@@ -3,8 +3,6 @@
 `suggest` builds a command. `complete_commands` passes each command in a piece of advice, such as a node's, through it.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Sequence

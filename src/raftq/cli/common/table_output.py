@@ -3,8 +3,6 @@
 On a terminal the header is bold, and lines fit the width. Scripts should use --json.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import sys

@@ -3,8 +3,6 @@
 A time without a zone is in UTC. Text that could mean two times, such as `01/02/2026` or `15.30`, is refused.
 """
 
-from __future__ import annotations
-
 import re
 import time as system_time
 from datetime import UTC, date, datetime, time, timedelta, timezone

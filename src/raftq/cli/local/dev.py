@@ -3,8 +3,6 @@
 Like `raftq worker --reload`, it starts the worker by running its own command line again.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

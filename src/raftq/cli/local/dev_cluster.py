@@ -1,7 +1,5 @@
 """Finds or starts the cluster of `raftq dev` in ./data, and refuses data that may be from production."""
 
-from __future__ import annotations
-
 import shutil
 import uuid
 from collections.abc import Callable, Iterator

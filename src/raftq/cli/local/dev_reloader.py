@@ -1,7 +1,5 @@
 """The reloader of `raftq dev`, which also supervises the node, and ends the process group of each worker."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -4,8 +4,6 @@ It prints each request as a curl command, sends it, and prints the response. If 
 tour exits with the code TOUR_FAILED.
 """
 
-from __future__ import annotations
-
 import secrets
 import shlex
 import time

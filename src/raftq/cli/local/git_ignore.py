@@ -3,8 +3,6 @@
 The `.gitignore` names each file, because a project may have files of its own in the same folder.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 

@@ -4,8 +4,6 @@ server of `raftq.testing`, run in the foreground.
 `raftq node` deliberately has no such default: a node that lost its settings must not start an empty cluster.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

@@ -4,8 +4,6 @@ They communicate with `raftq up` only through its `cluster.json`. `raftq kill` s
 When `raftq start` clears the flag, `raftq up` starts the node.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Callable

@@ -4,8 +4,6 @@ through `cluster.json`, and prints each change.
 It does not start a node that is marked `kept_down`, and does not restart a node whose exit code needs an operator.
 """
 
-from __future__ import annotations
-
 import signal
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The command `raftq up`: runs a cluster of node processes on this machine, in the foreground, until Ctrl-C."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -3,8 +3,6 @@
 A batch is a set of messages (its parts) that triggers follow-up messages when all parts are done.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from time import monotonic
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Parses the BODY argument of commands that send messages: text, JSON with --body-json, or `-` for standard input."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """The options --then and --when, which define follow-up messages that are sent after a message or a batch completes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, get_args
 

@@ -3,8 +3,6 @@
 The most common ones are also top-level commands: `raftq enqueue`, `lease`, `ack` and `nack`.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import TYPE_CHECKING, Any
 

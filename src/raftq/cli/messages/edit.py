@@ -1,7 +1,5 @@
 """The command `raftq messages edit`: corrects a dead letter or a waiting message, and sends it again."""
 
-from __future__ import annotations
-
 import os
 import stat
 import sys

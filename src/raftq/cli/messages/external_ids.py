@@ -1,7 +1,5 @@
 """Finds the jobs that have an external id, for `raftq messages show`. Each search returns at least one job."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable
 from functools import partial

@@ -4,8 +4,6 @@ A file is refused if its lines cannot become the messages that the user expects.
 workers only causes a warning. --as-is disables both checks.
 """
 
-from __future__ import annotations
-
 import codecs
 import csv
 import logging

@@ -3,8 +3,6 @@
 `raftq.client.files` explains how they resume after a crash.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import sys

@@ -1,7 +1,5 @@
 """The first line of `raftq messages show`: the job as a call, or why the call of a finished job is unknown."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """The `raftq leases` commands: revoke the leases of hung workers, so that their messages are delivered again."""
 
-from __future__ import annotations
-
 import click
 
 from raftq.cli.common.command_group import CommandGroup

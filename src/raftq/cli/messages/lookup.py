@@ -1,7 +1,5 @@
 """The command `raftq messages lookup`: finds a job by its dedup id or replace key."""
 
-from __future__ import annotations
-
 import click
 
 from raftq.cli.common import message_output

@@ -2,8 +2,6 @@
 schedules), and --filter.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

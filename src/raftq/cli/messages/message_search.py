@@ -1,7 +1,5 @@
 """The command `raftq messages find`: searches the messages of all queues for a text."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator
 from contextlib import suppress

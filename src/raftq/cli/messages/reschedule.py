@@ -1,7 +1,5 @@
 """The command `raftq messages reschedule`: gives a delayed message another due time."""
 
-from __future__ import annotations
-
 import click
 
 from raftq.cli.common.connection import call_cluster, print_result, queue_options

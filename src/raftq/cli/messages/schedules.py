@@ -1,7 +1,5 @@
 """The `raftq schedules` commands. A schedule enqueues a message at cron times or at a fixed interval."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """The command `raftq signal`: wakes the messages that wait for a name, and lists or deletes stored signals."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import click

@@ -3,8 +3,6 @@
 Messages that were both enqueued and settled between two polls cannot be shown. Only their number is printed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING
 

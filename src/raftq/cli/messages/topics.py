@@ -1,7 +1,5 @@
 """The `raftq topics` commands: manage topics and the queues subscribed to them."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import click

@@ -1,7 +1,5 @@
 """The command `raftq jobs`: lists the jobs in one state, across all queues."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple

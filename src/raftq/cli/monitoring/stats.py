@@ -1,7 +1,5 @@
 """The command `raftq stats`, and the row of per-queue counts that `raftq queues list` and `raftq top` share."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 

@@ -5,8 +5,6 @@ It uses escape sequences that all terminals support instead of curses, which nee
 container images often lack an entry for the user's terminal.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -3,8 +3,6 @@
 `Top` holds the view's state and handles keys. `Screen` controls the terminal.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from contextlib import suppress

@@ -3,8 +3,6 @@
 The list of all causes leaves them out, because alerts use it. The diagnosis of one queue reports them at once.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection
 from contextlib import suppress

@@ -2,8 +2,6 @@
 remedies.
 """
 
-from __future__ import annotations
-
 import re
 import textwrap
 from collections import Counter

@@ -1,7 +1,5 @@
 """The `raftq queues` commands: list, create, change, pause, purge and delete queues."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, get_args

@@ -1,7 +1,5 @@
 """The command `raftq queues consumers`: lists the workers of one queue or of all queues, and counts the live ones."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 

@@ -3,8 +3,6 @@
 The cluster moves the messages and remembers how far it got. This command only requests one step after the other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Says what the purge or deletion of a queue does beyond its messages, for the prompt and for the result."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from http import HTTPStatus

@@ -1,7 +1,5 @@
 """The table of `raftq queues list`: the counts of each queue, with its own share of its dead-letter queue."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from typing import TYPE_CHECKING, Any
 

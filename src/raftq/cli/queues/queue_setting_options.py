@@ -3,8 +3,6 @@
 The node validates their ranges.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Any, NamedTuple

@@ -4,8 +4,6 @@ it and shows its progress.
 With --reason or --origin, the command itself selects the messages, and the cluster moves only those.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any

@@ -3,8 +3,6 @@
 The cluster only counts skipped messages, so this module inspects the messages that remain in the queue.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from contextlib import suppress
 from typing import TYPE_CHECKING

@@ -3,8 +3,6 @@
 The operator's computer and the machine may run different releases, so new fields of these structs must be optional.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Iterator

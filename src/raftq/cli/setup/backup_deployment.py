@@ -7,8 +7,6 @@ this module creates are recognized by their name and grant, which also finds a t
 Invariant: while nightly backups are on, a token is revoked only after every member's machine has used its successor.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The file `client.env` of a set-up folder: a shell script, to which the operator may add lines."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Sequence

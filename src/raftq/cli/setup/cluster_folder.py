@@ -5,8 +5,6 @@ Existing settings are rewritten only after a recovery. A node that the cluster h
 which tells it from a node that the cluster has removed.
 """
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import tempfile

@@ -1,7 +1,5 @@
 """The commands `raftq setup create`, `install`, `add` and `renew`."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime, timedelta

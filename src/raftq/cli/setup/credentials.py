@@ -5,8 +5,6 @@ that writes a node folder also issues a new certificate, so the certificate's da
 new folder can still have an outdated secret, if the operator has rotated another copy of the secret file.
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The `raftq setup` commands that contact the cluster or its machines, and the two that they run on a machine."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 import time

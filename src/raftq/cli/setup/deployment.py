@@ -5,8 +5,6 @@ the current state, so a repeated deployment completes an interrupted one. Member
 refuses the outdated secret of an old copy of the folder, but a new machine cannot know.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Turns errors about files into a message and an exit code."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

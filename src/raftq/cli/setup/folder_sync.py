@@ -1,7 +1,5 @@
 """Makes a set-up folder agree with the members of its running cluster. Nothing is deleted, and no machine changes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from functools import partial
 from pathlib import Path

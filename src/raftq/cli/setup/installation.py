@@ -7,8 +7,6 @@ edits of units, are never overwritten. Settings are replaced only on request.
 Root runs these steps, so neither the service user nor another user of the machine may control what they change.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import stat

@@ -4,8 +4,6 @@ Each node is asked directly, and not through the client's failover, because afte
 belong to two clusters.
 """
 
-from __future__ import annotations
-
 import os
 import ssl
 import time

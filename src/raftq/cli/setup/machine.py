@@ -1,7 +1,5 @@
 """The operating system of a node: its service user, its folders and systemd. Tests replace this class."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import shlex

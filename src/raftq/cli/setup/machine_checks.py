@@ -1,7 +1,5 @@
 """Decides whether the nodes of a set-up folder may be installed on their machines, given what is installed there."""
 
-from __future__ import annotations
-
 import re
 
 from raftq.cli.setup import credentials

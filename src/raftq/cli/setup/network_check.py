@@ -4,8 +4,6 @@ Where no node listens yet, the agent listens in its place. The operator's comput
 the machines connect to each other's peer ports. No data is sent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import ExitStack
 

@@ -4,8 +4,6 @@ Every node has the timer, and a node makes a backup only while it votes. So the 
 switchover without any change on the machines.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from pathlib import Path

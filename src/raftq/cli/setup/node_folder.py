@@ -1,7 +1,5 @@
 """The files of one node: their names, their paths after installation, and the text of the settings and the unit."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping, Sequence

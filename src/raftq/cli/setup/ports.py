@@ -1,7 +1,5 @@
 """Tries out the ports of a node: listens on them, connects to them, and finds listen addresses that cannot work."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor

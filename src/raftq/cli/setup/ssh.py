@@ -3,8 +3,6 @@
 The request goes to the agent's standard input, so no secret is on a command line or in a home folder.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

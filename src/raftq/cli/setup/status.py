@@ -3,8 +3,6 @@
 Also shows the age of the last backups.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import UTC, datetime
 

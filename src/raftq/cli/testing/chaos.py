@@ -1,7 +1,5 @@
 """The `raftq chaos` commands: run a cluster of real nodes under injected faults, and check the recorded history."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -2,8 +2,6 @@
 trace or many seeds.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections import Counter

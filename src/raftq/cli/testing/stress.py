@@ -5,8 +5,6 @@ With --rate, latency is measured from the time at which a request was scheduled,
 includes the time that producers had to wait (no coordinated omission).
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import time

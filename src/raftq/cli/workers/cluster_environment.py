@@ -1,7 +1,5 @@
 """Tells an application's clients which cluster to use: flags first, then the application's settings, then ./data."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Reads RAFTQ_URL from the file `.env`, to warn of a worker that uses another cluster. It loads nothing."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -7,8 +7,6 @@ Once the application has got the local URL, the variables are set. A later `.env
 of the program to another cluster.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Imports the application's `Worker`, and explains why that has failed."""
 
-from __future__ import annotations
-
 import importlib
 import logging
 import sys

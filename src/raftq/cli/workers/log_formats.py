@@ -1,7 +1,5 @@
 """The two formats of a worker's log: text and JSON. Both hide the secrets of URLs, which libraries log too."""
 
-from __future__ import annotations
-
 import json
 import logging
 import time

@@ -1,7 +1,5 @@
 """Sets up the log of `raftq worker`: flags first, then the application's configuration, then raftq's defaults."""
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections.abc import Iterator

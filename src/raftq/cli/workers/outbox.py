@@ -2,8 +2,6 @@
 sends its rows.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import threading

@@ -1,7 +1,5 @@
 """The --outbox option, which gives the database URL of a transactional outbox."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager

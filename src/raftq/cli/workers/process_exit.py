@@ -1,7 +1,5 @@
 """Ends the process of `raftq worker` if cancelled jobs have left work behind, for which Python would wait."""
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import logging

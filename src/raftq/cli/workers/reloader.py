@@ -3,8 +3,6 @@
 The child runs this process's own command line, so `manage.py raftq_worker` reloads its settings too.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

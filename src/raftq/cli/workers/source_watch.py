@@ -4,8 +4,6 @@ A recursive watch ends at the first unreadable folder, so each folder gets its o
 is compared with the previous scan. So no change is lost while the watches are replaced.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The command `raftq worker`: imports an application's `Worker` and runs it until it is stopped."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

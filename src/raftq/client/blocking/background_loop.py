@@ -5,8 +5,6 @@ To avoid deadlocks, the loop's thread never waits for a lock that a caller may h
 caller.
 """
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import os

@@ -5,8 +5,6 @@ Until then the event loop can adopt the call, which then continues like any othe
 `client/connection/DESIGN.md` has the reasons.
 """
 
-from __future__ import annotations
-
 import select
 import sys
 import threading

@@ -4,8 +4,6 @@ All behaviour is in the async classes. Each method of `client/sync.py`, which `m
 to the background thread and waits for its result. Only `SyncQueue.enqueue` has a shortcut: see `direct_enqueue`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import weakref

@@ -5,8 +5,6 @@ worker hangs. Without `enable-threads`, the master never releases the GIL after 
 thread that wakes up waits for it forever. A paused thread does not wake up.
 """
 
-from __future__ import annotations
-
 import operator
 import os
 import sys

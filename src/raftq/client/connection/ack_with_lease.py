@@ -1,7 +1,5 @@
 """Sends an ack and a lease in one request."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import msgspec

@@ -1,7 +1,5 @@
 """An API request with the rules for its retries, and the failure of one attempt to send it."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Sends a request to one node, once, and reports what has happened. It never decides whether to repeat the request."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable
 

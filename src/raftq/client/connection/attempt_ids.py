@@ -6,8 +6,6 @@ which is often the program's own repetition. The id of a consumer's long poll is
 poll: an empty lease is not in the reply cache, so only a revocation keeps the poll from leasing messages afterwards.
 """
 
-from __future__ import annotations
-
 import secrets
 from dataclasses import dataclass, field
 

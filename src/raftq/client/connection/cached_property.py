@@ -4,8 +4,6 @@ In Python 3.11, all instances of a class share one lock for each `functools.cach
 interrupts the creation of a client would hold that lock while it waits for a client's thread, which needs it too.
 """
 
-from __future__ import annotations
-
 import functools
 from typing import TYPE_CHECKING
 

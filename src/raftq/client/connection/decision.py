@@ -7,8 +7,6 @@ This module performs no I/O, and reads neither a clock nor random numbers. It ke
 2. After such a write, only a success is certain. Timeouts and refusals are then raised as OutcomeUnknown.
 """
 
-from __future__ import annotations
-
 from typing import Literal, NamedTuple
 
 from raftq.client.connection.api_request import CLOSED, ApiRequest, AttemptFailure

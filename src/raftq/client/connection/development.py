@@ -3,8 +3,6 @@
 Clients and outboxes call these checks when they are created. In any other program, the checks do nothing.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import os
 import socket

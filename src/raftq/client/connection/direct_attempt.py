@@ -4,8 +4,6 @@ The caller accepts only a prompt and plain success. Otherwise `RequestSender` ad
 in the event loop. So this module decides nothing about retries or failover, and never sends a request twice.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

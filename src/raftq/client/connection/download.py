@@ -1,7 +1,5 @@
 """Streams a large response, such as a backup, from one of the URLs that the client was created with."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping

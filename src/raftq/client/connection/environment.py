@@ -4,8 +4,6 @@ RAFTQ_CA.
 Empty variables count as unset, since Docker Compose sets a variable without a value to the empty string.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Sequence

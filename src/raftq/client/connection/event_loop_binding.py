@@ -4,8 +4,6 @@ Connections, tasks and futures belong to the loop that created them. In another 
 operation of a client calls `EventLoopBinding.enter` first.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging

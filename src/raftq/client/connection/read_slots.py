@@ -4,8 +4,6 @@ Each read takes a connection, and a program may await thousands of results at on
 callers of a web server wait for each other's jobs, so the limit follows the process's limit of open files.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator, Callable

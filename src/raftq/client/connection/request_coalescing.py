@@ -8,8 +8,6 @@ very many callers, only some of them resume first. The cluster then processes th
 callers resume.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 from abc import ABC, abstractmethod

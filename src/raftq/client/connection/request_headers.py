@@ -1,7 +1,5 @@
 """The headers of a client's requests."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from raftq import __version__

@@ -1,7 +1,5 @@
 """Request ids: the idempotency keys that let a retried write take effect only once."""
 
-from __future__ import annotations
-
 import enum
 import os
 import time

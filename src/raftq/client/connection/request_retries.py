@@ -3,8 +3,6 @@
 This module only carries out: `attempt` sends the request once, and `decision` says what follows. Put a new rule there.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

@@ -1,7 +1,5 @@
 """Turns the HTTP response of a node or a proxy into a success, a refusal, or a failure that may be retried."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """The state of one operation: its deadline, the history of its attempts, and why it is slow. `decision` judges it."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

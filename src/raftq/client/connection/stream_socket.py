@@ -1,7 +1,5 @@
 """Opens the WebSocket of a stream. `decision` says what follows a failed handshake, as for a read."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from functools import partial

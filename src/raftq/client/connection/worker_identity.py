@@ -3,8 +3,6 @@
 Nodes use these only for monitoring.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import time

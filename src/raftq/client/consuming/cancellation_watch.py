@@ -4,8 +4,6 @@ A short job costs no request. A notice is only a hint, which an extension of the
 behind a proxy that refuses the route, the next renewal finds the cancellation.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextvars import Context

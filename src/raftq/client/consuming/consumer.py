@@ -11,8 +11,6 @@ A small lease request also carries the queue's acks that are waiting to be sent,
 of two. Such a request never waits for messages, since the confirmation of the acks would wait too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Awaitable, Callable, Sequence

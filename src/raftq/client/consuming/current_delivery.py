@@ -1,7 +1,5 @@
 """Context variables that say which handler call is running in the current task or thread."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar

@@ -3,8 +3,6 @@
 It is the public view: it has the message's fields, validates arguments, and calls its `Lease`, which has all state.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from operator import attrgetter
 from types import TracebackType

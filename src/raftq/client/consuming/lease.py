@@ -4,8 +4,6 @@ A lease must not refer to its `Delivery`, except through a worker's hooks, and `
 with a delivery that the program drops. Only its own methods and `Leases` write its fields.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence

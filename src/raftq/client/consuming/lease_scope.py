@@ -1,7 +1,5 @@
 """`LeaseScope`: the open `async with` blocks of one lease, and the task that the loss of this lease cancels."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -7,8 +7,6 @@ lease that is garbage collected with its delivery is no longer extended, and exp
 Deadlines are in event loop time, which leaves out a suspension of the machine. `check_suspension` makes up for that.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

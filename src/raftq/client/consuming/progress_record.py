@@ -7,8 +7,6 @@ the whole value. A call whose result was not saved has the marker `{"raftq_no_re
 The record of a job that waits for another release of its program also has the key `raftq_unfit`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress

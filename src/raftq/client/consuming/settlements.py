@@ -4,8 +4,6 @@ Calls with the same queue, verb and options share a request (`client/connection/
 gets the status of its own receipt. A lease request can take over the acks that are still waiting (`CarriedAcks`).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

@@ -4,8 +4,6 @@ On Linux and macOS, the monotonic clock of the event loop stands still during a 
 cluster. The wall clock is no substitute, since it can be set. On Windows, the monotonic clock includes suspensions.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 

@@ -1,7 +1,5 @@
 """Encodes requests, results and progress within the limits of nodes, and prepares new messages for sending."""
 
-from __future__ import annotations
-
 import json
 import sys
 import time

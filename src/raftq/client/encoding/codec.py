@@ -7,8 +7,6 @@ messages and backups. An encoded value begins with MARK. Any other value is retu
 program had a codec.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from base64 import b64decode, b64encode

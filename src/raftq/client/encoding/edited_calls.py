@@ -1,7 +1,5 @@
 """Keeps the types of a task's arguments when its body is edited. See `client/values/type_notes.py`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """The attributes that name the handler of a message, see `worker.arguments.kind_routing`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

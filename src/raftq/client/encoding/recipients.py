@@ -5,8 +5,6 @@ the recipient survives copies of the message, and is neither compared nor serial
 with its recipient's codec. A request cannot span namespaces, so a client refuses messages for another namespace.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple, Protocol, TypeVar
 

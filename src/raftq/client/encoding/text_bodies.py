@@ -5,8 +5,6 @@ depend on who has converted it. Encoding the program's value directly would diff
 datetime.
 """
 
-from __future__ import annotations
-
 import msgspec
 from msgspec import Raw
 

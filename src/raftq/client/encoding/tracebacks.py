@@ -4,8 +4,6 @@ A frame is a file, a line number and a function. Local variables and source text
 secrets. The cause is here and not in the failure's reason, by which operators count and select dead letters.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator
 from pathlib import PurePath

@@ -5,8 +5,6 @@ uses OpenTelemetry, sends and handlers become spans that follow its semantic con
 attributes are just copied to the messages that a handler enqueues.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext

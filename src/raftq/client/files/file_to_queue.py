@@ -24,8 +24,6 @@ REPLY_CACHE_SECONDS. An older sidecar is refused, since nobody can tell whether 
 does not say whether it comes from the cache, so only a chunk that no earlier process can have sent renews that age.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

@@ -10,8 +10,6 @@ pointer with an empty body. The messages have these attributes:
 - `raftq_bytes`: on a pointer, the length of the line
 """
 
-from __future__ import annotations
-
 import codecs
 import re
 from base64 import b64decode

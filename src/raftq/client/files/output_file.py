@@ -9,8 +9,6 @@ lines from a reader that was killed while appending them. If another program has
 continue instead of overwriting it.
 """
 
-from __future__ import annotations
-
 import os
 import time
 import zlib

@@ -1,7 +1,5 @@
 """Checks whether a checkpoint file still describes a queue, whose name may have been reused."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from http import HTTPStatus
 

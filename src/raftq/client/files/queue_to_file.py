@@ -31,8 +31,6 @@ older sidecar with `spooled` is refused, and the spool is kept.
 A turn without lines also gets a new number, because a repeated lease request whose messages are settled stays empty.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

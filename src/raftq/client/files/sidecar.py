@@ -9,8 +9,6 @@ The lock is on the sidecar itself, and each new version is locked before it is r
 that was just replaced sees that the name now refers to another inode, and tries again.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 from pathlib import Path

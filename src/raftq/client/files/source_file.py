@@ -5,8 +5,6 @@ exactly the same chunk again. Lines end with `\\n` and may contain any other byt
 decoded.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 from collections.abc import Iterator

@@ -8,8 +8,6 @@ This module is the client's side. It runs `process.py` in a bare interpreter, wh
 passed through a pipe, so that it never appears in a process list.
 """
 
-from __future__ import annotations
-
 import inspect
 import json
 import logging

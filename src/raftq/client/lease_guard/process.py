@@ -5,8 +5,6 @@ The two processes share memory with one record for each message that the parent 
 fields, and reads the other's. JSON lines on standard input tell the guard how to reach the cluster.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import select

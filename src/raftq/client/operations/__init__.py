@@ -4,8 +4,6 @@ These modules know the paths, request bodies and response types, and which reque
 sends and retries them. Start with `messages.py`. `stream.py` offers the most frequent operations over a WebSocket.
 """
 
-from __future__ import annotations
-
 from raftq.client.connection.request_ids import FRESH, Fresh, RequestId, RequestOptions
 from raftq.client.operations.base import Consistency
 from raftq.client.operations.cluster import ClusterOperations

@@ -1,7 +1,5 @@
 """The client's methods for the archive, which keeps the messages that have left a queue, and their results."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from datetime import datetime

@@ -3,8 +3,6 @@
 The client has no storage layer, so this module decodes the head of the format in `storage/snapshot.py` itself.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Downloads a backup from a node and saves it to a path or an open file."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """What all operations share: sends a request, and decodes its response."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from typing import Any, Literal, TypeVar, cast, is_typeddict

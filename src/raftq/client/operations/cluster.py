@@ -1,7 +1,5 @@
 """The client's methods for the cluster's members, its backups and its repair."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path

@@ -3,8 +3,6 @@
 The new cluster must not get them, because it may have issued the same receipts for other messages.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from itertools import compress
 from typing import Any

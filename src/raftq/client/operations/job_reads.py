@@ -4,8 +4,6 @@ A long poll that gets no slot still looks at its job, since an outcome may be st
 polled for as long as its caller has no slot. Those polls are in bulk, since there may be thousands of such callers.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """The client's methods that find, follow, reschedule or cancel jobs, and list batches."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import AsyncIterator, Iterable
 from datetime import datetime

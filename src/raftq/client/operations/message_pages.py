@@ -1,7 +1,5 @@
 """Follows the pages of `peek` to the end of a search."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from typing import Any
 

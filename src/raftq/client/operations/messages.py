@@ -1,7 +1,5 @@
 """The client's methods that enqueue, lease, inspect and delete messages."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """The client's methods for statistics, the causes of stuck work, and the activity log."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime
 from typing import Any

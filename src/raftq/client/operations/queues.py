@@ -1,7 +1,5 @@
 """The client's methods that define, pause, purge, redrive and delete whole queues."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The client's methods that replay archived messages and undo a purge. The nodes do the work, one step per request."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """The client's methods for schedules."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Unpack
 

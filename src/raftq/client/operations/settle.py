@@ -1,7 +1,5 @@
 """The client's methods that settle messages or extend their leases."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from typing import Any, Unpack

@@ -1,7 +1,5 @@
 """The client's methods for signals, which wake the messages that wait for them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, Literal, cast
 

@@ -6,8 +6,6 @@ operations that were sent raise OutcomeUnknown, and all others raise Unavailable
 stream.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import Any, TypeVar

@@ -1,7 +1,5 @@
 """The client's methods for access tokens."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from urllib.parse import quote
 

@@ -1,7 +1,5 @@
 """The client's methods for topics and their subscriptions."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import cached_property
 from typing import Any, cast

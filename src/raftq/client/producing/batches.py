@@ -4,8 +4,6 @@ done.
 This module also has the long polls that wait for the completion of a batch or of jobs.
 """
 
-from __future__ import annotations
-
 import math
 from base64 import b64decode
 from collections.abc import AsyncIterator, Awaitable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Enqueues any number of messages in several requests, for `enqueue_many(atomic=False)`."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 
 from raftq.client.connection.request_ids import RequestId

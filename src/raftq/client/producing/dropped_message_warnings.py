@@ -2,8 +2,6 @@
 intend.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import re

@@ -1,7 +1,5 @@
 """Sends the long polls that watch one job or one chain."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from raftq.client.models import Job, with_checkpoints

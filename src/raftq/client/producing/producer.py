@@ -5,8 +5,6 @@ if a node refuses a request because of its content, the request is bisected unti
 stay in memory only while their callers wait for the response.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable

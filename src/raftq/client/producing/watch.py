@@ -5,8 +5,6 @@ of short long polls: it sees the end at once, and other changes within `poll_sec
 a change of the leader only delays one poll.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Generic, Self, TypeVar
 

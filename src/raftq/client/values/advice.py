@@ -1,7 +1,5 @@
 """The warnings about results. Each names a difference that the program may rely on, so none is a refusal."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """Finds the parts of a value that would not arrive as they were sent, whatever its annotation says."""
 
-from __future__ import annotations
-
 import marshal
 from collections import OrderedDict, deque
 from collections.abc import Iterable, Iterator, Mapping

@@ -4,8 +4,6 @@ A result is refused if it would arrive as another declared class, or if reading 
 JSON loses, as by a serializer that rounds, is refused only if a next step or a checkpoint depends on it.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Iterator
 from typing import Any, Literal

@@ -7,8 +7,6 @@
   refuses a row with an unloaded column, unless it knows that the reader needs no such column.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Iterator
 from contextlib import suppress

@@ -3,8 +3,6 @@
 It compares the body with the converted value, so it need not choose among the members of a union.
 """
 
-from __future__ import annotations
-
 import functools
 import operator
 from collections import deque

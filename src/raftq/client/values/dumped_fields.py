@@ -3,8 +3,6 @@
 The JSON stays as it is, since consumers in other languages may depend on it. This module does not import pydantic.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any

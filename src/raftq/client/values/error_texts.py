@@ -3,8 +3,6 @@
 The output goes to CI logs, and validators quote values. So only texts that are known to have no values are copied.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 from contextlib import suppress

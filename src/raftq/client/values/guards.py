@@ -1,7 +1,5 @@
 """Keeps checks and warnings from changing an outcome, although they run the program's own code."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from contextlib import suppress

@@ -3,8 +3,6 @@
 Invariant: a copy is stored as its value would have been. Neither a check nor a later change of the object affects it.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from types import NoneType

@@ -3,8 +3,6 @@
 The probes run the program's validators again, so use them only for a key that no field takes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from typing import Any

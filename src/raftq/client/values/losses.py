@@ -4,8 +4,6 @@ A value is compared only where it has the type that the receiver declares. Any o
 program has asked for: a dict sent for a dataclass, or a UUID in a field of type Any.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import marshal

@@ -1,7 +1,5 @@
 """Converts NumPy's numbers and arrays of numbers in a result or a report, without importing NumPy."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Finds the values in pydantic models that can be dumped only once: iterators and streams."""
 
-from __future__ import annotations
-
 import functools
 from collections import OrderedDict, deque
 from collections.abc import Generator, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Converts message bodies and job results, which are JSON values or bytes, into the types that handlers declare."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 import re

@@ -1,7 +1,5 @@
 """Inspects *records*: instances of dataclasses, NamedTuples, Structs, attrs classes and pydantic models."""
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import inspect

@@ -6,8 +6,6 @@ a snapshot is sent only if the result, or a part of it, was given repeatedly, wi
 A snapshot is a pickle that never leaves the program. Unlike an encoding, it runs no serializer and no query.
 """
 
-from __future__ import annotations
-
 import functools
 import io
 import operator

@@ -6,8 +6,6 @@ read. `columns.py` has the rule that follows from this.
 Nothing here reads a column, since reading one that is not loaded starts a query, or raises if the session is closed.
 """
 
-from __future__ import annotations
-
 import functools
 import sys
 from collections.abc import Callable, Iterable, Iterator, Set

@@ -1,7 +1,5 @@
 """Finds the classes of a union that JSON cannot tell apart, such as two models with the same fields."""
 
-from __future__ import annotations
-
 import functools
 from contextlib import suppress
 from types import UnionType

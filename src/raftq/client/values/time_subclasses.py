@@ -3,8 +3,6 @@
 freezegun replaces these classes in every module, so this module finds them among the bases of a value.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 _DATE = ("year", "month", "day")

@@ -4,8 +4,6 @@ msgspec would take `PositiveInt` or a pydantic dataclass for an ordinary `int` o
 validators and defaults.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import typing

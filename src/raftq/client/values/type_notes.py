@@ -5,8 +5,6 @@ each such text: `{"ids": [7, UUID(...)]}` has the note `{"ids": {"1": "uuid"}}`.
 languages depend on this format, so it never changes. A release may only add names.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from datetime import date, datetime, time

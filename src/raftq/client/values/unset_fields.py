@@ -3,8 +3,6 @@
 Otherwise `model_dump(exclude_unset=True)` would turn a partial update into one that erases all other fields.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 from collections.abc import Mapping

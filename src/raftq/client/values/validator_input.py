@@ -5,8 +5,6 @@ unnoticed. These functions run the validators again, so call them only for a bod
 not import pydantic.
 """
 
-from __future__ import annotations
-
 import functools
 import sys
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """`ValueType`: converts one argument or result of a task to JSON and back, and finds what that would change."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from enum import Enum
 from functools import cached_property, lru_cache

@@ -4,8 +4,6 @@ A value may contain dataclasses, dates, Decimal, UUID, enums, subclasses of JSON
 models, which are recognised by their `model_dump` method.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from contextlib import nullcontext, suppress

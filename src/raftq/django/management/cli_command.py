@@ -1,7 +1,5 @@
 """The base class of management commands that run a command of `raftq` for the tasks of the project."""
 
-from __future__ import annotations
-
 from argparse import ArgumentParser
 from typing import TYPE_CHECKING, Any
 

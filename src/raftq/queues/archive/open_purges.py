@@ -4,8 +4,6 @@ A purge is forgotten once a checkpoint includes its end. Until then, the node ma
 An undo does not use this memory: it finds its purge in the files.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable
 from typing import Final
 

@@ -4,8 +4,6 @@ The remains are table records. They are put into tables in memory, from which th
 backup reads them. This takes time and memory in proportion to the purge: do not call it in the event loop of a node.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 

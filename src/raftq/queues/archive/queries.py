@@ -1,7 +1,5 @@
 """The queries that a node answers from its archive files, for itself and for other nodes, and their results."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 

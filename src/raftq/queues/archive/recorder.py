@@ -7,8 +7,6 @@ Invariants: the recorder only reads the tables, and no command depends on it. Re
 log entry is complete. A bug here makes a gap in the archive, and does not stop the node.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from typing import Final, Protocol
 

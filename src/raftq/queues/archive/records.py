@@ -3,8 +3,6 @@
 Records are stored in files and sent to other nodes, so a new field must be added at the end, with a default.
 """
 
-from __future__ import annotations
-
 from typing import Final, Literal, NamedTuple
 
 import msgspec

@@ -4,8 +4,6 @@ A dead-letter queue may serve many queues, so one block can mix messages with di
 message keeps its place in the block as a placeholder. Its body is empty JSON text, which no real message has.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final

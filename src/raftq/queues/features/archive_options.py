@@ -7,8 +7,6 @@ Owns the tables ARCHIVE_MODE, DELETED_MODE and FORGOTTEN. Invariant: each record
 queue.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -10,8 +10,6 @@ Invariant: an attempt is revoked in its own epoch or later, and a revocation is 
 outlives its attempts, and no clock is involved.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

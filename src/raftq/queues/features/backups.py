@@ -4,8 +4,6 @@ The record is replicated, so it survives restarts and leader changes. It is also
 cluster still expects nightly backups.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from raftq.queues import records, versions

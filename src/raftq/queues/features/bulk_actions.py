@@ -4,8 +4,6 @@ A redriven message becomes a new message at the end of its target queue, as in `
 leased, gone, or cannot be redriven is left unchanged, and does not prevent the action on the other messages.
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 from raftq.queues import message_format, retries, versions

@@ -4,8 +4,6 @@ Lease time reaches the disk only in log entries. Without such an entry, a restar
 leases and rate windows to the last write, which may be hours ago.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftq.queues import keys

@@ -7,8 +7,6 @@ Invariant: unless it is refused, the command has the effects and the replies of 
 Each reply is cached as its `Enqueue` would cache it, so a retry is recognized by either command.
 """
 
-from __future__ import annotations
-
 from itertools import compress
 from typing import ClassVar, Final
 

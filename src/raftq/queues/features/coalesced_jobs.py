@@ -7,8 +7,6 @@ Invariant: each request gets a lease of its own, with its own id, record and dea
 client can tell that it was coalesced.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import compress
 from operator import attrgetter

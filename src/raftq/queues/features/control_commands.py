@@ -6,8 +6,6 @@ tokens in their own stores. Invariant: each new lease id is higher than any id i
 another cluster from the same log or backup. So an old receipt never settles a message, and fences still increase.
 """
 
-from __future__ import annotations
-
 from raftq.queues import blocks, keys, leases, records, versions
 from raftq.queues.command_base import Effect, Reply, handles, ready_effects, unknown_version
 from raftq.queues.features.batches import sent_steps

@@ -3,8 +3,6 @@
 The progress contains the job's checkpoints, so a copy without it would repeat finished work.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from raftq.queues import versions

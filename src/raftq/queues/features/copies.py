@@ -19,8 +19,6 @@ A purge forgets all three. In every other conflict both messages stay, and the c
   the message that stands in for the copy can still be lost. A cancelled or superseded message stands in for no copy.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -8,8 +8,6 @@ Owns the tables COPIED, COPY_PAGE, COPY_COUNT and COPY_SOURCE. Invariant: each r
 to one page, which has the timer, and whose removal removes the record.
 """
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence

@@ -3,8 +3,6 @@
 Owns the table EXPIRY_REASON. Only leased messages have a record there, which lasts until their lease ends.
 """
 
-from __future__ import annotations
-
 from raftq.queues import keys, leases, records, versions
 from raftq.queues.command_base import Effect, Refused, handles
 from raftq.queues.features import results

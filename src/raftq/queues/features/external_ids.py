@@ -14,8 +14,6 @@ Owns the table NAMED_JOB. Nothing is written when a message finishes. Invariants
 partitions of a queue, and each record has one timer in CLEANUP_TIMER, at which it is removed if its job is forgotten.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 from hashlib import blake2b

@@ -14,8 +14,6 @@ Owns the tables ID_SKIP and ID_CLOCK. Invariant: no command of a later entry iss
 happened.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

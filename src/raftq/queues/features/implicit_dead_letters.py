@@ -7,8 +7,6 @@ Every other queue of that name inherits nothing, because its owner may rely on i
 Invariant: while a source exists, the `Inheritance` of its implicit queue has the retention that applies to the source.
 """
 
-from __future__ import annotations
-
 from raftq.queues import keys, leases, retries
 from raftq.queues.command_base import Refused
 from raftq.queues.hooks import Feature

@@ -1,7 +1,5 @@
 """The logs of jobs. They pass through the Raft log only to reach the archive of every node: no table changes."""
 
-from __future__ import annotations
-
 from raftq.queues import versions
 from raftq.queues.command_base import Effect, QueueCommand, Refused, handles, unknown_queue
 from raftq.queues.features.archive_options import ArchiveChanged

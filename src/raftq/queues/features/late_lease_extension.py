@@ -9,8 +9,6 @@ record, the slots before the message's slot are marked as settled, with the plac
 Invariant: at most one worker holds a message, and its receipt belongs to the message's latest lease.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from raftq.queues import keys, records, versions

@@ -4,8 +4,6 @@ Owns the table RETENTION_RESTART. Invariant: no message passes retention earlier
 latest restart.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from raftq.queues import expiry, keys, records, versions

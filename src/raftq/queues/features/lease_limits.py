@@ -7,8 +7,6 @@ Lowering the limit below the current count ends no lease: new leases wait until 
 auto-ack lease takes at most as many messages as the limit allows, and does not count afterwards.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 

@@ -5,8 +5,6 @@ also keeps the id of a unique job. Unlike a move, an edit brings new bytes into 
 apply. Invariant: exactly one of original and copy exists.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from raftq.queues import keys, message_format, retries, versions

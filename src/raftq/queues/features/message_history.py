@@ -12,8 +12,6 @@ record in MOVED points to a live message whose history contains that position. E
 to messages whose outcome is retained.
 """
 
-from __future__ import annotations
-
 from itertools import groupby
 from typing import Final
 

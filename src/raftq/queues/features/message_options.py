@@ -4,8 +4,6 @@ An option is a subclass of `MessageOption`, declared in the module of its featur
 that carries options. A `FollowUp` is a message that is stored with its options, to be enqueued later.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import cache
 from typing import ClassVar

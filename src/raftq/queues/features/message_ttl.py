@@ -9,8 +9,6 @@ a record. Invariant: each record has a live message. A record has a timer in WAL
 ready, and the timer is not earlier than their expiry time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Final
 

@@ -5,8 +5,6 @@ of table. Values are stored under the queue's name and not its number, so they s
 can have them too.
 """
 
-from __future__ import annotations
-
 from types import MappingProxyType
 from typing import Final, Generic, TypeVar
 

@@ -5,8 +5,6 @@ behind the scan, as dead letters or by a redrive, so it is repeated until a whol
 because a cancelled batch gets no further parts. Parts in quarantine wait.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

@@ -5,8 +5,6 @@ messages with the same key are in one partition. The messages of one enqueue tha
 chosen round robin.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 from zlib import crc32

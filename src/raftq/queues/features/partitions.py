@@ -8,8 +8,6 @@ Owns the table PARTITIONED and caches all of it in memory. Invariant: all partit
 queue has that name itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from functools import cache
 from typing import Any

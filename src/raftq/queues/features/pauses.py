@@ -14,8 +14,6 @@ WALL_TIMER. All partitions of a queue pause and resume together. They share one 
 except after `PauseQueue`, which gives each partition an empty record.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

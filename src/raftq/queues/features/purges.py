@@ -7,8 +7,6 @@ settings, totals and cached replies. It also keeps its dedup ids, unless the com
 A leased message cannot be deleted, since its worker may still ack it.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftq.queues import dedup, keys, repeated_requests, retries, versions

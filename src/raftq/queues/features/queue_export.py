@@ -6,8 +6,6 @@ it here. This module only reads. `copy` may scan a whole queue: do not call it i
 The state machine moves queues with `stored_messages`, so a change of its results needs a new machine version.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator, Mapping
 from typing import Final, Literal, NamedTuple

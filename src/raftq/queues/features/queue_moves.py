@@ -14,8 +14,6 @@ A group that waits for a failed job (see `strict_order`) leaves only a quarantin
 Owns the table MOVE. Invariant: a queue with a record in MOVE is quarantined, because it still stores moved messages.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -5,8 +5,6 @@
 Owns the table OPTIONS_TABLE. Features consult the options at each lease and ack, so they are also kept in memory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

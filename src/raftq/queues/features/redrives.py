@@ -11,8 +11,6 @@ Owns the table REDRIVE with the latest redrive of each queue, which stays readab
 REDRIVE_HISTORY with earlier redrives. Invariant: a running redrive has exactly one timer in WALL_TIMER.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import msgspec

@@ -8,8 +8,6 @@ and NEWEST points to the newest message of each key. Each such message is stored
 SIDE_BLOCK, so that other messages need no lookup.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

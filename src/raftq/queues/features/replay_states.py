@@ -5,8 +5,6 @@ reply cache gives it both properties that it needs: the first writer of a number
 defines what a state contains.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Final
 

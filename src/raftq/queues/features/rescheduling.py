@@ -4,8 +4,6 @@ The message keeps its position, and so everything that features store for it. A 
 because its age already counts, and its group would change order.
 """
 
-from __future__ import annotations
-
 from raftq.queues import keys, message_format, versions
 from raftq.queues.command_base import (
     Effect,

@@ -10,8 +10,6 @@ Owns the tables OUTCOME and JOB. Invariants: each record in OUTCOME has exactly 
 record in JOB belongs to a live message.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import groupby

@@ -4,8 +4,6 @@ The name can be used again before a retry arrives. The retry then gets the cache
 topic, subscription, schedule or redrive alone. The reply is cached under the queue number 0, which outlives them.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

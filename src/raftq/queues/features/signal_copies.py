@@ -4,8 +4,6 @@ A copy keeps its expiry time. The first signal of a name wins, so copying again 
 Invariant: a copy wakes only messages that came from its source. A name may mean something else to the target's own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import islice
 

@@ -12,8 +12,6 @@ in its initial delay. If a signal has reached that message, it is in WAKING, and
 signal is the first in WAKING with the name and with an end above the message's sequence number.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from typing import Final, Literal, NamedTuple

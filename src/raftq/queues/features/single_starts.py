@@ -7,8 +7,6 @@ holds for its copy in a move, an undo or a restore.
 Owns the table STARTED. Invariant: a message with a record there is leased, and never becomes ready or delayed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import groupby
 from typing import Final

@@ -7,8 +7,6 @@ A *first token* is a bootstrap token from the leader's configuration. Invariant:
 each id. So a revoked first token does not come back when a leader still has it in its configuration.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from itertools import islice

@@ -5,8 +5,6 @@ operations cannot fail, so there is no rollback. Validation is stricter than for
 still hold its message, and may be named only once. So a transaction that is sent twice never repeats its effects.
 """
 
-from __future__ import annotations
-
 from functools import reduce
 from operator import or_
 from typing import TYPE_CHECKING

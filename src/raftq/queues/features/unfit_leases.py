@@ -4,8 +4,6 @@ Both happen in one command, because the worker that has refused a job would take
 `views/unfit_offers.py` chooses the jobs. Invariant: a message that has changed since then keeps its delay.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -13,8 +13,6 @@ current state. Invariant: each record has one timer in WALL_TIMER, at which the 
 gone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

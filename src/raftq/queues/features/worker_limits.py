@@ -3,8 +3,6 @@
 A note of the queue holds the value that a worker has set. Any definition that names the setting removes that note.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftq.queues import versions

@@ -6,8 +6,6 @@ for messages. `deliveries` reads the messages that a lease returns.
 Invariant: a reader outside the state machine sees the state after a log entry, never within one.
 """
 
-from __future__ import annotations
-
 from raftq.queues.delivery import Delivery
 from raftq.queues.reads.base import PAGE_BYTES_MAX
 from raftq.queues.reads.idempotency import IdempotencyReads

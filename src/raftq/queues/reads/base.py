@@ -1,7 +1,5 @@
 """The base class of all read-only queries, with the lookup of queues by key, number and partition."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from raftq.queues.records import QueueRecord, QueueSettings

@@ -1,7 +1,5 @@
 """Reads the messages of a lease, as they are delivered to its worker."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from itertools import repeat
 

@@ -1,7 +1,5 @@
 """Read-only queries about repeated work: whether a request is a retry, and when a duplicate was first enqueued."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 

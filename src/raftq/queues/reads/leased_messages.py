@@ -1,7 +1,5 @@
 """Read-only queries about leases, the workers that hold them, and their messages."""
 
-from __future__ import annotations
-
 from heapq import merge
 from typing import NamedTuple
 

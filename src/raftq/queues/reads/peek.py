@@ -3,8 +3,6 @@
 A page of messages reads little more than it returns.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from heapq import merge
 from itertools import islice

@@ -1,7 +1,5 @@
 """A message as it is shown to readers that inspect a queue without leasing from it."""
 
-from __future__ import annotations
-
 from typing import Literal, NamedTuple
 
 from msgspec.structs import astuple

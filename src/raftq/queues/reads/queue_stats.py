@@ -3,8 +3,6 @@
 Counts come from the queue records, so no message has to be read for them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from operator import add
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 The content of a message is read only on demand (`WaitingMessage.read`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from heapq import merge
 from itertools import repeat, takewhile

@@ -1,7 +1,5 @@
 """Reads what is at the end of a queue's backlog, and what is ahead of it, with a bounded number of reads."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from itertools import islice
 from typing import Final, NamedTuple

@@ -5,8 +5,6 @@ Released transports do not mark these queues. A similar name must not hide the l
 without one of the default names must also have no archive and no deliveries.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

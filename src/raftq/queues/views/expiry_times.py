@@ -3,8 +3,6 @@
 The time is derived from the tables that the timers use, so it is neither stored nor part of any reply in the log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Reads from a message which handler it is meant for."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from typing import Any, Final

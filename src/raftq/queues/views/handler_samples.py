@@ -5,8 +5,6 @@ few ready messages of a span of numbers, and estimates the span's count from the
 unread messages is split and probed again. The cost does not depend on the length of the queue or the size of bodies.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from itertools import islice, pairwise, takewhile

@@ -5,8 +5,6 @@ unless that lease itself uses up a limit of the queue. Only a lease of whole gro
 While such a lease holds part of a group, the group's first message is judged for another lease of that kind.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 from typing import Final, Literal, NamedTuple

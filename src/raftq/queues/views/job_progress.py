@@ -1,7 +1,5 @@
 """`ProgressReads`: samples the progress that workers have stored with the messages of a queue."""
 
-from __future__ import annotations
-
 from itertools import chain, islice
 
 from raftq.queues import keys

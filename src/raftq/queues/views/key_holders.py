@@ -1,7 +1,5 @@
 """Finds the unfinished message that holds a dedup id or a replace key, with the lookups that an enqueue uses."""
 
-from __future__ import annotations
-
 from raftq.queues import dedup
 from raftq.queues.features import partition_routing
 from raftq.queues.features.replace_keys import ReplaceKeys

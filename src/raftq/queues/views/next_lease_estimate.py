@@ -1,7 +1,5 @@
 """Predicts what the next leases of a queue will return: whether there are any messages, and their size."""
 
-from __future__ import annotations
-
 import sys
 from bisect import bisect_right
 from collections.abc import Iterator

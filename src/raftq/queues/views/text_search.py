@@ -4,8 +4,6 @@ Bodies are stored exactly as they were sent, and JSON encoders differ: some esca
 characters, and some put spaces next to punctuation. A search ignores these differences, and the case of letters.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Chooses the jobs that a `LeaseUnfit` offers to a release of a program: those that only others have refused."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator
 from itertools import islice
 from typing import Final, NamedTuple

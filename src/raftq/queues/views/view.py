@@ -1,7 +1,5 @@
 """`View`: read-only access to the applied state, which combines the queries of the core and of every feature."""
 
-from __future__ import annotations
-
 from raftq.queues import keys
 from raftq.queues.features.archive_options import ArchiveReads
 from raftq.queues.features.attempts import AttemptReads

@@ -4,8 +4,6 @@ Invariant: a value that the annotation describes comes back as it was returned, 
 which member of a union it was, the saved value is `{"raftq_type": name of the class, "value": result}`.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 import typing

@@ -7,8 +7,6 @@ Programs may use a `kind` attribute for their own purposes, so raftq adds a mark
 without a handler for a marked kind is probably older than the producer, and leaves the message to newer workers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from types import UnionType
 from typing import Annotated, Any, Protocol, TypeVar, Union, get_args, get_origin

@@ -4,8 +4,6 @@ A function with parameters that raftq cannot supply is refused when it is regist
 instead.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 import re

@@ -1,7 +1,5 @@
 """Warns of a message with `wait_for` whose job cannot tell an approval from a refusal, or does not try to."""
 
-from __future__ import annotations
-
 from raftq.client.consuming.delivery import Delivery
 from raftq.client.log import Log, RateLimitedLog
 from raftq.worker.job_state import job_of

@@ -3,8 +3,6 @@
 A message is acked only if its entry shows finished work, and certainly belongs to this message.
 """
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import operator

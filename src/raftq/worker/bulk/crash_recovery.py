@@ -1,7 +1,5 @@
 """`CrashRecovery`: limits how many messages a bulk handler holds while some of them may crash the worker."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from raftq.worker.bulk.splitting import Attempted

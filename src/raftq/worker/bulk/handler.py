@@ -3,8 +3,6 @@
 It inherits from `Handler` how each message is settled. A message that must run alone gets a `JobAttempt`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence

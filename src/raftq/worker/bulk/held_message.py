@@ -1,7 +1,5 @@
 """`HeldMessage`: a message of a list, from its lease until its settlement."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """`NamedFailures`: collects what a call passes to `BulkResult.fail`, even in results that the call does not return."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextvars import ContextVar
 

@@ -1,7 +1,5 @@
 """`BulkQueueRun`: collects the messages of one queue into lists, and calls a bulk handler with them."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence

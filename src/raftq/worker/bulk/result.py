@@ -1,7 +1,5 @@
 """`BulkResult`: what a bulk handler returns to give single messages a failure or a result."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from raftq.worker.bulk import named_failures

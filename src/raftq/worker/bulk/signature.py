@@ -1,7 +1,5 @@
 """Maps messages to the arguments of a bulk handler, and reads the type of its results."""
 
-from __future__ import annotations
-
 import inspect
 import operator
 from collections.abc import Callable, Mapping, Sequence

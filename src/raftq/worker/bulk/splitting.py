@@ -3,8 +3,6 @@
 This module performs no I/O. The worker and the `Recorder` make the calls, and settle the messages.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -4,8 +4,6 @@ The handler may have stopped at the pause, or may have finished these messages w
 back each time, the second kind of handler would repeat its work for as long as one message pauses.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Sequence
 from typing import NamedTuple

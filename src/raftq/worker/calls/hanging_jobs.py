@@ -3,8 +3,6 @@
 A job seems to hang if it has shown no progress for much longer than any successful job of its handler has taken.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import traceback

@@ -5,8 +5,6 @@ value to a variable. Flask and Sentry mutate the existing value instead, so jobs
 imports a library that the program does not use.
 """
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager, nullcontext
 from contextvars import Context, copy_context
 from functools import partial

@@ -1,7 +1,5 @@
 """`SharedTimer`: one timeout for many short waits, since a timer for each job would cost more than a short job."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextvars import Context

@@ -3,8 +3,6 @@
 That work was not done, and Python itself only prints a warning.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import gc

@@ -1,7 +1,5 @@
 """The input of a worker's run loop: the queues with their handlers, and the limits."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple

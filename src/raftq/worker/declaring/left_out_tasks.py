@@ -1,7 +1,5 @@
 """Names the tasks that a worker does not run, because another `Worker` of its program has declared them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from raftq.client.log import Log

@@ -3,8 +3,6 @@
 A change that the name misses leaves a job to its timer. A needless change costs each waiting job one delivery.
 """
 
-from __future__ import annotations
-
 import inspect
 import sys
 from collections import defaultdict

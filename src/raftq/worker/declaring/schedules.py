@@ -4,8 +4,6 @@ Invariant: nothing is deleted, and a schedule whose times are unchanged keeps it
 deployment can skip or double a tick, and a worker of an older release cannot remove what a newer one has declared.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Callable, Container, Mapping

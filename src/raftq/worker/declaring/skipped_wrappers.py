@@ -4,8 +4,6 @@ The worker calls the function that it has registered. So a direct call, as in a 
 does not.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections.abc import Iterable, Iterator

@@ -4,8 +4,6 @@ Python's own warning appears only once for each line, and reaches neither the lo
 option, since the caller may pass the coroutine on, or await it later.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import threading

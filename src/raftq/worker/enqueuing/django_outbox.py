@@ -3,8 +3,6 @@
 `django_threads.py` finds the transaction. The app `raftq.django` provides the outbox, as a `Project`.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping, Sequence
 from functools import partial

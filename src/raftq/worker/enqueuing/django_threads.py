@@ -4,8 +4,6 @@ Django has one connection for each thread. So the transaction of async code belo
 the event loop of this one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Callable, Sequence

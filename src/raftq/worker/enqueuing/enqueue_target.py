@@ -1,7 +1,5 @@
 """`EnqueueTarget`: validates the arguments of `enqueue` and its relatives, and builds the messages."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sized
 from contextlib import nullcontext
 from types import NoneType

@@ -2,8 +2,6 @@
 `help()` can show.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cache, partial, update_wrapper

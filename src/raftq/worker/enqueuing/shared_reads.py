@@ -5,8 +5,6 @@ unknown, or whose shared read fails, continues with its own long poll. So no cal
 its own errors. A call that finds no other in progress never shares, and so is not delayed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Awaitable, Callable, Sequence

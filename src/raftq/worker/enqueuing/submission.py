@@ -1,7 +1,5 @@
 """`Submission`: the messages of one call of `enqueue` or `enqueue_many`, between their building and their sending."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

@@ -5,8 +5,6 @@ such as a web server that enqueues for it, use a separate client. So does plain 
 lock for which the worker's event loop waits, such as the lock of a logging handler.
 """
 
-from __future__ import annotations
-
 import inspect
 import os
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping, Sequence, Sized

@@ -14,8 +14,6 @@ that the messages are at fault. Sparing leaves the breaker closed. Otherwise one
 make it expire, and the next real outage would find it without effect.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

@@ -4,8 +4,6 @@ This module performs no I/O, and reads neither a clock nor random numbers. Ordin
 tasks and the `Recorder` all follow `decide`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, Literal, NamedTuple, Protocol, TypeAlias
 

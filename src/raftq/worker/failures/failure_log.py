@@ -4,8 +4,6 @@ Errors include the traceback, as does the first warning of each kind of failure.
 way, only some of them are logged, followed by the number that was suppressed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Logs the jobs that raise `PauseQueue`: a summary per queue, and a warning about a message that keeps pausing it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from dataclasses import dataclass

@@ -13,8 +13,6 @@ Only a message that returns with that reason is given up.
 This module performs no I/O, and applies to any consumer. `isolation.py` carries the rule out in a worker.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Any, Literal, Protocol

@@ -5,8 +5,6 @@ A worker raises `max_failures` and `result_seconds` until anyone else names them
 operator has chosen are never overwritten. If they differ from the handler's options, a warning is logged.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -1,7 +1,5 @@
 """`RetryLater`, with which a job asks for its next attempt, and the rule for exceptions that a job returns."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

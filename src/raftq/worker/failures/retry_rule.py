@@ -1,7 +1,5 @@
 """A program's own rules for failed jobs: which exceptions are worth a retry, and how long a retry waits."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """`SettingsCache`: the settings of a handler's queue, which decide what happens to a failed message."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Mapping

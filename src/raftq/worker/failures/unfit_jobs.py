@@ -8,8 +8,6 @@ for other reasons. So the start of the wait is stored with the job's progress, w
 first idle worker of any other release, so the delay matters only while no such worker is idle.
 """
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 

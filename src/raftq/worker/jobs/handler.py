@@ -1,7 +1,5 @@
 """`Handler`: a program's function with its options, and the state that its jobs share. `job_attempt` runs one job."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import random

@@ -1,7 +1,5 @@
 """`HandlerContext`: what the handlers of a running worker share."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, NamedTuple
 

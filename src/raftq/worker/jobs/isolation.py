@@ -3,8 +3,6 @@
 The transport for Celery uses it too, with its own kind of `Work`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Collection, Hashable, Mapping

@@ -4,8 +4,6 @@ A message is acked only if the function ran and returned without an interruption
 failure of the message, except for a shutdown, for `PauseQueue`, and while a circuit breaker is open.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import math

@@ -1,7 +1,5 @@
 """Logs a line for each job whose function has returned. The line has no arguments, since they may be secrets."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 

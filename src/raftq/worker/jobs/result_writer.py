@@ -4,8 +4,6 @@ That happens in the job's own thread or task. The next job may reuse the returne
 and only the job's context has the language of a lazy string.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future

@@ -1,7 +1,5 @@
 """`Settler`: carries out the decision on how a job ends, and logs failures."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

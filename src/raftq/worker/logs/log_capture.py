@@ -4,8 +4,6 @@ The tap is part of the program's handler. Another root handler would turn off `b
 and would bypass the filters and the formatter with which a program hides its secrets.
 """
 
-from __future__ import annotations
-
 import copy
 import logging
 import threading

@@ -1,7 +1,5 @@
 """Says why `keep_log` would miss the lines of a function, or bypass the program's redaction."""
 
-from __future__ import annotations
-
 import inspect
 import logging
 import sys

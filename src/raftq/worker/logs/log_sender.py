@@ -1,7 +1,5 @@
 """`LogSender`: sends the logs of attempts in the background. No job and no settlement ever waits for it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable

@@ -4,8 +4,6 @@ The child imports the user's program again, so it has its own copy of everything
 exits when its worker does.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import fcntl
 import functools

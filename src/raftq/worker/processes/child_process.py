@@ -5,8 +5,6 @@ records. Handing a job to a thread costs more than a short job itself. So the ev
 briefly, and a thread takes over only if the process does anything other than complete the job without a result.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import multiprocessing

@@ -4,8 +4,6 @@ Invariant: the job holds its leases while it cleans up, and cannot settle them. 
 job is never acked, never fails, and never runs beside its next attempt.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any

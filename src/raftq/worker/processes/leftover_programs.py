@@ -3,8 +3,6 @@
 They are not killed, since the handler's process may keep one for its later jobs, such as a browser.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time

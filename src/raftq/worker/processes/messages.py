@@ -4,8 +4,6 @@ The program's own values and exceptions are pickled separately, inside these mes
 pickled, or cannot be unpickled on the other side, does not break the protocol.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 

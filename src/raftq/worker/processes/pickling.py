@@ -1,7 +1,5 @@
 """Pickles the program's own values for another process. A value that cannot be sent becomes a placeholder."""
 
-from __future__ import annotations
-
 import io
 import pickle
 import sys

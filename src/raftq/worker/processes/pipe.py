@@ -3,8 +3,6 @@
 The methods of multiprocessing's `Connection` block until a whole message has passed, so an event loop cannot use them.
 """
 
-from __future__ import annotations
-
 import os
 import pickle
 import select

@@ -6,8 +6,6 @@ for replacement takes its slot with it, and its successor starts in the backgrou
 a process that does not exist, and neither a job nor a settlement waits for a start.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections import Counter

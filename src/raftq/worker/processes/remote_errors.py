@@ -4,8 +4,6 @@ Pickle rebuilds an exception by calling its class with its `args`. That fails fo
 text if the constructor formats it. So the parts of the exception are sent too.
 """
 
-from __future__ import annotations
-
 import traceback
 from collections.abc import Iterable, Iterator
 from contextlib import suppress

@@ -6,8 +6,6 @@ The job can use its connection again, as after any failed query. But its transac
 PostgreSQL would answer a COMMIT with a silent rollback. So that COMMIT raises here, and the job does not count as done.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 import threading

@@ -3,8 +3,6 @@
 Unlike a message in the pipe, a value can be read while the handler is busy, and after its process has died.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 from multiprocessing import reduction

@@ -1,7 +1,5 @@
 """Notices that the program's files have changed, so that a new handler process runs other code than its worker."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 from pathlib import Path

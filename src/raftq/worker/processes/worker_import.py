@@ -1,7 +1,5 @@
 """Lets a handler's child process find the `Worker` object, by importing the user's program again."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence

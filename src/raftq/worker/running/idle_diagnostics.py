@@ -4,8 +4,6 @@ when it changes.
 This never fails or delays the work: if the nodes are busy or unreachable, no cause is logged.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -4,8 +4,6 @@ The messages then wait in the queue, where healthy workers can get them. A queue
 since that would also hold up the healthy handlers: see `CircuitBreaker.admit`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Logs what a starting worker waits for, since it serves no queue until then."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Validates the options of a task's decorator and of `using`, and names ours for those of other libraries."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 from uuid import UUID

@@ -1,7 +1,5 @@
 """Turns the arguments of `Worker.task` into the task's name, and into one handler for each of its queues."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from pathlib import Path

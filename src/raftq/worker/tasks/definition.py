@@ -1,7 +1,5 @@
 """`TaskDefinition`: what a declared task knows, and the messages that its calls become."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 

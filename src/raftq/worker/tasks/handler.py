@@ -1,7 +1,5 @@
 """`TaskHandler`: the worker's side of a task. Its jobs take the same path as those of any other handler."""
 
-from __future__ import annotations
-
 import inspect
 import os
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Warns of jobs with a `group` in a queue whose settings give groups no effect."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -4,8 +4,6 @@ Invariant: the function gets values that equal the caller's, as their annotated 
 drops no argument, and no field of an argument.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Mapping
 from contextlib import suppress
 from inspect import Parameter

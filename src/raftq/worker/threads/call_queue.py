@@ -6,8 +6,6 @@ so under a light load one thread runs all calls, and only its database connectio
 Invariant: while a call is waiting, some thread is on its way to take it. That needs a thread for each unfinished call.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from queue import SimpleQueue

@@ -5,8 +5,6 @@ are not its own: the one thread of `sync_to_async` and the async ORM, and those 
 a thread would mean waiting for other jobs. So each connection checks itself, in its thread, when a job first uses it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import select
 import threading

@@ -4,8 +4,6 @@ Async jobs share the connection of `sync_to_async`, and each thread serves one j
 stays open across an `await`, or after its job, therefore catches the queries and enqueues of others.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextvars import ContextVar
 from typing import Any

@@ -4,8 +4,6 @@ Cancelling a job does not stop such a call, and Python waits for it at exit. Exe
 job may use any executor, so this module reads the stacks of the threads.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import sys

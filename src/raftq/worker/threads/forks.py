@@ -5,8 +5,6 @@ for jobs forever. A copy of a handler process would send its own outcome through
 would get the outcomes of other jobs.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import traceback

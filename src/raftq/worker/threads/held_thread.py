@@ -1,7 +1,5 @@
 """`HeldThread`: keeps the thread that has run a job's function, so that the job's last step can run there too."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import Future

@@ -4,8 +4,6 @@ An executor's call does not name its job. So a job waits for all calls that were
 its end. These include the calls of jobs that were interrupted at the same time.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

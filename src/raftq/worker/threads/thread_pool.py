@@ -5,8 +5,6 @@ wait for the old thread at exit. A task can be cancelled, but a bare `except:` a
 cancellation. Such a task keeps running until the program exits, and nothing waits for it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import inspect

@@ -4,8 +4,6 @@ Python cannot stop a thread. At the timeout the message fails and its lease ends
 the thread is still running.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from raftq.client.client import AsyncClient

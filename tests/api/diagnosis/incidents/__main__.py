@@ -1,7 +1,5 @@
 """Prints the figures for a range of seeds: `python -m tests.api.diagnosis.incidents FIRST END`."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections import defaultdict

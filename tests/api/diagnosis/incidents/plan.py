@@ -1,7 +1,5 @@
 """Generates a service and its incident from a seed. Nothing here may depend on the thresholds of the rules."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from random import Random

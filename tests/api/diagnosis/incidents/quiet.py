@@ -3,8 +3,6 @@
 An incident must be named within six minutes. A twin must get no cause of any type.
 """
 
-from __future__ import annotations
-
 import math
 from functools import partial
 from random import Random

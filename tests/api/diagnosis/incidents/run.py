@@ -1,7 +1,5 @@
 """Runs the services of one seed on a fake node, and judges the causes that `raftq why` would list."""
 
-from __future__ import annotations
-
 import heapq
 import math
 from collections.abc import Callable

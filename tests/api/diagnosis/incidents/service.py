@@ -1,7 +1,5 @@
 """Plays the producers, workers and webhooks of one queue, with the commands that each kind of worker causes."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from functools import partial

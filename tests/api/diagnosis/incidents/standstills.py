@@ -3,8 +3,6 @@
 A standstill must be named within six minutes, and from then on without a gap, until a job finishes.
 """
 
-from __future__ import annotations
-
 import math
 from functools import partial
 from random import Random

@@ -1,7 +1,5 @@
 """Which tokens may add parts to a batch."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

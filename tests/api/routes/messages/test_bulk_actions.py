@@ -1,7 +1,5 @@
 """Operator actions on messages selected by id, and the search for messages."""
 
-from __future__ import annotations
-
 import base64
 from typing import Any
 from urllib.parse import quote

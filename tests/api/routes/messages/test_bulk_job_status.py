@@ -1,7 +1,5 @@
 """The status of many messages in one request."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Cancelling a chain over HTTP, the notices for workers, and what a status says afterwards."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

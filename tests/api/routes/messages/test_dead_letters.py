@@ -1,7 +1,5 @@
 """Dead letters and full queues, as a client sees them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

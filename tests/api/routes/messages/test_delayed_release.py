@@ -1,7 +1,5 @@
 """A release with a delay makes messages ready later without counting a failure, in a route, stream or transaction."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.queues.commands import Release

@@ -1,7 +1,5 @@
 """Every request that accepts a delay accepts up to 366 days."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

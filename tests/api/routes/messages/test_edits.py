@@ -1,7 +1,5 @@
 """A dead letter or a waiting message is replaced by an edited copy, in one step."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from typing import Any
 

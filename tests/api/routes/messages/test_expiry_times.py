@@ -1,7 +1,5 @@
 """A message that is shown, peeked at or leased says when it expires."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

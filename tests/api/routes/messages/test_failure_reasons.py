@@ -1,7 +1,5 @@
 """Failure reasons of messages are grouped and counted, ignoring the numbers and ids in their texts."""
 
-from __future__ import annotations
-
 from itertools import count
 from typing import Any
 

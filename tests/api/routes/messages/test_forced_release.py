@@ -1,7 +1,5 @@
 """An operator can end the leases of workers that hang."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

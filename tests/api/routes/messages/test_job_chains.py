@@ -1,7 +1,5 @@
 """Follow-up messages with `when`, and the status of a job whose dead letter was acked."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

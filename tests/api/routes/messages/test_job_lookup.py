@@ -1,7 +1,5 @@
 """A dedup id or a replace key finds the unfinished job that an enqueue would meet."""
 
-from __future__ import annotations
-
 from typing import Any
 from urllib.parse import urlencode
 

@@ -1,7 +1,5 @@
 """The status of a message by its id: its progress, its result, why it is dead, and its cancellation."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Large JSON values are converted to msgpack in steps, with the same result as msgspec's conversion in one call."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Large msgpack values are converted to JSON in steps, with the same result as msgspec's conversion in one call."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

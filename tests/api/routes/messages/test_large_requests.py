@@ -1,7 +1,5 @@
 """Large enqueue requests: their attributes are bounded before they are decoded, and their bodies packed in steps."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

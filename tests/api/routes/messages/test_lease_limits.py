@@ -1,7 +1,5 @@
 """`max_leased` through the API: the setting, the response of a lease, and long polls."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """No field of a message is lost: however it was enqueued and wherever it has moved, every response shows the field."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

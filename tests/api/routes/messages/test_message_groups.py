@@ -1,7 +1,5 @@
 """Message groups, as a client sees them."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`expires_seconds` and `dedup_until` of a message."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

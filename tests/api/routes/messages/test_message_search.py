@@ -1,7 +1,5 @@
 """`GET /v1/messages` searches for messages in all queues."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A nack can give a reason, in a route, stream or transaction, and every response with the message shows it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A take without `lease` delivers a message at most once, and keeps it unless it has acked it for a waiting client."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Every way to get a receipt gives it a check, and every way to use a receipt verifies the check."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

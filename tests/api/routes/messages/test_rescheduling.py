@@ -1,7 +1,5 @@
 """A delayed message gets another due time, and stays the same message."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

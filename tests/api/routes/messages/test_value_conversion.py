@@ -1,7 +1,5 @@
 """The values of a large request are converted in steps, and mean the same as in a small request."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 from unittest.mock import Mock

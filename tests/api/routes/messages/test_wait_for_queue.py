@@ -1,7 +1,5 @@
 """With `wait_for_queue`, a long poll treats a queue that does not exist as empty."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

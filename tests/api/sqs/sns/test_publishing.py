@@ -1,7 +1,5 @@
 """Fan-out by SNS: as boto3 does it."""
 
-from __future__ import annotations
-
 import json
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Subscriptions of SNS: their filters, their dead-letter queue, and how they outlive their queue."""
 
-from __future__ import annotations
-
 import json
 from functools import partial
 from typing import Any

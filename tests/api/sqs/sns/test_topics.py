@@ -1,7 +1,5 @@
 """What tools that manage topics ask for: tags, permissions, lists and long names."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 from urllib.parse import urlencode

@@ -1,7 +1,5 @@
 """A command must equal what the other nodes decode, until it was applied."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

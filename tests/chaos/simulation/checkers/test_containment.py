@@ -1,7 +1,5 @@
 """The checks that matter when an entry is voided or a replica is damaged each report their violation."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 
 import msgspec

@@ -3,8 +3,6 @@
 Each test makes a short run of three nodes and one client, and then one error in it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -4,8 +4,6 @@ Tests commit the log by hand and choose the replies. Correct replies come from t
 code with the checker's model.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

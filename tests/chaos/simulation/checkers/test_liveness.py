@@ -1,7 +1,5 @@
 """Rules for the time after the faults."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.chaos.simulation.checkers.liveness import TERMS_MAX, RecoveryChecker, StabilityChecker, converged

@@ -1,7 +1,5 @@
 """Rules about majorities. Each test makes a short run, and then one error in it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

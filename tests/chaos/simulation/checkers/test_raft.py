@@ -3,8 +3,6 @@
 Tests show fake nodes to the checker, step by step.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """Tables that differ between nodes or from the committed log, or contradict themselves."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A program that lacks CPU time gives its attempts longer, so that its own retries do not keep it overloaded."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

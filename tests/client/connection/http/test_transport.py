@@ -1,7 +1,5 @@
 """Errors of real sockets become NotSent or Lost."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import socket

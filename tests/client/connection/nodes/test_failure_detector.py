@@ -1,7 +1,5 @@
 """A client leaves a node that has gone silent, and stays with one that is only slow. All times are virtual."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

@@ -1,7 +1,5 @@
 """Behind one URL, a client leaves a silent node within 5 s, and stays with slow nodes. All times are virtual."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import math

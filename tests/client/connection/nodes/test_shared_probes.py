@@ -1,7 +1,5 @@
 """Concurrent operations share their requests for `/v1/cluster`."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

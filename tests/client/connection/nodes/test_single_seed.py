@@ -1,7 +1,5 @@
 """A client with one URL learns the other nodes before it needs them. All times are virtual."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

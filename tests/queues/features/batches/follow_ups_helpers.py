@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 from raftq.queues.commands import FollowUp, InBatch
 from raftq.queues.features.batches.follow_ups import SendCondition
 from tests.queues.conftest import Driver

@@ -1,7 +1,5 @@
 """Batches of messages: what counts as a part, how a part ends, and what follows."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.queues import message_format

@@ -1,7 +1,5 @@
 """What `CancelBatch` rules out, and the scan for the parts that are left to cancel."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Leases skip the parts of a cancelled batch, the leader removes them, and their dedup ids are free again."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.queues import commands as c

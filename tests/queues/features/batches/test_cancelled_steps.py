@@ -1,7 +1,5 @@
 """A step that is cancelled while it runs, and is acked all the same."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

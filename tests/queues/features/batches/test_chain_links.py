@@ -1,7 +1,5 @@
 """The records that link a step to the steps that it has sent, and to the batches that wait for it."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.queues import versions

@@ -1,7 +1,5 @@
 """The attribute that tells the error callback of a chain which job has failed."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

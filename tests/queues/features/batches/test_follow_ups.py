@@ -1,7 +1,5 @@
 """Which messages of `then` the outcome of a step or a batch sends."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import pairwise
 from typing import Any

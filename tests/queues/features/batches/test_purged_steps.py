@@ -1,7 +1,5 @@
 """What a purge or a deletion does to chains, and the steps that are stored as dead letters."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

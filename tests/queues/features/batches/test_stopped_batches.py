@@ -1,7 +1,5 @@
 """A batch that is cancelled, or not closed in time, sends only its error callbacks, after its parts have ended."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftq.queues import versions

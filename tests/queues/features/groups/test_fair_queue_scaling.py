@@ -1,7 +1,5 @@
 """A lease in a fair queue costs the same with any number of waiting messages and of groups."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Fair queues: groups take turns, and each keeps its order."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from typing import Any

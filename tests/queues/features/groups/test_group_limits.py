@@ -1,7 +1,5 @@
 """Message groups: the number of leased messages of a key is limited, and they are delivered in order."""
 
-from __future__ import annotations
-
 import sys
 from types import FrameType
 from typing import Any

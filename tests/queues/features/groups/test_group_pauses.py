@@ -1,7 +1,5 @@
 """Pauses of single groups, by an operator or by a worker."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Rate limits: how many messages of a queue, and of each group key, are leased in any window of time."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from typing import Any

@@ -1,7 +1,5 @@
 """With `strict_order`, a group stops at a failure, and continues only when the job returns or is skipped."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Each planted defect is blamed on the right owner, and one quarantine is enough for the other work to continue."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """What a quarantine refuses, diverts and parks, and how it ends."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """When schedules tick: cron, daylight saving time, missed ticks, and how the leader proposes them."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from itertools import pairwise
 from typing import Any

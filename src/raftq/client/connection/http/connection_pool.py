@@ -1,7 +1,5 @@
 """aiohttp's pool of connections, extended to show each request its socket, and to drop idle connections."""
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple

@@ -7,8 +7,6 @@ Invariant: the lock is released only while no request is under way. An interrupt
 request or response never meets the next request.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import select

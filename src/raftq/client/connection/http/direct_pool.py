@@ -5,8 +5,6 @@ the stack, and gives it back after the response. A calling thread must not chang
 anywhere. It *borrows* the top connection instead, which stays there, locked.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import ssl

@@ -5,8 +5,6 @@ connection and a search for the leader, which is several times the work of the r
 retries alone keep the process overloaded after the original cause has gone.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextvars import Context
 

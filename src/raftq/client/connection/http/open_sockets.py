@@ -4,8 +4,6 @@ When a request is cancelled, as the node lookup is when a client closes, aiohttp
 connection from its pool. The socket stays open until the node responds, and the event loop may have ended by then.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """Writes small HTTP/1.1 requests and parses their responses, for `direct_connection`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from functools import lru_cache
 from typing import Any, Final, NamedTuple

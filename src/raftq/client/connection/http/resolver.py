@@ -4,8 +4,6 @@ The program's jobs may occupy all threads of that executor, as with `asyncio.to_
 wait for them, and their leases would expire.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys

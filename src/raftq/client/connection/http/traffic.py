@@ -6,8 +6,6 @@ The kernel takes megabytes of a request at once, so only the kernel knows how an
 than Linux, only the bytes of an HTTP response count.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import socket

@@ -5,8 +5,6 @@ There are two kinds of errors: `NotSent` if the node cannot have received the re
 error is `Lost` unless it is certain that nothing was sent.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping

@@ -14,8 +14,6 @@ A stranger at any other address may be a recovered node, or an unrelated cluster
 tell which, so it only names that address while its own cluster is down.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Probes the nodes for all requests of a client, and updates the client's view of the cluster from each response."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextvars import Context

@@ -20,8 +20,6 @@ A client with neither a URL nor a token starts at the first node of `raftq up`. 
 client tries the ports of the other two nodes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import Counter

@@ -22,8 +22,6 @@ The state belongs to the node and not to a request. All requests share the probe
 requests have timed out or were cancelled, so that the next request benefits.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import math

@@ -3,8 +3,6 @@
 This module performs no I/O, reads no clock, and changes nothing. `Discovery` keeps the `NodeTable` up to date.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Container
 from dataclasses import dataclass, field

@@ -16,8 +16,6 @@ Probes also serve a proxy without health checks of its own: nginx skips a node a
 unanswered probe is not cancelled at once, and attempts are abandoned only afterwards.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable

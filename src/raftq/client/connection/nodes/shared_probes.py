@@ -9,8 +9,6 @@ would begin one handshake after another, and complete none. For each node, one r
 Later callers do not share that request, since it may be stuck on a dead connection.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

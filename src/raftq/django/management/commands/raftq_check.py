@@ -1,7 +1,5 @@
 """`manage.py raftq_check`: runs `raftq check`, with its options, for the tasks of the project."""
 
-from __future__ import annotations
-
 from raftq.cli.check.command import check
 from raftq.django.management.cli_command import CliCommand
 

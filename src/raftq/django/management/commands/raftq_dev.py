@@ -1,7 +1,5 @@
 """`manage.py raftq_dev`: runs `raftq dev`, with its options, for the tasks of the project."""
 
-from __future__ import annotations
-
 from raftq.cli.local.dev import dev
 from raftq.django.management.cli_command import CliCommand
 

@@ -1,7 +1,5 @@
 """`manage.py raftq_worker`: runs `raftq worker`, with its options, for the tasks of the project."""
 
-from __future__ import annotations
-
 from raftq.cli.workers.worker import worker
 from raftq.django.management.cli_command import CliCommand
 

@@ -1,7 +1,5 @@
 """Read-only queries about batches: their progress, and the results of their parts."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Final, Literal
 

@@ -13,8 +13,6 @@ batch will send. `BatchRecord.left` counts these parts. An unnamed batch has one
 A named batch has one timer in WALL_TIMER while it is open, for its failure, and one after its end, for its deletion.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import chain

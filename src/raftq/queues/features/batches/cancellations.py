@@ -4,8 +4,6 @@ of any of its parts succeeds.
 Owns the table CANCELLED. Invariant: a record exists only for a named batch that is closed or has failed.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from raftq.queues import records

@@ -9,8 +9,6 @@ Owns the table REMOVED_PARTS, whose records survive a purge, as dedup ids do. In
 CLEANUP_TIMER.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import msgspec

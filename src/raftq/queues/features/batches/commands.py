@@ -1,7 +1,5 @@
 """The commands that create, close and cancel a batch, and the message option that adds a message to a batch."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from hashlib import blake2b
 from typing import ClassVar, Final

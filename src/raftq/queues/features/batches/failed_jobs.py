@@ -4,8 +4,6 @@ The failure is one attribute of the callback, because SQS allows only ten: `QUEU
 sent, it waits in the `result` of the job's unnamed batch, since a released record cannot get another field.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -9,8 +9,6 @@ Owns the tables BACKLOG and BACKLOG_STEP. Invariants: each record in BACKLOG has
 when its batch completed. Each record in BACKLOG_STEP belongs to a record in BACKLOG.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -9,8 +9,6 @@ a part of a cancelled batch is never sent, and counts as a failure for its own f
 Invariant: when a batch completes, each of its follow-ups is either sent or dropped, exactly once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Final
 

@@ -6,8 +6,6 @@ While such a step is a dead letter, it counts as a dead letter of each of these 
 Owns the table PARTS_AHEAD. Invariant: each record belongs to an unnamed batch.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from raftq.queues import records, versions

@@ -6,8 +6,6 @@ may outlast an upgrade, and an undo knows only the machine version of the purge 
 Owns the table PURGED_STEPS. Invariant: each record belongs to a queue number whose leftovers are being removed.
 """
 
-from __future__ import annotations
-
 from raftq.queues import keys, records
 from raftq.queues.state import State
 

@@ -8,8 +8,6 @@ Owns the table PART_QUEUES. Invariant: a record exists only for a named batch th
 versions.PART_QUEUES or later. Older batches have no record, since the queues of their earlier parts are not known.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftq.queues import versions

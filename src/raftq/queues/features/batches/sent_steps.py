@@ -5,8 +5,6 @@ is written by the command that stores this outcome. So if a message has an outco
 nor finished before SENT_SINCE, and has no record, then it has sent nothing.
 """
 
-from __future__ import annotations
-
 from typing import Final, Generic, Literal, TypeVar
 
 import msgspec

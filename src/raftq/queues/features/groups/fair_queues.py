@@ -14,8 +14,6 @@ Owns the table MIGRATION. Invariant: a fair queue has at most `MAIN_LIST_MAX` me
 yet, or a record in MIGRATION with one timer in WALL_TIMER.
 """
 
-from __future__ import annotations
-
 import sys
 from collections import Counter, deque
 from collections.abc import Iterable, Iterator, Sequence

@@ -13,8 +13,6 @@ never count too few. A lease that reaches such a surplus turn corrects it, in ev
 exception there, so no released result changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 

@@ -10,8 +10,6 @@ Owns the table FAIR_SCHEDULE. Invariant: each group with messages in a subqueue 
 schedule or in the rotation. Queues that limit groups have no schedule: all their groups are in the rotation.
 """
 
-from __future__ import annotations
-
 import sys
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence

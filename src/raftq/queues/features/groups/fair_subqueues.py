@@ -7,8 +7,6 @@ Owns the tables SUBQUEUE, SUBQUEUE_ENTRY and TAIL_POSITION. Invariant: each reco
 SUBQUEUE, and all its messages have the same group key.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from heapq import heappop, heappush

@@ -9,8 +9,6 @@ if the group's limit is 1 and all its leased messages are listed in GROUP_LEASE.
 which message of the group is the first leased one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from raftq.queues import keys, leases, records, versions

@@ -16,8 +16,6 @@ messages as it takes, adds or settles itself. A lease respects the new limit at 
 reached it, and corrects up to `SKIPS_MAX` of their messages.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from heapq import merge
 

@@ -7,8 +7,6 @@ Owns the table GROUP_PAUSE. Invariant: a record with an end has one timer in WAL
 the queue's original number, so they survive a purge.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 from typing import Final, Literal

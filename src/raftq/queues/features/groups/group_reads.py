@@ -1,7 +1,5 @@
 """Read-only queries about message groups: how many messages of each group are waiting, and for how long."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 

@@ -3,8 +3,6 @@
 Whatever the cluster has accepted earlier is exempt: dead letters, moved messages, copies, and stored later steps.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -10,8 +10,6 @@ A purge gives a queue a new number, but keeps these records, because they are st
 A change of the window's length starts a new window.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftq.queues import records

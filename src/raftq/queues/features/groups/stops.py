@@ -5,8 +5,6 @@ STOP, and each record in PLACE belongs to a live message. Whether a group has st
 groups of its queue never scan.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 from typing import Final

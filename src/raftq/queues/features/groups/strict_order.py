@@ -8,8 +8,6 @@ but gets its old *place* in the group.
 `stops` has the records, and `order_checks` refuses what would change the order without a failure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import chain

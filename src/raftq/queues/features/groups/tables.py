@@ -1,7 +1,5 @@
 """The tables, keys and records of group limits and rate limits."""
 
-from __future__ import annotations
-
 import msgspec
 
 from raftq.queues.keys import QUEUE_PREFIX_BYTES, queue_prefix, table

@@ -6,8 +6,6 @@ subscriber, or one queue of a transaction. The result need not be the same on al
 choice into the `Void`. A wrong choice loses nothing: the next failure quarantines another owner.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from traceback import walk_tb

@@ -8,8 +8,6 @@ This is not replicated state, and only decides what enters the log. Every node h
 knows it too. A restart, which may bring a fix, forgets it.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftq.queues.features.quarantine import owners

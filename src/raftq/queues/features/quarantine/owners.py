@@ -5,8 +5,6 @@ that belongs to no queue, topic, batch or schedule, such as the cleanup of a del
 "task". Its key is the key of its record, in hexadecimal.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final, Literal, cast
 

@@ -6,8 +6,6 @@ needs no special case, and every timer that is restored has a record that expect
 Invariant: the owner of each parked timer is quarantined, or the scan that restores timers has not reached it yet.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Queries about quarantines. They read only the records of queues, because other records may be corrupt."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from raftq.queues import keys

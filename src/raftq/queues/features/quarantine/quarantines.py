@@ -12,8 +12,6 @@ No rule of the state machine runs on a quarantined owner, except a purge, a dele
 Owns the table QUARANTINE and caches all of it in memory.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

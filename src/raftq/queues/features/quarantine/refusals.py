@@ -5,8 +5,6 @@ log before the leader has applied the `Void`. In both places, a retry of a reque
 reply instead: a refusal says that the request had no effect.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -8,8 +8,6 @@ minute and hour (`30 2 * * *`) ticks once a day: right after a gap that skips it
 time occurs twice. A schedule whose minute or hour begins with `*` follows elapsed time.
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from functools import lru_cache
 

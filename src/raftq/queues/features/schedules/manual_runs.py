@@ -3,8 +3,6 @@
 The schedule may get another target before a retry arrives. So the reply is cached by the name of the schedule.
 """
 
-from __future__ import annotations
-
 from raftq.queues import repeated_requests, versions
 from raftq.queues.command_base import (
     HANDLER_SPECS,

@@ -3,8 +3,6 @@
 Such a pause survives later redefinitions of the schedule: `schedules.define` preserves it.
 """
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from raftq.queues import versions

@@ -10,8 +10,6 @@ while it has a next tick. A schedule that has reached its repeat limit has none.
 SCHEDULE_PAUSE is paused.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Literal
 

@@ -7,8 +7,6 @@ ticks are all skipped, or only the last of them is sent. Skipped ticks are count
 One call runs for a few milliseconds at most, however many ticks were missed. The next call continues the work.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import structlog

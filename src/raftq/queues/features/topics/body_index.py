@@ -5,8 +5,6 @@ the body is traversed once, when the first filter needs it. After that, a filter
 The objects at one path form a table: a row is the index of one object, and a column is one field of all objects.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from itertools import chain

@@ -4,8 +4,6 @@ syntax.
 A condition gives the same result on every node, whichever Python version the node runs.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Callable, Iterable

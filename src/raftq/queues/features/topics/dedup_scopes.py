@@ -3,8 +3,6 @@
 On AWS, the topic deduplicates first, and then each FIFO queue does, with its own scope. Here both happen in the queue.
 """
 
-from __future__ import annotations
-
 from hashlib import sha256
 
 from msgspec.structs import replace

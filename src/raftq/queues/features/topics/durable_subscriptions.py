@@ -5,8 +5,6 @@ to the queue named in the metadata entry `DEAD_LETTERS`, or nowhere. When the qu
 messages again.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from raftq.queues import records, versions

@@ -26,8 +26,6 @@ Numbers are compared by exact value: 1 equals 1.0. true and false are not number
 `{}` matches every message. A filter gives the same result on every node.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Any, Final

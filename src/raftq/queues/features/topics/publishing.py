@@ -5,8 +5,6 @@ queue's own delay and dedup window. A publish is atomic: everything is checked f
 none does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from hashlib import sha256
 from itertools import count as counting

@@ -6,8 +6,6 @@ from the counter of queue numbers. Its reply cache is stored under that number, 
 deleted queue.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import lru_cache
 from itertools import islice

@@ -1,7 +1,5 @@
 """Remembers in memory which messages were discarded, because their queue has no dead-letter queue."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -5,8 +5,6 @@ healthy, and 20 %. It counts attempts instead of minutes, so it works at every r
 never reach the tracker.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 from typing import Final

@@ -8,8 +8,6 @@ streak, so the acks of healthy queues never reach the tracker. The tracker runs 
 exception would stop every node. So each of its entry points catches `OBSERVER_BUGS`.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Mapping
 from typing import Final

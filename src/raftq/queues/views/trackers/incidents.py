@@ -1,7 +1,5 @@
 """The queries with which `raftq why` reads the trackers of failures, discards, run times and waits."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from itertools import takewhile
 from typing import NamedTuple

@@ -9,8 +9,6 @@ Invariants: the tracker only reads the tables, and no command depends on it. The
 applied, where an exception would stop every node. So it catches `OBSERVER_BUGS` wherever it reads the tables.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, repeat

@@ -7,8 +7,6 @@ Invariants: a tracker only reads the tables, and no command depends on it. It ru
 exception would stop every node. So its entry points are `guarded`, unless their caller catches exceptions.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable
 from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar

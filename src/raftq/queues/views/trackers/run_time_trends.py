@@ -6,8 +6,6 @@ compared with the median of the earlier ones. Averages are geometric, so that a 
 The average of a mixed queue also rises when its quick jobs stop coming. So a slowdown needs run times that were rare.
 """
 
-from __future__ import annotations
-
 from array import array
 from math import exp, log
 from statistics import median

@@ -6,8 +6,6 @@ on, the tracker follows the delays of that queue. After a restart, it reads the 
 The index is only a hint: `views/unfit_offers.py` verifies each entry, and a job without an entry waits for its timer.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable
 from contextlib import suppress

@@ -4,8 +4,6 @@ In many queues most waits time out by design. So timeouts count only if signals 
 timeouts are far more frequent than before.
 """
 
-from __future__ import annotations
-
 from typing import Final
 from zlib import crc32
 
